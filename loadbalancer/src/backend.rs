@@ -3,6 +3,10 @@
 //! Every request checks whether the backend is usable and below its limit, so these values are
 //! atomics. The health itself is behind a mutex, which requests lock only after a failure and on
 //! the first success that follows.
+//!
+//! A backend is ejected while its circuit breaker is open after failed requests. It is frozen if it
+//! is down and its health checks time out. The grace period of a frozen node is `DEFAULT_HOLD`, the
+//! minute for which a call without a deadline may be kept waiting.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -72,7 +76,7 @@ pub(crate) struct LastCheck {
     pub has_response: bool,
     /// Whether the response declared that slow requests never delay health checks.
     pub is_concurrent: bool,
-    /// The ID of the Raft term that a node has reported, see [`crate::terms`].
+    /// The random ID that a node's leader has drawn for its Raft term, see [`crate::terms`].
     pub term_id: Option<u64>,
 }
 

@@ -49,7 +49,7 @@ impl DataDir {
         let lock = lock_dir(&path)?;
         store_or_check_layout(&path, layout)?;
 
-        // Release 0.1.0 left it readable by others.
+        // Removes other users' access to the demo's files, which release 0.1.0 left readable.
         if let Err(error) = private::shut(&path, is_demo_file) {
             errln!(
                 "other users of this machine can read {}: {error}",

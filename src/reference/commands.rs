@@ -137,7 +137,7 @@ fn has_flag(command: &Command, arg: &Arg) -> bool {
     documented_args(command).any(|other| flag_row(other) == flag_row(arg))
 }
 
-/// The notes of a command, without those that all client commands end with.
+/// The notes at the end of a command's `--help`, without those that all client commands share.
 fn specific_notes(command: &Command) -> String {
     let shared = kv_cli::after_long_help("quorate");
     let notes = notes(command);

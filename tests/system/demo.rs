@@ -183,6 +183,7 @@ async fn dead_child_is_reported_and_restarted_and_shutdown_cleans_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_persists_after_the_demo_is_killed() {
+    // Sets the umask to 0, so that only the demo itself can restrict access to its files.
     make_files_open();
     let dir = tempfile::tempdir().unwrap();
     let base_port = free_ports(PORT_COUNT);
@@ -212,6 +213,7 @@ async fn data_persists_after_the_demo_is_killed() {
     );
 
     let data = dir.path().join("quorate-data");
+    // No file is accessible to other users.
     assert_eq!(open_to_others(&data), [] as [&Path; 0]);
     // Earlier releases did not restrict access.
     open_to_all(&data);

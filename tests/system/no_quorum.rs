@@ -6,6 +6,8 @@ use futures::future::join_all;
 use kv_client::{Client, Config, Error, Rewrite};
 use quorate_harness::{DEADLINE, Execute, System, eventually, put, quorate};
 
+const NO_QUORUM_EXIT_CODE: i32 = 5;
+
 /// One command for each way in which a request reaches the log, and two reads.
 const COMMANDS: [&str; 14] = [
     "put refused 1",
@@ -42,7 +44,7 @@ async fn assert_fails_without_executing(line: &str, endpoint: &str) {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(
         output.status.code(),
-        Some(5),
+        Some(NO_QUORUM_EXIT_CODE),
         "{line} at {endpoint}: {stderr}"
     );
     assert!(stderr.contains("nothing was executed"), "{line}: {stderr}");
@@ -54,6 +56,7 @@ async fn assert_fails_without_executing(line: &str, endpoint: &str) {
 
 /// Kills all nodes but the leader, or all but the one this many places after it.
 async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
+    // Three nodes behind a balancer, which listens at `kv_address`.
     let mut system = System::start(3).await;
     // On a busy machine, a new cluster can be without a leader for longer than the default timeout.
     put(&connect(&system.kv_address(), DEADLINE), "kept", "")
@@ -82,7 +85,12 @@ async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
             // The node holds this one for half of the timeout, so a second attempt would get no
             // response.
             let client = connect(endpoint, Config::REQUEST_TIMEOUT);
-            let result = client.rewrite(&Rewrite::undo(2, false), None).await;
+            let revision = 2;
+            let force = false;
+            let preview_revision = None;
+            let result = client
+                .rewrite(&Rewrite::undo(revision, force), preview_revision)
+                .await;
             assert!(matches!(result, Err(Error::NoQuorum { .. })), "{result:?}");
         };
         tokio::join!(

@@ -1,4 +1,7 @@
 //! Clients that list all members do not notice one that cannot serve them yet.
+//!
+//! `oracle` locates the real etcd and etcdctl. `Launcher::prepare` creates a cluster without
+//! running it, so `start_again` is also a node's first start.
 
 use std::process::Command;
 

@@ -165,12 +165,14 @@ impl Registry {
         stored: &StoredEntry,
     ) -> Option<Registration> {
         let existing = self.get_stored_entry(name).await.ok()??;
-        Some(classify_existing_entry(stored, existing, None))
+        let node_id = None;
+        Some(classify_existing_entry(stored, existing, node_id))
     }
 
     /// The name of a storage node, or its ID if the store does not tell.
     pub(crate) async fn node_name(&self, id: u64) -> String {
-        let list = self.client.member_list(false).await;
+        let linearizable = false;
+        let list = self.client.member_list(linearizable).await;
         let mut members = list.into_iter().flat_map(|list| list.members);
         let member = members.find(|member| member.id == id && !member.name.is_empty());
         member.map_or_else(|| format!("{id:x}"), |member| member.name)
@@ -263,6 +265,7 @@ fn first_key_value(op: ResponseOp) -> Option<KeyValue> {
 fn create_if_absent(name: &Name, stored: &StoredEntry) -> TxnRequest {
     let key = name_key(name.display_name());
     let value = bytes::Bytes::from(stored.encode());
+    // The entry's place in the list of names, which is ordered by time.
     let position = stored.position();
 
     let op = |request| RequestOp {

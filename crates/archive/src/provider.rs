@@ -31,7 +31,7 @@ pub(crate) fn build_store(
     url: &Url,
     retries: RetryPolicy,
 ) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
-    // See `deadline`.
+    // This timeout would cover a whole request of any size. `crate::deadline` watches its progress.
     let client = ClientOptions::new().with_timeout_disabled();
 
     match url.scheme() {
@@ -146,6 +146,7 @@ fn with_ca_bundle(client: ClientOptions) -> Result<ClientOptions, ArchiveError> 
     let Some(file) = non_empty_env_var("AWS_CA_BUNDLE") else {
         return Ok(client);
     };
+    // `clean` removes the spaces and quotes that an environment file may leave around a value.
     with_certificates(client, kv_input::clean(&file))
 }
 

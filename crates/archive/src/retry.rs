@@ -167,6 +167,7 @@ impl RetryObserver {
                 < UNREACHABLE_RETRIES_MAX;
         }
 
+        // Gives the requests in progress more time before they count as stalled.
         self.deadline.extend();
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {

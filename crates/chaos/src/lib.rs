@@ -38,12 +38,15 @@ mod workload;
 pub mod internals {
     use tokio::sync::watch;
 
+    // Guests are the nodes that a run has added to a user's cluster.
     pub use crate::cluster::guest_list::remove_leftover_guests;
     pub use crate::help::with_fault_help;
     pub use crate::proof::disturbance::Disturbance;
     use crate::proof::{Proof, run_rounds};
 
-    /// Like [`crate::proof::prove`]. `disturbed` gets the reason whenever a round is skipped.
+    /// Like [`crate::proof::prove`]: puts load on a cluster in rounds, and checks what its clients
+    /// observe. `nodes` are names with client URLs, and `proof` gets the results so far.
+    /// `disturbed` gets the reason whenever a round is skipped because another client interfered.
     ///
     /// # Errors
     /// If a client cannot be created.

@@ -1,4 +1,9 @@
 //! Runs the load and the faults on a cluster, and checks the cluster at the end.
+//!
+//! The `Workload` consists of clients of the store, and `Visitors` use the web app through the
+//! balancer. The diagnosis is the list of problems, or findings, in the cluster's status. Guests
+//! are nodes that the run has added to a user's cluster. A `HarnessError` is a failure of this tool
+//! rather than of the cluster.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -97,6 +102,7 @@ pub(crate) async fn run(
 ) -> anyhow::Result<RunResults> {
     let recorder = Recorder::new();
     let initial_members = final_state::list_members(cluster).await?;
+    // Checks the features that depend on the members' releases, at each stage of an upgrade.
     let mut feature_checks = match schedule.scenario {
         Scenario::Upgrade => FeatureChecks::start(cluster, &recorder).await?,
         _ => None,
@@ -201,6 +207,7 @@ async fn inject_under_load(
         ));
     }
 
+    let checked_clusters = 1;
     let (load_ended_ns, loss) = if has_harness_error {
         (abort_run(cluster, workload, &recorder).await?, None)
     } else if schedule.scenario == Scenario::LoseCluster {
@@ -209,7 +216,7 @@ async fn inject_under_load(
         let loss = loss_result.as_ref().ok().copied();
         checks.push(check_from_result(
             "the cluster can be restored from the archive",
-            1,
+            checked_clusters,
             "cluster",
             loss_result.map(drop),
         ));
@@ -293,10 +300,12 @@ async fn heal_and_stop_workload(
     ));
 
     let endpoints = cluster.endpoints().borrow().clone();
+    let checked_clusters = 1;
+    // Clients have added elements to sets. This read lets the checkers detect lost ones.
     let read = workload::read_sets(&endpoints, recorder).await;
     checks.push(check_from_result(
         "all sets can be read at the end",
-        1,
+        checked_clusters,
         "cluster",
         read,
     ));

@@ -4,6 +4,9 @@
 //! that all nodes agree. A lease ends when the clock has reached its expiry *and* a
 //! [`crate::LeaseExpire`] command that names it is applied. A renewal that precedes that command in
 //! the log keeps it alive. Which keys are attached to a lease is stored in the records of the keys.
+//!
+//! A `LeaseTerm` is a lease's TTL and expiry, and is unrelated to Raft's terms. `Effects` collects
+//! the changes that the store must make durable, and `Values` reads stored values.
 
 use crate::key::Key;
 use crate::metadata::MetadataEntry;
@@ -97,6 +100,7 @@ impl State {
             let lease = self.lease(id);
             let has_expired =
                 lease.is_some_and(|lease| lease.expires_at_ms <= self.leases.clock_ms());
+            // A deliberate bug that test builds can enable, to prove that the tests detect it.
             test_only_bug!("lease-ended-by-stale-list" => let has_expired = lease.is_some());
             if has_expired {
                 self.delete_lease(values, id, effects);

@@ -18,6 +18,8 @@
 //! | number | its version; 0 for a deletion, which ends here |
 //! | number | its revision, less the revision at which the key was created |
 //! | number | the length of its value |
+//!
+//! A sweep removes the writes that a compaction has made obsolete. Until then, they are saved too.
 
 use bytes::Bytes;
 
@@ -83,6 +85,7 @@ impl State {
         let mut visited = 0;
         let mut next = None;
 
+        // `parts` is a key as prefix and suffix. The closure returns whether to continue.
         self.index.visit_all(&first, |parts, history| {
             if visited == max_keys || bytes.len() >= SLICE_BYTES {
                 next = Some(parts.to_vec().into());

@@ -57,6 +57,7 @@ pub fn with_days(text: &str) -> Option<Duration> {
 /// Parses a TTL such as `30s`, `7d` or `30` into seconds, rounded up so that nothing expires early;
 /// `None` if it is invalid or zero.
 pub fn parse_ttl_s(text: &str) -> Option<i64> {
+    // `ungrouped` removes thousands separators, as in `3,600`.
     let seconds = match crate::numbers::ungrouped(text).parse() {
         Ok(seconds) => seconds,
         Err(_) => i64::try_from(with_days(text)?.as_nanos().div_ceil(1_000_000_000)).ok()?,

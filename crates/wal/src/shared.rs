@@ -1,4 +1,7 @@
 //! The thread that runs the writer, and what it shares with callers.
+//!
+//! Each `Writer::step` writes at most one batch. Its result, `Driven`, says whether it did, had
+//! nothing to do, found the disk full, or failed.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use crate::writer::{Driven, Writer};
 pub(crate) struct SharedLog {
     pub(crate) state: Mutex<SharedState>,
     pub(crate) wakeup: Condvar,
-    /// Held while driving the log.
+    /// Held by the thread that is writing a batch.
     pub(crate) writer: Mutex<Writer>,
     pub(crate) options: Options,
 }
@@ -24,11 +27,15 @@ pub(crate) struct SharedLog {
 impl SharedLog {
     /// Runs the log's thread.
     fn run(&self) {
+        let is_draining = false;
         let _panic_guard = PanicGuard(self);
         loop {
             let (outcome, maintenance_due_at) = {
                 let mut writer = self.writer.lock();
-                (writer.step(&self.state, false), writer.maintenance_due_at())
+                (
+                    writer.step(&self.state, is_draining),
+                    writer.maintenance_due_at(),
+                )
             };
 
             let mut state = self.state.lock();
@@ -66,8 +73,9 @@ impl SharedLog {
     /// Writes all queued requests, when the log is closed.
     pub(crate) fn drain(&self) {
         let mut writer = self.writer.lock();
+        let is_draining = true;
         loop {
-            match writer.step(&self.state, true) {
+            match writer.step(&self.state, is_draining) {
                 Driven::Worked => {}
                 Driven::Failed => return,
                 Driven::Full => {

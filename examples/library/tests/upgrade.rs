@@ -1,5 +1,9 @@
 //! The library opens what earlier builds have stored, and continues to lend.
 //! tests/fixtures/README.md describes the data.
+//!
+//! `unpacked` yields a directory with the data of each earlier build, and `recorded` reads the JSON
+//! lines with that build's responses. `difference` finds the first mismatch between two responses,
+//! and ignores additional fields.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -26,6 +30,7 @@ struct Library {
 impl Library {
     /// Starts the library, and waits until all its services answer.
     async fn open(dir: TempDir, port: u16) -> Library {
+        // Builds `quorate` in the directory of the library's binary, if necessary.
         let quorate = programs::beside(Path::new(env!("CARGO_BIN_EXE_library")), "quorate");
         let binaries = quorate.parent().unwrap().display().to_string();
         let data = dir.path().to_str().unwrap();

@@ -61,6 +61,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     service.serve_api(&["/admin/products"], router).await
 }
 
+/// `Delivery` is the JSON body described above: a new product, or changes to an existing one.
 async fn save_product(
     State(service): State<CatalogueAdmin>,
     user: User,
@@ -78,6 +79,7 @@ async fn save_product(
         let product = update.apply_to_product(existing.as_ref().map(|existing| &existing.value))?;
         let new_stock = update.apply_to_stock(stock.as_ref().map(|stock| stock.value))?;
 
+        // Both documents must be unchanged since they were read. Otherwise the loop tries again.
         let conditions = vec![
             service.products.as_read(&id, existing.as_ref()),
             service.stock.as_read(&id, stock.as_ref()),

@@ -1,4 +1,8 @@
 //! `status`, and `endpoint status|health|hashkv`: the state of each endpoint.
+//!
+//! `OutputFormats::new` takes the JSON and the simple output, and `Fields` builds that of
+//! `-w fields`. `Plain` and `plain` escape terminal control characters. The `diagnosis_client` can
+//! log in without a leader.
 
 use futures::future::join_all;
 use kv_process::plain::{Plain, plain};
@@ -139,7 +143,12 @@ impl Session {
             return Ok(self.endpoints.clone());
         }
 
-        let members = self.diagnosis_client()?.member_list(false).await?.members;
+        let linearizable = false;
+        let members = self
+            .diagnosis_client()?
+            .member_list(linearizable)
+            .await?
+            .members;
         Ok(members
             .into_iter()
             .filter_map(|member| member.client_ur_ls.into_iter().next())
@@ -179,9 +188,10 @@ fn health_table(responses: &[EndpointResponse<String>]) -> String {
 }
 
 fn add_health_fields(fields: Fields, response: &EndpointResponse<String>) -> Fields {
+    let is_healthy = response.result.is_ok();
     match response.display_result() {
-        Ok(took) => fields.health(&response.endpoint, true, took, ""),
-        Err(NoResponse(error)) => fields.health(&response.endpoint, false, "", &error),
+        Ok(took) => fields.health(&response.endpoint, is_healthy, took, ""),
+        Err(NoResponse(error)) => fields.health(&response.endpoint, is_healthy, "", &error),
     }
 }
 

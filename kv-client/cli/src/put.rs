@@ -32,6 +32,7 @@ pub(crate) enum PutOutcome {
 }
 
 impl Session {
+    /// `extra` has the further flags of `put`, such as those for a condition or a TTL.
     pub(crate) async fn put(&self, args: &PutArgs, extra: &PutExtra) -> CommandResult {
         let source = ValueSource::from_args(args, extra);
         let value = source.read().await?;
@@ -53,7 +54,9 @@ impl Session {
                 "warning: {source} is empty, so {} now has an empty value",
                 quoted(&args.key)
             );
-            self.offer_undo(response.header.as_ref(), &args.key, b"")
+            // Prints the command that reverses this write.
+            let range_end = b"";
+            self.offer_undo(response.header.as_ref(), &args.key, range_end)
                 .await;
         }
         outcome
@@ -86,7 +89,7 @@ impl Session {
     }
 
     pub(crate) fn show_put(&self, response: &PutResponse, has_prev_kv: bool) -> CommandResult {
-        let forms = OutputFormats::new(
+        let formats = OutputFormats::new(
             || json::put(response),
             || output::format_put(response, self.global.notation()),
         )
@@ -94,9 +97,9 @@ impl Session {
         .protobuf(response);
 
         self.show(if has_prev_kv {
-            forms.table(|| output::kv_table(response.prev_kv.as_slice()))
+            formats.table(|| output::kv_table(response.prev_kv.as_slice()))
         } else {
-            forms
+            formats
         })
     }
 }
@@ -153,7 +156,8 @@ async fn put_with_ttl_if_unchanged(
     ttl_s: i64,
     expected: i64,
 ) -> Result<PutOutcome, Error> {
-    let lease = client.lease_grant(ttl_s, 0).await?.id;
+    let server_chosen_id = 0;
+    let lease = client.lease_grant(ttl_s, server_chosen_id).await?.id;
     let outcome = put_if_unchanged(client, PutRequest { lease, ..put }, expected).await;
 
     if matches!(

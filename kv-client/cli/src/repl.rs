@@ -8,7 +8,7 @@ use std::io::IsTerminal;
 
 use clap::FromArgMatches;
 use futures::future::LocalBoxFuture;
-use kv_process::{errln, output::is_closed};
+use kv_process::{errln, output::is_closed as is_stdout_closed};
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -73,7 +73,7 @@ async fn run_interactive(
                 if matches!(
                     interpreter.run_line(&line, global, execute).await,
                     LineResult::Quit
-                ) || is_closed()
+                ) || is_stdout_closed()
                 {
                     break;
                 }
@@ -122,7 +122,7 @@ async fn run_script(
             }
             LineResult::Finished(failed) => exit = failed,
         }
-        if is_closed() {
+        if is_stdout_closed() {
             break;
         }
     }
@@ -249,13 +249,15 @@ fn has_ambiguous_value(cli: &Cli, words: &[shell::Word]) -> bool {
 /// Runs one command. An interrupt ends it, unless the command has to clean up and handles
 /// interrupts itself.
 async fn run_command(mut cli: Cli, global: &Global, execute: ExecuteFn) -> Exit {
+    // `released` has the global flags that are in the public API. The same user keeps the password
+    // with which the prompt was started.
     let options = &mut cli.global.released;
     if options.password.is_none() && options.user == global.user {
         options.password.clone_from(&global.password);
         cli.global.is_password_from_file = global.is_password_from_file;
     }
 
-    // Clients of etcd could not write until the next attempt if a move ended halfway.
+    // Clients of etcd could not write until the next attempt if a migration ended halfway.
     // During an edit, Ctrl-C is meant for the editor.
     let handles_interrupts = matches!(
         cli.action,

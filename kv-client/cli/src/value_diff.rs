@@ -9,14 +9,15 @@ pub(crate) fn format_indented(change: &Change, indent: &str) -> String {
         value.as_ref().map(|value| &value.0[..])
     }
 
+    let is_truncated = change.cut;
     // The node compares values that it does not send whole.
-    let mut diff = match (&change.diff, change.cut) {
+    let mut diff = match (&change.diff, is_truncated) {
         (Some(diff), _) => diff.clone(),
         (None, true) if change.before == change.after => String::new(),
         (None, _) => kv_values::internals::diff(bytes(&change.before), bytes(&change.after)),
     };
 
-    if change.cut && change.diff.is_none() {
+    if is_truncated && change.diff.is_none() {
         diff += "(too long: at most the beginning is compared)\n";
     } else if change.action != "create" && change.before.is_none() {
         diff += "(the previous value is compacted)\n";
@@ -27,6 +28,7 @@ pub(crate) fn format_indented(change: &Change, indent: &str) -> String {
         .collect()
 }
 
+/// Escapes terminal control characters other than tabs.
 fn escape_except_tabs(line: &str) -> String {
     line.split('\t').map(plain).collect::<Vec<_>>().join("\t")
 }

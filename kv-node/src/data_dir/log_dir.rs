@@ -4,6 +4,9 @@
 //! everything: for `recover`, for a start without the flag, and for earlier releases. The log gets
 //! a subdirectory, because it deletes files, and the directory that the operator names may hold
 //! others, such as the log of an etcd.
+//!
+//! `record_if_failed` and `exists` note I/O errors for the node's status, as signs of a failing
+//! disk. `private` creates files and directories that only this user can access.
 
 use std::{
     ffi::OsString,

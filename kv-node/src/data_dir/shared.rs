@@ -11,6 +11,10 @@
 //! A member that was removed while it was down does not know that, and only a leader can tell it.
 //! Its subdirectory comes after those of the other members, because they may be needed to elect
 //! that leader.
+//!
+//! An `Identity` is what a node stores about itself and its cluster. After the permanent loss of a
+//! quorum, `quorate recover` creates a new cluster, whose `predecessors` name the old one. A member
+//! of the old one is fenced once `replaced_by` is set: it never starts again.
 
 use std::{
     cmp::Reverse,
@@ -35,6 +39,7 @@ struct FreeDir {
 }
 
 impl FreeDir {
+    /// Whether it may hold writes that the cluster lacks, so that only an operator may delete it.
     fn may_be_last_copy(&self) -> bool {
         self.identity
             .as_ref()
@@ -306,11 +311,8 @@ mod tests {
         acquired.0.file_name().unwrap().to_str().unwrap()
     }
 
-    /// Stores the identity of a member, which may have been removed.
-    fn save_identity(acquired: &(PathBuf, DataDir), id: u64, removed: bool) {
-        let mut identity = Identity::new(id);
-        identity.removed = removed;
-        acquired.1.save(&identity).unwrap();
+    fn save_identity(acquired: &(PathBuf, DataDir), identity: &Identity) {
+        acquired.1.save(identity).unwrap();
     }
 
     #[test]
@@ -325,8 +327,10 @@ mod tests {
             ["node-1", "node-2", "node-3"]
         );
 
-        save_identity(&first, 1, true);
-        save_identity(&third, 3, false);
+        let mut removed_member = Identity::new(1);
+        removed_member.removed = true;
+        save_identity(&first, &removed_member);
+        save_identity(&third, &Identity::new(3));
         drop((first, third));
         let resumed = acquire_next();
         assert_eq!(
@@ -376,7 +380,7 @@ mod tests {
             shared_dir.path().to_owned(),
             DataDir::open(shared_dir.path()).unwrap(),
         );
-        save_identity(&unshared, 1, false);
+        save_identity(&unshared, &Identity::new(1));
         drop(unshared);
 
         assert!(matches!(

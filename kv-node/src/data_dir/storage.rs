@@ -2,8 +2,8 @@
 //!
 //! The log is authoritative. A store that is missing or beyond repair is rebuilt from the log, or
 //! from a peer's snapshot if the log does not reach back far enough (`consensus::reconcile`). This
-//! is safe because the log still contains everything that the node has promised. For damage in the
-//! log itself, see `startup::running::damaged_log`.
+//! is safe because the log still contains every vote and entry that the node has acknowledged. For
+//! damage in the log itself, see `startup::running::damaged_log`.
 //!
 //! A store that ran out of space is reopened in the same process. After any other disk error the
 //! process exits, because the contents of the disk are then unknown.
@@ -36,8 +36,8 @@ pub(crate) const CACHES_BYTES: u64 = 64 << 20;
 /// last one to its end.
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// How long the log's watermark may lag behind. Writing it after each batch would cost every lone
-/// write a system call on each member.
+/// How long the watermark, which records how far the log is durable, may lag behind. Writing it
+/// after each batch would cost every lone write a system call on each member.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The sizes of a node's caches in bytes.
@@ -215,11 +215,9 @@ pub(crate) fn open_store_with(
 
 /// Whether the log alone can rebuild a store. Reads all its entries.
 pub(crate) fn can_rebuild_from_log(wal: &Wal, store: &Store, identity: &Identity) -> bool {
+    let is_simulated = kv_store::internals::is_driven_by_caller(store);
     // A simulated store has no directory to set aside, and no entry has the keys of a backup.
-    if kv_store::internals::is_driven_by_caller(store)
-        || identity.restored.is_some()
-        || wal.purged().is_some()
-    {
+    if is_simulated || identity.restored.is_some() || wal.purged().is_some() {
         return false;
     }
 

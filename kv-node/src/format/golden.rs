@@ -1,5 +1,8 @@
 //! Compares the encoding of every record with the bytes in `golden/`: whatever was ever written
 //! must remain readable, and its encoding must not change.
+//!
+//! `every!(Enum { variants } samples)` names samples after their variants, and fails if a variant
+//! has none. Samples named "later" have a field that only a later release knows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -156,6 +159,7 @@ fn commands_match_golden_file() {
 #[test]
 fn command_results_match_golden_file() {
     let mut golden = GoldenFile::new("attempt.txt", include_str!("golden/attempt.txt"));
+    // An attempt is the leader's response to a forwarded command.
     for (name, attempt) in samples::attempts() {
         golden.check_frame(&name, &attempt);
     }
@@ -220,6 +224,7 @@ fn metadata_matches_golden_file() {
 fn log_and_store_records_match_golden_file() {
     let mut golden = GoldenFile::new("disk.txt", include_str!("golden/disk.txt"));
     golden.check_frames("Vote", samples::votes());
+    // A `RaftPoint` is the last applied entry with the membership at that point.
     golden.check_frame("RaftPoint", &samples::point(samples::membership()));
     golden.check_frame(
         "RaftPoint later",
@@ -273,6 +278,7 @@ fn identity_and_control_json_matches_golden_file() {
     let mut golden = GoldenFile::new("json.txt", include_str!("golden/json.txt"));
     let member = samples::membership().get_node(&2).unwrap().clone();
     let members = BTreeMap::from([(1, samples::member()), (2, member.clone())]);
+    // A proposal to bootstrap a cluster.
     let ballot = Ballot {
         author: 1,
         cluster_id: 7,
@@ -285,6 +291,7 @@ fn identity_and_control_json_matches_golden_file() {
     identity.cluster_id = Some(7);
     identity.members = members.clone();
     identity.log_created = true;
+    // The random number with which the node claimed the member ID reserved for it.
     identity.claim = 9;
     identity.restored = Some("hash".to_owned());
     golden.check_json("Identity", &identity);
@@ -319,6 +326,7 @@ fn identity_and_control_json_matches_golden_file() {
         member: member.clone(),
         cluster_id: Some(7),
         ballot: Some(ballot),
+        // The lowest author of any ballot that the node has agreed to.
         floor: Some(1),
     };
     let protocols = ProtocolRange {
@@ -426,11 +434,14 @@ fn membership_change_json_matches_golden_file() {
 #[test]
 fn cluster_configs_and_large_copies_match_golden_file() {
     let mut golden = GoldenFile::new("charter.txt", include_str!("golden/charter.txt"));
+    // A lineage is one continuous sequence of revisions, from which a restore forks a new one.
     let parent = Lineage::new(3, 1);
+    let fork_revision = 80;
+    let is_forced = true;
     let cluster_config = ClusterConfig {
         serial: 4,
         incarnation: u64::MAX,
-        history: Some(Lineage::new(5, 90).forked_from(Some(&parent), 80, true)),
+        history: Some(Lineage::new(5, 90).forked_from(Some(&parent), fork_revision, is_forced)),
         archive: Some("s3://bucket/path".to_owned()),
         is_encrypted: true,
         has_stopped_encrypting: false,
@@ -439,6 +450,7 @@ fn cluster_configs_and_large_copies_match_golden_file() {
         is_forcing: true,
         ..ClusterConfig::default()
     };
+    // "Charter" is the name of `ClusterConfig` in the golden files.
     golden.check_json("Charter", &cluster_config);
 
     let cluster_config = Bytes::from_static(br#"{"serial":1}"#);
@@ -459,6 +471,8 @@ fn cluster_configs_and_large_copies_match_golden_file() {
         id: 1,
         revision: 2,
     }));
+    // `Amend` replaces the cluster configuration together with a command. `CopyLarge` replicates
+    // one large revision to a standby cluster.
     for (name, log_command) in [
         (
             "Amend",

@@ -1,4 +1,7 @@
 //! The messages that members exchange for the cluster overview.
+//!
+//! The overview is the status report of the whole cluster, which a member assembles by asking all
+//! others for their state.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +24,7 @@ pub(super) enum Requester {
     /// A member that keeps its log and metrics up to date. It needs no figures about requests,
     /// which cost time to measure.
     Routine,
+    /// A member whose overview a client is reading.
     #[default]
     #[serde(other)]
     Watcher,
@@ -37,17 +41,19 @@ pub(super) struct StateResponse {
     pub(super) reads: BucketCounts,
     /// The clients that have recently sent requests.
     pub(super) usage: Usage,
+    /// The status of the cluster's archive and standby replication.
     /// Empty unless the member leads; `None` before release 0.1.2.
     pub(super) copies: Option<kv_proto::copies::Copies>,
     /// `--compatible-with`.
     pub(super) compatible_with: Option<String>,
+    /// How the member answered the latest request for its vote.
     pub(super) ballot: Option<LastVote>,
     /// Only from the leader: the members as it sees them, and how long they take to answer a
     /// heartbeat.
     pub(super) report: Option<AutopilotReport>,
     pub(super) round_trips_us: BTreeMap<u64, u64>,
     pub(super) events: Vec<Event>,
-    /// `None` before release 0.1.3.
+    /// The member's observations, from which problems are diagnosed; `None` before release 0.1.3.
     pub(super) evidence: Option<Evidence>,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Imports no other layer.
 
+// The macro for deliberate bugs, which the simulation must detect.
 #[macro_use]
 mod planted;
 

@@ -33,6 +33,7 @@ fn env_with_forged_store(history_mib: usize) -> Env {
         std::fs::remove_dir_all(dir).unwrap();
 
         let forged = open_store(dir, cluster_id)?;
+        // An entry is a log index with an optional command.
         let mut entries: Vec<kv_store::Entry> =
             (0..=applied.index).map(|index| (index, None)).collect();
         let puts = values(history_mib)
@@ -118,8 +119,9 @@ async fn diverged_member_raises_alarm_at_startup() {
         at_start: true,
         interval: None,
     };
+    let history_mib = 0;
     assert_corruption_detected(
-        start_with_forged_member(root.path(), 0, CorruptionChecks::OFF, at_start).await,
+        start_with_forged_member(root.path(), history_mib, CorruptionChecks::OFF, at_start).await,
     )
     .await;
 }
@@ -131,8 +133,9 @@ async fn a_difference_is_found_beyond_the_first_slice_of_a_store() {
         at_start: true,
         interval: None,
     };
+    let history_mib = 17;
     assert_corruption_detected(
-        start_with_forged_member(root.path(), 17, CorruptionChecks::OFF, at_start).await,
+        start_with_forged_member(root.path(), history_mib, CorruptionChecks::OFF, at_start).await,
     )
     .await;
 }
@@ -145,8 +148,15 @@ async fn leader_detects_a_diverged_member() {
         at_start: true,
         interval: Some(Duration::from_millis(50)),
     };
+    let history_mib = 0;
     assert_corruption_detected(
-        start_with_forged_member(root.path(), 0, frequent_checks, CorruptionChecks::OFF).await,
+        start_with_forged_member(
+            root.path(),
+            history_mib,
+            frequent_checks,
+            CorruptionChecks::OFF,
+        )
+        .await,
     )
     .await;
 }

@@ -37,6 +37,7 @@ async fn node_applies_a_write_before_acknowledging_it() {
             let grant = LeaseGrant {
                 id,
                 ttl_s: 600,
+                // The leader sets the time.
                 now_ms: 0,
             };
             test_node.execute(Command::LeaseGrant(grant)).await;

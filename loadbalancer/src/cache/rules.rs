@@ -59,6 +59,7 @@ impl Freshness {
         }
 
         let lifetime = lifetime?;
+        // `tokens` yields the comma-separated elements of a header.
         let age = tokens(headers, &AGE)
             .next()
             .and_then(parse_seconds)

@@ -141,7 +141,8 @@ impl HealthChecks {
 /// changes.
 ///
 /// A node reports its ids before its first successful check counts, so nodes of other clusters
-/// never get requests.
+/// never get requests. `cluster` decides which cluster is served, and `is_seed` says whether the
+/// backend's address comes from `--seed`.
 pub(crate) async fn apply_results(
     backend: Arc<Backend>,
     mut results: CheckResults,
@@ -161,6 +162,7 @@ pub(crate) async fn apply_results(
         let is_unresponsive = !check.passed && check.latency >= timing.timeout;
         backend.set_unresponsive(is_unresponsive);
         if is_unresponsive {
+            // Pings the connections of both HTTP/2 pools, and closes those that stay silent.
             backend.http2.probe();
             backend.http2_with_grace.probe();
         }
@@ -188,6 +190,8 @@ pub(crate) async fn apply_results(
                 checks_until_identify = 0;
                 changed.notify_one();
             }
+            // A node is not brought up while it may belong to a clone of the cluster with the same
+            // ids.
             if cluster.should_defer_check(&backend, &check) {
                 continue;
             }

@@ -10,6 +10,9 @@
 //! one backend. An address that comes only from the member list is used after the node there has
 //! reported the member id from the list, so a wrong advertised address does no harm. Only nodes of
 //! one cluster get requests: see [`crate::cluster`].
+//!
+//! A `Seed` is a host and port to resolve, such as a value of `--seed`. An announcement is a leased
+//! key in the store with the address of one instance of a service.
 
 mod names;
 
@@ -414,7 +417,8 @@ impl Discovery {
             .collect();
 
         let names = urls.iter().map(|(_, url)| url.clone()).collect();
-        self.names.resolve(names, &BTreeSet::new()).await;
+        let announced_names = BTreeSet::new();
+        self.names.resolve(names, &announced_names).await;
         for (id, url) in &urls {
             for &addr in self.names.addresses(url).unwrap_or_default() {
                 if is_reachable(addr, on_loopback, &self.config.listen_addrs) {
@@ -604,7 +608,7 @@ impl Discovery {
                 continue;
             }
 
-            // An excluded copy has the same ids as its original, but is another node.
+            // An excluded node of a cloned cluster has its original's ids, but is another node.
             let identity = |BackendEntry { backend, .. }: &BackendEntry| {
                 (
                     backend.member_id(),

@@ -19,6 +19,10 @@
 //! majority serves while faults last. [`sites`] runs several clusters with an archive, and an
 //! operator. [`restores`] empties disks, and replaces them with earlier images. The unit tests in
 //! `scenarios` are scripts about the order of events, on the same machines and network.
+//!
+//! `aimed` has plans with precisely timed faults, each kind for one seed in `AIMED_EVERY`. A
+//! `Drill` is an incident in `sites` with the operator's response. `planted` concerns deliberate
+//! bugs, which the simulation must detect.
 
 mod aimed;
 mod bridge;

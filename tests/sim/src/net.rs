@@ -95,6 +95,7 @@ enum PortKind {
 
 /// The network of a run.
 pub(crate) struct Net {
+    /// A hash of all events, which must be the same in two runs of a seed.
     trace: Arc<Trace>,
     state: Mutex<NetState>,
     /// Notified when links are restored.
@@ -136,6 +137,7 @@ impl Connection {
 
     /// Whether a link fault blocks this connection in one direction.
     fn is_blocked(&self, faults: &NetworkFaults, link: Link) -> bool {
+        // A link is closed if a firewall drops the connections opened in that direction.
         faults.is_closed(self.dial_direction())
             || (*self.blocked_link.lock() == Some(link) && faults.should_drop(link, usize::MAX))
     }
@@ -514,7 +516,9 @@ impl Net {
         let source = connection.from.host;
         let target = connection.to.host;
         self.wait_for_transit(source, target).await;
-        self.transmit(&connection, (source, target), 0).await;
+        let head_bytes = 0;
+        self.transmit(&connection, (source, target), head_bytes)
+            .await;
 
         let ports = {
             let state = self.state.lock();
@@ -559,7 +563,8 @@ impl Net {
         };
 
         self.wait_for_transit(target, source).await;
-        self.transmit(&connection, (target, source), 0).await;
+        self.transmit(&connection, (target, source), head_bytes)
+            .await;
         self.trace.record(&[
             target as u64,
             source as u64,

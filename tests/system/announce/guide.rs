@@ -1,5 +1,7 @@
 //! Runs the example in docs/how-to/announce.md as it is printed there, except for its ports, and
 //! looks at `quorate services`.
+//!
+//! An announcement is a leased key that tells balancers the address of one instance of a service.
 
 use kv_process::child::Signal;
 use quorate_harness::free_ports;
@@ -7,6 +9,7 @@ use serde_json::json;
 
 use super::rig::{AnnounceFixture, url, wait_for_all_instances};
 
+const NODE_COUNT: usize = 1;
 const GUIDE: &str = include_str!("../../../docs/how-to/announce.md");
 
 /// The blocks of code in the section about announcing.
@@ -49,7 +52,7 @@ fn replace_ports(block: &str, instance_ports: [u16; 3], web_port: u16) -> String
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guide_example_scales_to_three_instances() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -100,7 +103,7 @@ async fn guide_example_scales_to_three_instances() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_command_reports_unhealthy_and_invalid_announcements() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
     assert_eq!(

@@ -1,4 +1,6 @@
 //! A store, and the programs that announce themselves in it.
+//!
+//! An announcement is a leased key that tells balancers the address of one instance of a service.
 
 use std::path::{Path, PathBuf};
 
@@ -27,6 +29,7 @@ pub(super) fn url(port: u16) -> String {
 impl AnnounceFixture {
     /// Starts a store. `None` if the test is skipped.
     pub(super) async fn start(node_count: usize) -> Option<AnnounceFixture> {
+        // Sets up a Python virtual environment with the packages that the tests need.
         let python_bin_dir = peers()?;
         let cluster = Launcher::new(node_count).start().await;
         let fixture = AnnounceFixture {

@@ -1,4 +1,7 @@
 //! The visitors of a chaos run find planted bugs, and leave the names of other visitors alone.
+//!
+//! Visitors are simulated users who register names in the web app, the site, while `quorate chaos`
+//! injects faults. `--again` repeats the checks on the saved results of a run.
 
 mod faulty_site;
 
@@ -15,15 +18,15 @@ use super::{ChaosRun, output_dir, run_chaos};
 use crate::demo::{Demo, PORT_COUNT};
 use faulty_site::SiteBug;
 
-/// Runs on a site with these mistakes. Exactly one check must fail for each of the explanations,
+/// Runs on a site with these bugs. Exactly one check must fail for each of the explanations,
 /// also with `--again`.
-fn assert_chaos_detects(mistakes: &'static [SiteBug], explanations: &[&str]) -> ChaosRun {
+fn assert_chaos_detects(bugs: &'static [SiteBug], explanations: &[&str]) -> ChaosRun {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _context = runtime.enter();
     let dir = tempfile::tempdir().unwrap();
     let binary = format!(
         "--binary={}",
-        faulty_site::plant_bugs(dir.path(), mistakes).display()
+        faulty_site::plant_bugs(dir.path(), bugs).display()
     );
 
     let args = [

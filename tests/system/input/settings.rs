@@ -68,6 +68,7 @@ impl TestHost {
     async fn wait_until_ready(&self, node: &mut Process) {
         let url = format!("{}/readyz", self.client_url);
         eventually("the node", || {
+            // Panics if the node has exited.
             node.check();
             async {
                 let response = reqwest::get(&url)

@@ -69,6 +69,7 @@ impl SmallDisks {
             " --user --preserve-credentials"
         };
         let nsenter = format!("nsenter --target={pid} --mount{user_flags}");
+        // Each node's command runs through `nsenter`, so that it sees the mounts.
         for node in &mut cluster.nodes {
             node.program().prefix = nsenter.split(' ').map(str::to_owned).collect();
         }
@@ -89,6 +90,7 @@ impl SmallDisks {
     }
 
     /// Takes the space of each node's reserve, and leaves only enough for its log.
+    /// The reserve is a file that a node sets aside, so that it can free space on a full disk.
     pub(super) fn consume_reserves(&self) {
         for dir in &self.dirs {
             // With so little room, the node does not create its reserve again.

@@ -1,4 +1,8 @@
 //! Tests restores to times between the end of one timeline and the first full backup of the next.
+//!
+//! A timeline is the part of an archive that one cluster wrote. A `Shipper` uploads a leader's
+//! changes, and its `head` is the newest uploaded segment. `complete_archive` lets a new leader
+//! upload everything that is missing.
 
 use kv_archive::{ArchiveError, Point, Shipped, Shipper};
 use kv_core::{Command, Put};
@@ -12,12 +16,15 @@ impl Fixture {
     /// The first cluster has ended at [`OLD_END_REVISION`], and another one has written revisions 2
     /// to 4 before its first upload.
     async fn with_successor() -> Fixture {
-        let mut fixture = Fixture::new(0);
+        let seed = 0;
+        let mut fixture = Fixture::new(seed);
         fixture.complete_archive().await;
         fixture.put_keys(10);
         fixture.complete_archive().await;
 
-        fixture.source = SourceCluster::with_cluster_id(8, 1 << 20);
+        let cluster_id = 8;
+        let read_bytes_max = 1 << 20;
+        fixture.source = SourceCluster::with_cluster_id(cluster_id, read_bytes_max);
         fixture.source.now_ms = SUCCESSOR_START_MS;
         fixture.put_keys(3);
         fixture
@@ -43,6 +50,7 @@ impl Fixture {
     async fn restore_to_time(&self, unix_ms: u64) -> Result<(u32, i64), ArchiveError> {
         let dir = tempfile::tempdir()?;
         let timelines = self.archive.timelines().await?;
+        // The callback ignores progress reports.
         let restore =
             self.archive
                 .restore(&timelines, Point::Time(unix_ms), dir.path(), &|_, _, _| {});

@@ -45,8 +45,8 @@ pub(crate) enum NodeRuntime {
 
 /// A child process and its resources.
 pub(crate) struct LocalNode {
-    /// The number of the node, starting at 1. It determines the addresses. The guest of a demo
-    /// has 0.
+    /// The number of the node, starting at 1. It determines the addresses. A node that the run has
+    /// added to a demo has 0.
     pub(crate) number: u16,
     /// The peer URL, `http://…`.
     pub(crate) peer_url: String,

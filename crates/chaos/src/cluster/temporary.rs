@@ -135,7 +135,8 @@ impl NodeLauncher {
         (1..=self.config.nodes)
             .map(|number| {
                 let mut node = self.new_node(number, Build::Initial)?;
-                self.start(&mut node, &members, false)?;
+                let is_added = false;
+                self.start(&mut node, &members, is_added)?;
                 Ok(node)
             })
             .collect()
@@ -160,7 +161,8 @@ impl NodeLauncher {
             .chain([&*node])
             .filter_map(name_and_peer_url)
             .collect();
-        self.start(node, &members, true)
+        let is_added = true;
+        self.start(node, &members, is_added)
     }
 
     /// From now on drops these packets, each from the first node to the second, and `loss_percent`
@@ -231,6 +233,7 @@ impl NodeLauncher {
             prefix.extend(["nice".to_owned(), format!("-n{}", self.config.nice)]);
         }
         if self.config.software == Software::Etcd {
+            // Makes the kernel kill etcd when this process ends.
             prefix.extend(ENDS_WITH_US.map(str::to_owned));
         }
         let program = Program {

@@ -1,5 +1,8 @@
 //! Checks long histories. After changing a checker, run the ignored test manually to see its time
 //! and memory: `cargo test --release -p quorate-checkers --test it -- --ignored --nocapture large`.
+//!
+//! `run` simulates the clients of a `Plan`, and records their operations as a history. `check` runs
+//! all consistency checkers on it.
 
 use std::time::Instant;
 
@@ -8,15 +11,17 @@ use quorate_checkers::{Settings, check};
 use crate::simulated::{Plan, run};
 
 fn generate_and_check(operations: usize) {
+    let seed = 7;
     let plan = Plan {
         operations,
         clients: 32,
         keys: 64,
+        // The number of sets to which clients add elements that must never be lost.
         sets: operations as u64 / 2_000,
         failed_per_mille: 5,
         unknown_per_mille: 5,
         uses_all_features: false,
-        ..Plan::new(7)
+        ..Plan::new(seed)
     };
 
     let started = Instant::now();

@@ -19,7 +19,8 @@ pub(crate) trait Summary<V>: Default {
     /// Updates the summary after a change below the node.
     fn apply_change(&mut self, change: Self::Change, is_leaf: bool);
 
-    /// Adopts the bounds of a summary that was just computed from the same values.
+    /// Adopts the bounds, such as the first revision with garbage, of a summary that was just
+    /// computed from the same values.
     fn refresh_bounds(&mut self, recomputed: &Self);
 }
 

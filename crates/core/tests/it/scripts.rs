@@ -12,6 +12,8 @@
 //! These requests were not replayed against etcd: `sweep KEYS` (one slice), `restart`, `records`
 //! (lists the content of the store), `now MS` (sets the timestamp of later commands),
 //! `renew LEASES`, `expire LEASES`, and `leases`.
+//!
+//! A sweep deletes the records that a compaction has made obsolete, a slice of keys at a time.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -221,6 +223,7 @@ impl ScriptRunner {
     fn format_leases(&self) -> ScriptResult<String> {
         let mut text = format!("clock {}\n", self.state.clock_ms());
         for id in self.state.leases() {
+            // The lease's TTL and expiry.
             let term = self.state.lease(id).ok_or("it is listed")?;
             write!(text, "{id} ttl={} ends {}", term.ttl_s, term.expires_at_ms)?;
             for key in self.state.lease_keys(id) {

@@ -1,5 +1,8 @@
 //! Replays log entries on a possibly incomplete state, and tracks which results depend on lost or
 //! doubtful data.
+//!
+//! This is a step of a salvage, which makes a backup from the readable parts of a damaged store. It
+//! starts from a `Candidate`: the state according to one copy of the store's index.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -44,6 +47,7 @@ impl StateAccuracy {
 /// The records of the store, and those that the log has added.
 pub(super) struct RecordSources {
     pub(super) reader: SalvageReader,
+    /// A temporary file with the records of replayed entries.
     pub(super) spill: SpillFile,
 }
 
@@ -67,6 +71,7 @@ pub struct Salvage {
     pub(super) state: State,
     pub(super) sources: RecordSources,
     pub(super) report: DamageReport,
+    /// The user and client address that made each revision.
     pub(super) authors: Vec<Authorship>,
     pub(super) accuracy: StateAccuracy,
     /// Keys that may have another value, or exist although they do not here.
@@ -98,6 +103,7 @@ impl Salvage {
             None => Default::default(),
         };
 
+        // `unknown_spans` are ranges of revisions in which writes of unknown keys are missing.
         let accuracy = if report.lacks_metadata {
             StateAccuracy::Unknown
         } else if report.unknown_spans.is_empty() {
@@ -134,6 +140,7 @@ impl Salvage {
     /// Applies the next entry. One that needs a lost value is left out.
     pub fn apply(&mut self, log_command: &LogCommand<'_>) -> Result<()> {
         let command = &*log_command.resolve_command(&self.state);
+        // `split` separates a command from its caller, and `bare` returns it without the caller.
         self.has_seen_user |= matches!(command.split().0, Caller::User { .. });
         // What a standby accepts depends on its revision.
         if self.uncertain_entries > 0 && matches!(command.bare(), Command::Standby(_)) {
@@ -149,6 +156,8 @@ impl Salvage {
             return Ok(());
         };
 
+        // A placeholder stands in for a lease that keys are attached to, but that is lost or has
+        // ended.
         let uses_placeholder_lease = dependencies
             .puts
             .iter()
@@ -180,6 +189,8 @@ impl Salvage {
             self.state.apply(&EmptyValues, command, &mut effects)?
         };
 
+        // Revisions that a standby copies from another cluster bring their authors. For others, the
+        // origin says when and from where the command was sent.
         if let Some(authors) = log_command.copied_authors() {
             let written = previous_revision + 1..=outcome.revision;
             self.authors.extend(
@@ -244,10 +255,13 @@ pub(super) fn visit_live_keys(
     keys: KeyRange<'_>,
     mut visit: impl FnMut(&[u8], Revision),
 ) {
-    state.visit_writes(keys, usize::MAX, i64::MAX, |key, write| {
+    let max_keys = usize::MAX;
+    let through_revision = i64::MAX;
+    state.visit_writes(keys, max_keys, through_revision, |key, write| {
         if write.version > 0 {
             visit(key, write.at);
         }
+        // Skip the key's older writes.
         false
     });
 }

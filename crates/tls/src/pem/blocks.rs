@@ -139,7 +139,7 @@ impl PemFile {
         for line in text.split(['\n', '\r']) {
             reader.read_line(line);
         }
-        reader.close_block(false);
+        reader.close_block(EndMarker::Missing);
 
         // Two nested SEQUENCEs with long lengths, as at the start of a certificate.
         let contains_der = bytes
@@ -159,6 +159,12 @@ struct OpenBlock {
     /// The line at which it begins.
     line: usize,
     text: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EndMarker {
+    Found,
+    Missing,
 }
 
 /// Reads PEM line by line.
@@ -196,7 +202,7 @@ impl PemReader {
             };
             match (marker, &mut self.open_block) {
                 (Some(("BEGIN", label)), _) if !has_text => {
-                    self.close_block(false);
+                    self.close_block(EndMarker::Missing);
                     self.open_block = Some(OpenBlock {
                         kind: BlockKind::from_label(label),
                         line: self.line,
@@ -206,7 +212,7 @@ impl PemReader {
                 (Some(("END", label)), Some(block))
                     if block.kind == BlockKind::from_label(label) =>
                 {
-                    self.close_block(true)
+                    self.close_block(EndMarker::Found)
                 }
                 (_, Some(block)) => block.text.extend(part.chars().filter(|c| !is_blank(*c))),
                 (_, None) => {
@@ -248,7 +254,7 @@ impl PemReader {
     }
 
     /// Ends the block that has begun, if there is one.
-    fn close_block(&mut self, has_end_marker: bool) {
+    fn close_block(&mut self, end_marker: EndMarker) {
         let Some(OpenBlock {
             mut kind,
             line,
@@ -261,7 +267,7 @@ impl PemReader {
         if kind == BlockKind::PrivateKey && text.starts_with("Proc-Type:4,ENCRYPTED") {
             kind = BlockKind::EncryptedKey;
         }
-        let der = if has_end_marker {
+        let der = if end_marker == EndMarker::Found {
             decode_base64(&text)
         } else {
             Err("its END marker is missing or damaged")

@@ -1,4 +1,9 @@
 //! Full disks, disk errors, limits, and closing a log.
+//!
+//! With `caller_driven_options` the log has no thread, and each call of `drive` writes one batch. A
+//! `Workload` sends the same random requests to the log and to a `Model` of its expected contents.
+//! `SimDisk::fork` copies a simulated disk, and `entry` takes a term, an index and a payload. A
+//! durability mark is a record that proves that the batch before it was synced.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -25,12 +30,13 @@ fn open(disk: &SimDisk, options: Options) -> Wal {
 
 #[test]
 fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
+    let seed = 3;
     for copy_on_write in [false, true] {
         let disk = SimDisk::new();
         let mut workload = Workload::new(
             open(&disk, caller_driven_options(SEGMENT_BYTES)),
             Model::default(),
-            3,
+            seed,
         );
         workload.run_requests(10);
 
@@ -56,6 +62,7 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
             "not everything is acknowledged"
         );
         assert!(workload.wal.stats().stalled_for.is_some());
+        // The next segment, which is prepared as the file `spare`, could not be allocated.
         assert!(workload.wal.stats().no_room_ahead);
         let has_spare = disk.contents("spare").is_some();
         assert!(
@@ -136,11 +143,12 @@ fn closing_on_a_full_disk_notifies_the_waiters() {
 
 #[test]
 fn io_error_at_any_operation_fails_the_log_and_keeps_acknowledged_writes() {
+    let seed = 9;
     let baseline = SimDisk::new();
     Workload::new(
         open(&baseline, caller_driven_options(SEGMENT_BYTES)),
         Model::default(),
-        9,
+        seed,
     )
     .run_requests(40);
 
@@ -151,7 +159,7 @@ fn io_error_at_any_operation_fails_the_log_and_keeps_acknowledged_writes() {
         let Ok((wal, _)) = Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)) else {
             continue;
         };
-        let mut workload = Workload::new(wal, Model::default(), 9);
+        let mut workload = Workload::new(wal, Model::default(), seed);
         workload.run_requests(40);
         if workload.wal.stats().failed.is_none() {
             // The error occurred while the log was being closed, or when a spare segment was

@@ -1,4 +1,11 @@
 //! A damaged log is repaired without losing anything that is needed, or it is left alone.
+//!
+//! A `SalvagedLog` is what can still be read of a damaged log. Flipped bits may be corrected in
+//! place; other damage needs a rewrite, which purges the entries that are already applied.
+//!
+//! With `caller_driven_options` the log has no thread, and each call of `drive` writes one batch. A
+//! `Workload` sends the same random requests to the log and to a `Model` of its expected contents.
+//! `SimDisk::fork` copies a simulated disk, and `entry` takes a term, an index and a payload.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -12,6 +19,8 @@ use crate::support::{
 };
 
 const SEGMENT_BYTES: u64 = 12 << 10;
+/// For `plan_rewrite`: no vote is supplied in place of one that may be lost.
+const NO_FALLBACK_VOTE: Option<bytes::Bytes> = None;
 
 fn open(disk: &SimDisk) -> Result<Wal, OpenError> {
     let disk = NewestSegmentTracker(SimDisk::clone(&disk.mount()));
@@ -69,7 +78,7 @@ fn repair_log(
     if log.damage.is_empty() {
         log.write_corrections(disk).expect("corrected");
     } else {
-        log.plan_rewrite(applied, None)?
+        log.plan_rewrite(applied, NO_FALLBACK_VOTE)?
             .run(disk)
             .expect("rewritten");
         if let Some(applied) = applied {
@@ -121,7 +130,8 @@ fn bit_flip_in_a_header_or_short_record_is_corrected() {
 fn corrupt_randomly(disk: &SimDisk, random: &mut SeededRng) {
     let names = segment_names(disk);
     let name = &names[random.next_below(names.len() as u64) as usize];
-    // Without the last durability mark, damage cannot be told from a torn write.
+    // Spare the last record, of 24 bytes, which proves that the others are durable. Without it,
+    // damage cannot be told from a torn write.
     let end = records_end(&disk.contents(name).expect("a segment")) as u64 - 24;
     let offset = random.next_below(end);
 
@@ -194,7 +204,7 @@ fn rewrite_survives_repeated_faults_at_any_operation() {
         let log = read_salvaged(disk);
         log.damage.is_empty()
             || log
-                .plan_rewrite(Some(applied), None)
+                .plan_rewrite(Some(applied), NO_FALLBACK_VOTE)
                 .unwrap()
                 .run(disk)
                 .is_ok()
@@ -234,7 +244,7 @@ fn the_loss_of_the_newest_segment_is_noticed() {
     let log = read_salvaged(&disk);
     assert!(!log.is_end_certain);
     assert_eq!(
-        log.plan_rewrite(log.last, None).err(),
+        log.plan_rewrite(log.last, NO_FALLBACK_VOTE).err(),
         Some(RewriteError::UnknownEnd)
     );
 }
@@ -264,7 +274,9 @@ fn repair_rejects_entries_of_a_divergent_history() {
 
     let applied = Some(Position::new(2, 10));
     assert_eq!(
-        read_salvaged(&disk).plan_rewrite(applied, None).err(),
+        read_salvaged(&disk)
+            .plan_rewrite(applied, NO_FALLBACK_VOTE)
+            .err(),
         Some(RewriteError::DivergentHistory)
     );
 }

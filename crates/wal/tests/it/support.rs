@@ -1,4 +1,8 @@
 //! A simple model of the log in a `BTreeMap`, and random requests that are sent to both.
+//!
+//! With `Drive::Caller` the log has no thread: each call of `drive` writes one batch, and returns
+//! `Driven::Worked` if there was one. The committed mark is an opaque value in which the log's user
+//! saves what is committed; it is written with the next batch.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,10 +56,11 @@ pub(crate) fn entry(term: u64, index: u64, payload: &[u8]) -> Entry {
 
 /// Everything that can be read from a log.
 pub(crate) fn read_all(wal: &Wal) -> io::Result<Vec<Entry>> {
+    let read_bytes_max = 3000;
     let mut entries: Vec<Entry> = Vec::new();
     loop {
         let next = entries.last().map_or(0, |last| last.position.index + 1);
-        let batch = wal.read(next..u64::MAX, 3000)?;
+        let batch = wal.read(next..u64::MAX, read_bytes_max)?;
         if batch.is_empty() {
             return Ok(entries);
         }

@@ -1,4 +1,12 @@
 //! Tests that a log detects the loss of its tail, and never mistakes a crash for such a loss.
+//!
+//! The watermark is a file that records how far the log is durable. It is updated before a vote is
+//! acknowledged, and otherwise within an interval. A `SalvagedLog` is what can still be read of a
+//! damaged log.
+//!
+//! With `caller_driven_options` the log has no thread, and each call of `drive` writes one batch. A
+//! `Workload` sends the same random requests to the log and to a `Model` of its expected contents.
+//! `SimDisk::fork` copies a simulated disk, and `entry` takes a term, an index and a payload.
 
 use std::io::ErrorKind;
 use std::sync::mpsc;
@@ -14,6 +22,9 @@ use crate::support::{
 };
 
 const SEGMENT_BYTES: u64 = 12 << 10;
+/// For `plan_rewrite`: no vote is supplied in place of one that may be lost.
+const NO_FALLBACK_VOTE: Option<bytes::Bytes> = None;
+const SEGMENT_HEADER_BYTES: usize = 4096;
 const WATERMARK_FILE: &str = "watermark";
 const LONG_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -56,7 +67,7 @@ fn zeroed_acknowledged_tail_is_reported_as_damage_and_left_unchanged() {
         workload.run_requests(40);
 
         let (name, end) = log_end(&disk);
-        for offset in (4096..end).step_by(40) {
+        for offset in (SEGMENT_HEADER_BYTES..end).step_by(40) {
             let disk = fork_with_zeroed_tail(&disk, &name, offset);
             let before = disk.contents(&name);
             match open(&disk, Duration::ZERO) {
@@ -96,7 +107,7 @@ fn lost_acknowledged_vote_is_detected_and_cannot_be_repaired() {
     let log = SalvagedLog::read(&disk, caller_driven_options(SEGMENT_BYTES).log_id).unwrap();
     assert!(!log.is_end_certain);
     assert_eq!(
-        log.plan_rewrite(log.last, None).err(),
+        log.plan_rewrite(log.last, NO_FALLBACK_VOTE).err(),
         Some(RewriteError::UnknownEnd)
     );
 }
@@ -135,9 +146,11 @@ fn watermark_covers_the_last_entries_after_close_or_idle_interval() {
 
 #[test]
 fn watermark_is_never_ahead_of_the_log_after_a_fault() {
+    let seed = 1;
     let run_until = |operation, fault| {
         let disk = SimDisk::new();
-        let mut workload = Workload::new(open(&disk, Duration::ZERO).unwrap(), Model::default(), 1);
+        let mut workload =
+            Workload::new(open(&disk, Duration::ZERO).unwrap(), Model::default(), seed);
         disk.fail_at(operation, fault);
         workload.run_requests(60);
         (disk, workload)

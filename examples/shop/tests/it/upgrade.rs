@@ -1,5 +1,9 @@
 //! The shop opens what earlier builds have stored, and continues to sell. tests/fixtures/README.md
 //! describes the data.
+//!
+//! `unpacked` yields a directory with the data of each earlier build, and `recorded` reads the JSON
+//! lines with that build's responses. `difference` finds the first mismatch between two responses,
+//! and ignores additional fields.
 
 use std::fs;
 
@@ -7,6 +11,9 @@ use quorate_harness::fixtures::{demo, difference, recorded, unpacked};
 use serde_json::{Value, json};
 
 use crate::shop::{Customer, Shop, wait_until};
+
+/// For a request without an access token.
+const ANONYMOUS: Option<&Customer> = None;
 
 async fn log_in(shop: &Shop, name: &str) -> Customer {
     shop.log_in(name, &format!("{name}-secret")).await
@@ -60,7 +67,13 @@ async fn check_no_double_charge(shop: &Shop) {
 /// A browser is still logged in, and buys the cart that it has filled. A session that had ended
 /// stays so.
 async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
-    let refresh = |name: &str| shop.post("/refresh", None, json!({"refresh_token": cookies[name]}));
+    let refresh = |name: &str| {
+        shop.post(
+            "/refresh",
+            ANONYMOUS,
+            json!({"refresh_token": cookies[name]}),
+        )
+    };
     assert_eq!(refresh("logged_out").await.unwrap().0, 401);
     let (status, tokens) = refresh("refresh").await.unwrap();
     assert_eq!(status, 200, "{tokens}");
@@ -90,7 +103,7 @@ async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
     let order = wait_until_shipped(shop, &customer, order_id).await;
     let lines = json!([{"product_id": "béret", "quantity": 1}, {"product_id": "silk-scarf", "quantity": 1}]);
     assert_eq!(difference(&lines, &order["products"]), None);
-    shop.poll_until("/products/béret", None, |item| item["quantity"] == 4)
+    shop.poll_until("/products/béret", ANONYMOUS, |item| item["quantity"] == 4)
         .await;
 }
 
@@ -116,7 +129,7 @@ async fn check_staff_can_change_a_price(shop: &Shop, password: &str) {
         .await
         .unwrap();
     assert_eq!(status, 200, "{saved}");
-    shop.poll_until("/products/béret", None, |item| {
+    shop.poll_until("/products/béret", ANONYMOUS, |item| {
         item["price"] == 26.0 && item["quantity"] == 9
     })
     .await;

@@ -1,4 +1,8 @@
 //! Reads a point of an archive that is in the past of a running cluster.
+//!
+//! A lineage is one continuous sequence of revisions, identified by a random ID. A restore or a
+//! forced promotion of a standby forks a new one. A timeline is the part of an archive that one
+//! cluster wrote, and `Reached` is the revision and time at which a restore has ended.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -26,6 +30,8 @@ pub(crate) async fn restore_from_cluster_lineage(
         return restore_point(&archive, &timelines, point, &dir).await;
     }
 
+    // `copies` is the archive and standby status, whose `history` is the ID of the cluster's
+    // lineage.
     let (cluster, copies) = client.cluster_with_copies().await?;
     let cluster_lineage = timelines
         .iter()

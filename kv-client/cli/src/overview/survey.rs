@@ -1,5 +1,9 @@
 //! Asks each endpoint which cluster it belongs to. Only the client can find faults in its list of
 //! endpoints.
+//!
+//! A `Finding` is a problem that `status` reports, and the diagnosis is the list of them. Each
+//! leader draws a random ID for its term, which tells apart clusters that have the same cluster ID.
+//! A standby is a cluster that replicates another one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -143,6 +147,7 @@ impl<'a> EndpointProbe<'a> {
 
     /// Each endpoint gets its own client, because a token is valid in only one cluster.
     fn connect(&self, session: &Session, timeout: Duration) -> Result<Client, Error> {
+        // This kind of client can log in without a leader.
         session.global.connect_for_diagnosis(Config {
             endpoints: vec![self.endpoint.to_owned()],
             request_timeout: session.config.request_timeout.min(timeout),
@@ -183,12 +188,17 @@ impl<'a> EndpointProbe<'a> {
         Ok(())
     }
 
+    /// Records the term in which the endpoint serves a linearizable read.
     async fn read_serving_term(
         &mut self,
         session: &Session,
         timeout: Duration,
     ) -> Result<(), Error> {
-        let members = self.connect(session, timeout)?.member_list(true).await?;
+        let linearizable = true;
+        let members = self
+            .connect(session, timeout)?
+            .member_list(linearizable)
+            .await?;
         if let Some(identity) = &mut self.identity {
             identity.serving_term = members.header.map(|header| header.raft_term);
         }

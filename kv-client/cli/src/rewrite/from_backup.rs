@@ -1,4 +1,7 @@
 //! `revert --from`: reads keys from an archive or a backup.
+//!
+//! An archive has full backups and the changes between them. The keys are collected in a `Spool`,
+//! which moves their values to a temporary file once there are many, and are then imported.
 
 use std::path::Path;
 
@@ -30,12 +33,14 @@ pub(super) async fn build_job(
         return Err(Failure::usage(format!("{location} is a directory"), hint));
     }
 
-    let origin = match (snapshot::open_plain_backup(path, read_flags).await?, to) {
+    // A plain backup is decrypted and unpacked. There is none at the URL of an archive.
+    let source_description = match (snapshot::open_plain_backup(path, read_flags).await?, to) {
         (Some(file), _) => {
             let revision = spool_backup(&open_database(file, path)?, path, &keys, to, &mut spool)?;
             format!("at revision {revision} of the backup")
         }
         (None, Some(to)) => {
+            // Reads from this cluster's own history, its lineage: an archive can hold several.
             let restored =
                 archive::restore_from_cluster_lineage(client, location, read_flags, to).await?;
             for record in restored.records() {
@@ -54,10 +59,11 @@ pub(super) async fn build_job(
     errln!(
         "Read {} {}",
         count(spool.keys().len(), "key"),
-        Plain(origin)
+        Plain(source_description)
     );
     Ok(RewriteJob::Import {
         spool,
+        // Selected keys that the source lacks are deleted.
         pruned: Some(keys),
         is_restore: true,
     })

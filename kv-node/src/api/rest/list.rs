@@ -50,6 +50,7 @@ struct Page {
 }
 
 /// Returns a page.
+/// A `Problem` becomes an error response.
 pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, PARAMETERS)?
         .resolve_revision(session)
@@ -63,10 +64,12 @@ pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Pro
         consistency =
             Consistency::from_serializable(session.node().store().revision() >= position.revision);
     }
+    // With a delimiter, only one level of keys is listed, like the entries of a directory.
     if let Some(delimiter) = &query.delimiter {
         return level::get(session, position, delimiter, &query, consistency).await;
     }
 
+    // Reserves memory for the response, on the account of the client (`source`).
     let mut claim = MemoryClaim::new(
         session.source(),
         &head.headers,

@@ -1,4 +1,8 @@
 //! `POST /v1/undo`, `/v1/revert` and `/v1/import`.
+//!
+//! A rewrite is an undo of one revision, a revert of keys to an earlier revision, or an import. It
+//! is either atomic, or split into parts that are each written as a separate revision. A `Problem`
+//! is an error response.
 
 use axum::{
     Json,
@@ -142,6 +146,8 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
     let revision = query
         .rev
         .ok_or_else(|| bad_query("the query needs revision"))?;
+    // A conflict is a key that has changed since that revision. `Resume` rejects it unless the key
+    // already has the wanted value, which an earlier attempt may have written.
     let on_conflict = match query.rewrite {
         RewriteQuery {
             force: true,
@@ -199,6 +205,7 @@ async fn undo_next_part(
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
+    // Finds the first revision of that rewrite from `from` on, and the one after it.
     let (part, next) = session
         .run_scan(|| mark::next_parts(session.node().store(), revision, from))
         .await?;
@@ -276,7 +283,8 @@ async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Prob
         })
         .await;
     let rewrite = parsed.inspect_err(|problem| {
-        session.audit_context().log("import", None, |line| {
+        let api_error = None;
+        session.audit_context().log("import", api_error, |line| {
             line.outcome = "refused";
             line.error = Some(problem.name());
         });

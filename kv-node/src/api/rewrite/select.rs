@@ -1,5 +1,9 @@
 //! Finds the keys of a rewrite in the index, in order. Reads it at fixed revisions, and holds its
 //! lock only for moments.
+//!
+//! A rewrite is an undo of one revision, a revert of keys to an earlier revision, or an import. It
+//! is either atomic, or split into parts that are each written as a separate revision. An import
+//! that prunes also deletes the selected keys that it does not contain.
 
 use std::{cell::Cell, collections::BTreeSet};
 
@@ -110,11 +114,11 @@ impl CandidateFinder<'_> {
         self.check_revision(revision)
             .and(self.check_revision(revision - 1))?;
 
-        let undo_candidate = |key: &[u8], trail: KeyWrites<'_>| {
+        let undo_candidate = |key: &[u8], writes: KeyWrites<'_>| {
             self.candidate(
                 key,
-                trail,
-                ValueSource::Earlier(trail.value_at(revision - 1)),
+                writes,
+                ValueSource::Earlier(writes.value_at(revision - 1)),
             )
         };
 
@@ -132,9 +136,10 @@ impl CandidateFinder<'_> {
 
         // The records of a revision are not ordered by key, and reading them all for each part
         // would take quadratic time.
-        let pick_written = |key: &[u8], trail: KeyWrites<'_>| {
-            (trail.last_write_through(revision) == revision).then(|| undo_candidate(key, trail))
+        let pick_written = |key: &[u8], writes: KeyWrites<'_>| {
+            (writes.last_write_through(revision) == revision).then(|| undo_candidate(key, writes))
         };
+        // As in etcd, the range from a zero byte to a zero byte has all keys.
         self.scan_range(&[0], &[0], pick_written, |candidate| {
             self.authorize_read(KeyRange::One(&candidate.key))?;
             Ok(self.add(selection, candidate))
@@ -148,6 +153,7 @@ impl CandidateFinder<'_> {
             bytes.set(bytes.get() + key.len() + OPERATION_BYTES);
             bytes.get() <= REWRITE_BYTES_MAX
         };
+        // The smallest limits yield one whole revision, because a revision is never split.
         let limits = HistoryLimits {
             bytes_max: 1,
             records_max: 1,
@@ -180,13 +186,13 @@ impl CandidateFinder<'_> {
         let (start, end) = self.readable_range(keys)?;
         self.check_revision(to)?;
 
-        let pick_relevant = |key: &[u8], trail: KeyWrites<'_>| {
-            let earlier = trail.value_at(to);
-            let current = trail.value_at(self.current_revision);
+        let pick_relevant = |key: &[u8], writes: KeyWrites<'_>| {
+            let earlier = writes.value_at(to);
+            let current = writes.value_at(self.current_revision);
             // An atomic rewrite also depends on the unchanged keys. A rewrite in parts does not.
             let is_relevant = earlier != current || (current.is_some() && self.part.is_none());
             (is_relevant && keys.contains(key))
-                .then(|| self.candidate(key, trail, ValueSource::Earlier(earlier)))
+                .then(|| self.candidate(key, writes, ValueSource::Earlier(earlier)))
         };
         self.scan_range(&start, &end, pick_relevant, |candidate| {
             Ok(self.add(selection, candidate))
@@ -202,8 +208,8 @@ impl CandidateFinder<'_> {
         let import_candidate = |entry: &'r ImportEntry| {
             self.authorize_read(KeyRange::One(&entry.key))?;
             let candidate = self.store.with_state(|state| {
-                let trail = KeyWrites::new(state, &entry.key);
-                self.candidate(&entry.key, trail, ValueSource::Imported(entry))
+                let writes = KeyWrites::new(state, &entry.key);
+                self.candidate(&entry.key, writes, ValueSource::Imported(entry))
             });
             Ok::<_, RewriteError>(candidate)
         };
@@ -211,9 +217,9 @@ impl CandidateFinder<'_> {
         let mut entries = entries.iter().peekable();
         if let Some(keys) = pruned {
             let (start, end) = self.readable_range(keys)?;
-            let pick_existing = |key: &[u8], trail: KeyWrites<'_>| {
-                (trail.value_at(self.current_revision).is_some() && keys.contains(key))
-                    .then(|| self.candidate(key, trail, ValueSource::Pruned))
+            let pick_existing = |key: &[u8], writes: KeyWrites<'_>| {
+                (writes.value_at(self.current_revision).is_some() && keys.contains(key))
+                    .then(|| self.candidate(key, writes, ValueSource::Pruned))
             };
 
             // Merge the existing keys with the imported ones, which are both in order.
@@ -236,13 +242,13 @@ impl CandidateFinder<'_> {
     fn candidate<'r>(
         &self,
         key: &[u8],
-        trail: KeyWrites<'_>,
+        writes: KeyWrites<'_>,
         source: ValueSource<'r>,
     ) -> Candidate<'r> {
         Candidate {
             key: Bytes::copy_from_slice(key),
-            current: trail.value_at(self.current_revision),
-            last_write: trail.last_write_through(self.current_revision),
+            current: writes.value_at(self.current_revision),
+            last_write: writes.last_write_through(self.current_revision),
             source,
         }
     }
@@ -292,9 +298,9 @@ impl CandidateFinder<'_> {
             let mut picked = Vec::new();
             next = self.store.with_state(|state| {
                 let range = KeyRange::new(&first, end);
-                KeyWrites::visit(state, range, KEYS_PER_SLICE, |key, trail| {
+                KeyWrites::visit(state, range, KEYS_PER_SLICE, |key, writes| {
                     if is_in_part(key) {
-                        picked.extend(pick(key, trail));
+                        picked.extend(pick(key, writes));
                     }
                 })
             });

@@ -1,6 +1,10 @@
 //! Carries a call over a WebSocket: the client's messages are the body of the request, and each
 //! piece of the body of the response is a text message. Messages count towards the memory limit for
 //! clients, like those of other requests.
+//!
+//! That memory is a `Room`, a pool that all clients share. `Room::place` reserves bytes in it, and
+//! returns a `Place`. A reservation can be evicted in favour of other clients, which `poll_lost`
+//! reports.
 
 use std::{
     convert::Infallible,
@@ -155,6 +159,7 @@ async fn send(
             let Some(allocation) = memory.place(client, unsent.len()) else {
                 return CloseCode::Again;
             };
+            // Aborts the response if the reservation is evicted.
             ends_with(&allocation);
             message_allocation = Some(allocation);
         }
@@ -171,6 +176,7 @@ async fn send(
                 return CloseCode::Error;
             }
             if let Some(allocation) = allocation {
+                // Records progress, so that the reservation does not count as stalled.
                 allocation.moved();
             }
             kind = Data::Continue;
@@ -272,7 +278,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_incomplete_message_takes_memory_until_others_need_it() {
-        let memory = Room::new(1 << 20, Duration::ZERO);
+        let stall_timeout = Duration::ZERO;
+        let memory = Room::new(1 << 20, stall_timeout);
         let call = WebSocketCall {
             message_bytes_max: 1 << 20,
             handler: Arc::new(|_| std::future::pending().boxed()),
@@ -293,6 +300,7 @@ mod tests {
         let closed = loop {
             // Each of them holds less than the socket.
             let other = memory.place(Ipv4Addr::new(127, 0, 1, others.len() as u8).into(), 1 << 16);
+            // `moves` marks a reservation as in constant use.
             others.push(other.inspect(Place::moves));
             tokio::task::yield_now().await;
             if let Some(message) = client.next().now_or_never() {

@@ -11,6 +11,9 @@
 //!
 //! The messages are JSON inside gRPC, so that nodes pass on fields that only later releases know.
 //! Their headers name no cluster and no node, because a new node knows neither.
+//!
+//! A `Ballot` is a proposal to bootstrap a cluster with certain members. The autopilot is the
+//! leader's task that promotes learners and replaces failed members.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -85,6 +88,7 @@ impl ControlState {
     }
 }
 
+/// Describes this node, and the members that it knows, to a node that is discovering its peers.
 async fn handle_hello(
     control: ControlState,
     request: serde_json::Value,
@@ -129,6 +133,7 @@ async fn handle_member_request(
 
     Ok(match control.members.get() {
         Some(members) => members.admit(request).await,
+        // Raft is not running yet, so there is no leader to refer the caller to.
         None => MemberResponse::Leader(None),
     })
 }

@@ -141,6 +141,7 @@ async fn renew_in_log(
     // The callers' permissions were checked when their requests arrived.
     let command = Command::LeaseRenew(LeaseRenew {
         ids: ids.clone(),
+        // The leader sets the time.
         now_ms: 0,
     });
     let Outcome { result, .. } = proposer

@@ -60,6 +60,7 @@ impl DiskProgress {
             std::mem::replace(&mut self.completed, writes.completed) != writes.completed;
         let waited = self.tick * self.stalled_ticks;
         self.since_long_wait += self.tick;
+        // Counts the consecutive ticks at which work waits and nothing is written.
         self.stalled_ticks = next_streak(self.stalled_ticks, writes.is_pending && !has_written);
         if self.stalled_ticks > 0 {
             return;

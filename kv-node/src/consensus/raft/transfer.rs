@@ -97,7 +97,8 @@ pub(crate) async fn force_transfer(raft: &Raft, network: &Network, target: u64) 
         return;
     }
 
-    let request = TransferLeaderRequest::<TypeConfig>::new(metrics.vote, target, None);
+    let last_log_id = None;
+    let request = TransferLeaderRequest::<TypeConfig>::new(metrics.vote, target, last_log_id);
     if let (Ok(mut client), Ok(payload)) = (
         network.forwarding_client(target, member),
         format::encode(&request),

@@ -1,4 +1,8 @@
 //! Findings about DNS lookups of the members' host names.
+//!
+//! A finding is a problem that the cluster status reports, with its remedy. Its suspects are the
+//! members among which the cause lies. A `LinkEdge` is the result of one member's probes of
+//! another.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -60,6 +64,8 @@ pub(super) fn check_lookup_failures(
     edges: &[LinkEdge<'_>],
     is_target_alive: impl Fn(&LinkEdge<'_>) -> bool,
 ) -> Option<Finding> {
+    // `Foreign`: something other than the target's peer port answers. `Unsure`: there was no probe
+    // yet, or probes have only just begun to fail.
     let has_other_cause = |edge: &LinkEdge<'_>| match edge.link.state {
         LinkState::Faulty(ProbeFault::Refused | ProbeFault::Unreachable | ProbeFault::Foreign) => {
             !is_target_alive(edge)

@@ -1,4 +1,8 @@
 //! Findings about the disks, memory, CPU time and clocks of the members' machines.
+//!
+//! A finding is a problem that the cluster status reports, with its remedy. Its culprits are the
+//! members shown to be at fault; if that is unclear, it lists suspects. A member's `evidence` is
+//! what it has measured, and a `LinkEdge` is the result of one member's probes of another.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,6 +138,7 @@ fn check_clocks(input: &DiagnosisInput<'_>) -> Vec<Finding> {
     let (in_sync, skewed): (Vec<_>, Vec<_>) =
         measured.partition(|edge| offset_ms(edge) <= Some(limits::CLOCK_OFFSET_MS_MAX));
 
+    // Finds out which member of a skewed pair has the wrong clock, if the other pairs show that.
     let blame = LinkBlame::new(input, &in_sync, &skewed);
     let mut groups: BTreeMap<_, Vec<LinkEdge<'_>>> = BTreeMap::new();
     for edge in skewed {

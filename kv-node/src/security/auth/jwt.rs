@@ -1,4 +1,7 @@
 //! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
+//!
+//! A `Bearer` is the user that a token was issued to. `VerifyOnly` is the error of a node that has
+//! no key to sign with.
 
 mod keys;
 
@@ -96,6 +99,7 @@ impl Jwt {
         };
         let key_error = |option, path, error| JwtError::Key {
             option,
+            // Hides a key that was given in place of its path.
             path: pem::shown(path).to_owned(),
             error,
         };
@@ -148,9 +152,10 @@ impl Jwt {
             name: "probe".into(),
             revision: 1,
         };
-        match self.issue(&probe, Duration::ZERO) {
+        let now = Duration::ZERO;
+        match self.issue(&probe, now) {
             Err(VerifyOnly) if self.signing_key.is_none() => Ok(()),
-            Ok(token) if self.verify(token.as_bytes(), Duration::ZERO) == Some(probe) => Ok(()),
+            Ok(token) if self.verify(token.as_bytes(), now) == Some(probe) => Ok(()),
             _ => Err(JwtError::Mismatch),
         }
     }

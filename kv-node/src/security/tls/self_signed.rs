@@ -68,6 +68,7 @@ impl Own {
 
     fn create(&self, cert: &Path, key: &Path) -> io::Result<()> {
         let (certificate, pair) = self.generate().map_err(io::Error::other)?;
+        // Only this user gets access to the directory and the files.
         private::create_dir(cert.parent().unwrap_or(cert))?;
         private::replace(key, pair.serialize_pem().as_bytes())?;
         private::replace(cert, certificate.pem().as_bytes())

@@ -15,6 +15,7 @@ use crate::{
 };
 
 /// Waits until the node is ready, and then lets `service` answer all requests to `port`.
+/// Until then, `admission` answers on that port.
 pub(super) async fn admit_clients_when_ready(
     node: Node,
     client_urls: Vec<String>,
@@ -41,12 +42,15 @@ pub(super) async fn admit_clients_when_ready(
         }
     }
 
+    // From now on, this node votes by the rules of Raft alone, without its extra checks of the
+    // peers' logs.
     inner.peer_logs.mark_caught_up();
+    // An empty cluster whose backup archive has data may have lost its disks, and must not serve.
     if let Some(archive) = &archive {
         empty_cluster::wait_until_safe_to_serve(&node, archive).await;
     }
 
-    // While the gate is closed, it may report calls as unprocessed. So it opens before the port.
+    // Until `admission` is open, it may report calls as unprocessed. So it opens before the port.
     admission.open();
     port.set(service);
     inner.is_serving.send_replace(true);
@@ -73,6 +77,7 @@ fn is_full_member(raft: &Raft, client_urls: &[String]) -> bool {
 
     let must_be_voter = match local_member.role {
         MemberRole::Voter => true,
+        // `Joined` is a founder, or a node started with `--join`, which votes if there is room.
         // A node that has lost its disk replaces the voter that has the same peer URL.
         MemberRole::Joined => membership.voter_ids().any(|voter_id| {
             let voter = membership.get_node(&voter_id);

@@ -1,4 +1,7 @@
 //! Users, roles and passwords.
+//!
+//! `enable_auth` creates the users `root` and `alice`, and returns their tokens. Alice's role `app`
+//! may read and write the keys from `a` to `b`, and read those from `r` to `s`.
 
 use kv_core::{AuthCommand, Command, PasswordHash};
 
@@ -81,6 +84,7 @@ async fn non_admin_can_read_only_own_user_and_roles() {
         .iter()
         .map(|perm| (perm.perm_type, &perm.key[..]))
         .collect();
+    // etcd's permission types: 2 is READWRITE, and 0 is READ.
     assert_eq!(permissions, [(2, &b"a"[..]), (0, &b"r"[..])]);
 
     let users = auth

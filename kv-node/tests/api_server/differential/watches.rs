@@ -1,5 +1,8 @@
 //! Watches during a sequence. Some are created before its first request, others see past events
 //! after its end.
+//!
+//! A sequence is a random list of requests that both Quorate and etcd get, so that their responses
+//! can be compared. `+N` stands for the Nth revision of the sequence.
 
 use std::fmt;
 
@@ -33,7 +36,8 @@ impl fmt::Debug for Watches {
 
 /// Watches that see events as they happen.
 pub(super) fn live() -> impl Strategy<Value = Watches> {
-    watches(create_request(None))
+    let start_revision = None;
+    watches(create_request(start_revision))
 }
 
 /// Watches that see past events.
@@ -75,6 +79,7 @@ fn create_request(start_revision: Option<BoxedStrategy<Value>>) -> BoxedStrategy
     let filters = one_of(&["NOPUT", "NODELETE"])
         .prop_map(|filter| json!([filter]))
         .boxed();
+    // Each field has its name, the probability that `object` includes it, and its values.
     let mut options = vec![
         ("prev_kv", 0.4, just_true()),
         ("filters", 0.2, filters),

@@ -1,5 +1,9 @@
 //! The tables of the page. On a narrow screen each row becomes a block, and its cells show their
 //! `data-label`.
+//!
+//! The page shows the balancer's statistics. A service has a pool for each of its URL paths, and an
+//! instance is a backend in each of those pools; its `worst_backend` is the one in the worst state.
+//! An announcement is the key with which an instance registers its address.
 
 use std::fmt::Write as _;
 
@@ -290,7 +294,8 @@ fn write_instance_row(out: &mut String, instance: &InstanceStats<'_>) {
     write_number_cell(out, "errors", instance.sum(|stats| stats.errors));
     write_number_cell(out, "retries", instance.sum(|stats| stats.retries));
     write_number_cell(out, "ejections", instance.sum(|stats| stats.ejections));
-    write_check_cell(out, backend.last_check.as_ref(), None);
+    let instance_name = None;
+    write_check_cell(out, backend.last_check.as_ref(), instance_name);
     out.push_str("</tr>\n");
 }
 
@@ -321,7 +326,7 @@ pub(super) fn write_paths(out: &mut String, pools: &[&PoolSnapshot]) {
     });
 }
 
-/// One row for each cause.
+/// One row for each reason why announcements, or parts of them, are ignored.
 pub(super) fn write_rejections(out: &mut String, summary: &RejectionSummary) {
     let headings = ["service", "ignored", "key or path", "reason"];
     write_table(out, "rejections", &headings, |out| {

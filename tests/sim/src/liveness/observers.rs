@@ -9,7 +9,7 @@ use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_reques
 use parking_lot::Mutex;
 use quorate_checkers::{
     history::{Keys, Reply, Request},
-    wire::span,
+    wire::span as key_and_range_end,
 };
 use tokio::{
     task::JoinSet,
@@ -21,7 +21,7 @@ use tower::ServiceExt;
 use super::availability::{Observations, REQUEST_INTERVAL, Sample, SampleResponse};
 use crate::{
     net::{FIRST_CLIENT_HOST, Host, Net},
-    wire::call,
+    wire::call as send_request,
 };
 
 /// The host of the observers.
@@ -70,7 +70,7 @@ impl Observers {
                 lease,
                 ttl_s: TTL_S,
             };
-            call(member.transport.clone(), &grant).await?;
+            send_request(member.transport.clone(), &grant).await?;
 
             let key = format!("{PREFIX}{lease}");
             tasks.spawn(
@@ -110,7 +110,7 @@ impl Observers {
             let read = read_request(PREFIX.to_owned());
             // The leader may change during the read.
             let is_wrongly_ready = member.is_probe_ok("/readyz").await
-                && call(member.transport.clone(), &read).await.is_err()
+                && send_request(member.transport.clone(), &read).await.is_err()
                 && member.is_probe_ok("/readyz").await;
             observations.push(Observations {
                 is_wrongly_ready,
@@ -139,7 +139,7 @@ impl MemberObserver {
             let member = self.clone();
             let request = request.clone();
             pending.spawn(async move {
-                let is_ok = call(member.transport, &request).await.is_ok();
+                let is_ok = send_request(member.transport, &request).await.is_ok();
                 samples(&mut member.observations.lock())[number].response = Some(SampleResponse {
                     received_at: Instant::now(),
                     is_ok,
@@ -155,7 +155,8 @@ impl MemberObserver {
         loop {
             let member = self.clone();
             pending.spawn(async move {
-                let renewed = call(member.transport, &Request::LeaseKeepAlive { lease }).await;
+                let renewed =
+                    send_request(member.transport, &Request::LeaseKeepAlive { lease }).await;
                 let is_lost =
                     renewed.is_ok_and(|response| response.reply == Reply::Lease { ttl_s: 0 });
                 member.observations.lock().has_lost_lease |= is_lost;
@@ -165,7 +166,7 @@ impl MemberObserver {
     }
 
     async fn open_watch(&self) -> Result<Streaming<pb::WatchResponse>, Status> {
-        let (key, range_end) = span(&Keys::Prefix(PREFIX.to_owned()));
+        let (key, range_end) = key_and_range_end(&Keys::Prefix(PREFIX.to_owned()));
         let create = pb::WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -229,7 +230,7 @@ async fn write_large_values(members: Vec<MemberObserver>) {
     for member in members.into_iter().cycle() {
         sleep(LARGE_WRITE_INTERVAL).await;
         pending.spawn(async move {
-            call(
+            send_request(
                 member.transport,
                 &put_request("large".to_owned(), LARGE_VALUE_BYTES),
             )

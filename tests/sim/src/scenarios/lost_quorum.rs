@@ -11,21 +11,26 @@ use tonic::{Status, Streaming};
 
 use super::{RunningNode, TestCluster, World, cluster::read_body, simulate, stop_all};
 
+/// The index of the node that clients call.
+const FIRST_NODE: usize = 0;
+
 /// Headers by which a node recognizes a generic gRPC client, and etcd's client for Go.
 const GRPC_CLIENT: (&str, &str) = ("user-agent", "grpc-python/1.60");
 const GO_CLIENT: (&str, &str) = ("client-api-version", "3.5.0");
 
 /// Cuts off the first node, and waits until it has noticed.
 async fn isolate_first_node(cluster: &TestCluster) {
-    cluster.cut(|from, to| from == 0 || to == 0);
+    cluster.cut(|from, to| from == FIRST_NODE || to == FIRST_NODE);
     sleep(Duration::from_secs(5)).await;
 }
 
 async fn start_cluster(world: &World) -> (TestCluster, Vec<RunningNode>) {
-    let cluster =
-        TestCluster::new(world, 3, 3).with_flags("--election-timeout=1000 --request-timeout=5000");
+    let node_count = 3;
+    let initial_member_count = 3;
+    let cluster = TestCluster::new(world, node_count, initial_member_count)
+        .with_flags("--election-timeout=1000 --request-timeout=5000");
     let nodes = cluster.bootstrap().await;
-    cluster.wait_until_ready(0).await;
+    cluster.wait_until_ready(FIRST_NODE).await;
     (cluster, nodes)
 }
 
@@ -48,7 +53,7 @@ async fn call(cluster: &TestCluster, method: &str, headers: &[(&str, &str)]) -> 
     }
 
     let started_at = Instant::now();
-    let response = cluster.send(0, request, message).await;
+    let response = cluster.send(FIRST_NODE, request, message).await;
     let error =
         Status::from_header_map(response.headers()).map(|status| status.message().to_owned());
     (
@@ -78,7 +83,9 @@ async fn watch(
             .insert(*name, value.parse().unwrap());
     }
 
-    let responses = WatchClient::new(cluster.client(0)).watch(requests).await;
+    let responses = WatchClient::new(cluster.client(FIRST_NODE))
+        .watch(requests)
+        .await;
     let mut responses = responses.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
     responses
@@ -180,9 +187,14 @@ fn requests_that_wait_succeed_once_the_leader_is_back() {
             sleep(Duration::from_secs(3)).await;
             cluster.heal();
         };
-        let json = cluster.send(0, Request::post("/v3/kv/put"), br#"{"key": "Yg=="}"#);
+        let json = cluster.send(
+            FIRST_NODE,
+            Request::post("/v3/kv/put"),
+            br#"{"key": "Yg=="}"#,
+        );
         let renewal = Request::post("/v3/lease/keepalive");
-        let renewal = async { read_body(cluster.send(0, renewal, br#"{"ID": "7"}"#).await).await };
+        let renewal =
+            async { read_body(cluster.send(FIRST_NODE, renewal, br#"{"ID": "7"}"#).await).await };
         let (put, read, json, renewal, ()) = tokio::join!(
             call(&cluster, "Put", &[GRPC_CLIENT]),
             call(&cluster, "Range", &[GO_CLIENT]),
@@ -203,7 +215,7 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
         let (cluster, mut nodes) = start_cluster(world).await;
         isolate_first_node(&cluster).await;
         nodes.remove(0).kill().await;
-        nodes.push(cluster.start(0).await);
+        nodes.push(cluster.start(FIRST_NODE).await);
         sleep(Duration::from_secs(5)).await;
 
         for (timeout, expected_tenths) in [("5S", 10), ("54500m", 18)] {
@@ -219,7 +231,11 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
             sleep(Duration::from_secs(20)).await;
             cluster.heal();
         };
-        let json = cluster.send(0, Request::post("/v3/kv/put"), br#"{"key": "Yg=="}"#);
+        let json = cluster.send(
+            FIRST_NODE,
+            Request::post("/v3/kv/put"),
+            br#"{"key": "Yg=="}"#,
+        );
         let (put, json, ()) = tokio::join!(call(&cluster, "Put", &[GRPC_CLIENT]), json, heal);
         assert_eq!((&*put.0, json.status().as_u16()), ("", 200));
         stop_all(nodes).await;
@@ -232,7 +248,7 @@ fn a_watch_that_requires_no_leader_outlasts_the_outage() {
         let (cluster, nodes) = start_cluster(world).await;
         let mut responses = watch(&cluster, "key", &[]).await;
 
-        cluster.cut(|_, _| true);
+        cluster.cut(|_from, _to| true);
         sleep(Duration::from_secs(30)).await;
         cluster.heal();
 
@@ -249,7 +265,7 @@ fn watch_that_requires_a_leader_ends_after_the_same_delay_as_in_etcd() {
         let mut responses = watch(&cluster, "key", &[GO_CLIENT, ("hasleader", "true")]).await;
 
         let started_at = Instant::now();
-        cluster.cut(|_, _| true);
+        cluster.cut(|_from, _to| true);
         while responses
             .message()
             .await

@@ -1,5 +1,8 @@
 //! A follower that asks for a read index confirms the leader itself, but only if the two are a
 //! quorum.
+//!
+//! The follower does so with a term ack: it sends its current term in the header
+//! `quorate-witness-term`, which the leader counts like a response to a heartbeat.
 
 use kv_proto::peer::{ReadIndexRequest, peer_client::PeerClient};
 
@@ -8,13 +11,16 @@ use super::{TestCluster, simulate, stop_all, wait_for_leader};
 #[test]
 fn follower_term_ack_confirms_leader_of_three_without_heartbeats() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 3).with_flags("--election-timeout=1500");
+        let node_count = 3;
+        let initial_member_count = 3;
+        let cluster = TestCluster::new(world, node_count, initial_member_count)
+            .with_flags("--election-timeout=1500");
         let nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
         let leader = wait_for_leader(&nodes).await;
 
         // The leader never hears of a later term, and no heartbeat is answered.
-        cluster.cut(|_, _| true);
+        cluster.cut(|_from, _to| true);
         let identity = nodes[leader].node.identity();
         let term = nodes[leader].node.term();
         let client = PeerClient::new(nodes[leader].running.peers());

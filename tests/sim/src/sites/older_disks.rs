@@ -1,5 +1,9 @@
 //! The drill in which all disks of the primary are rolled back, so that the standby has writes that
 //! the primary lacks.
+//!
+//! A drill is a simulated incident with the operator's response. The `World` holds the state of the
+//! run, and each `Site` is one cluster: the primary, or the standby that replicates it. A lineage
+//! is one continuous sequence of revisions, identified by a random ID.
 
 use kv_core::Command;
 
@@ -55,6 +59,7 @@ impl World {
         let copied_revision = self.wait_for_catch_up(self.standby()).await?;
 
         primary.kill();
+        // The writes that this site acknowledges are now expected to be lost.
         primary.is_abandoned.set(true);
         primary.has_clients.set(false);
         for (machine, image) in primary.machines.borrow_mut().iter_mut().zip(images) {
@@ -71,7 +76,7 @@ impl World {
         let write_heartbeat = async || site.execute(Command::Put(put("heartbeat", "v"))).await;
         while wait_for("a write", write_heartbeat).await?.revision < revision + 20 {}
         self.compact(site).await;
-        // Backups contain compacted revisions until they are swept.
+        // Backups contain compacted revisions until the store has deleted their records.
         self.sleep_random_ms(5_000..6_000).await;
         site.has_clients.set(true);
         Ok(())

@@ -1,4 +1,7 @@
 //! Empty input and unset variables destroy nothing silently, and the printed undo command works.
+//!
+//! `./kv` and `./etcdctl` are this project's client under two names. `assert_failure` checks the
+//! exit code and standard error, so with code 0 it expects a success with a warning.
 
 use quorate_harness::Execute;
 

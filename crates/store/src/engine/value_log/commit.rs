@@ -1,5 +1,9 @@
 //! Commits pending writes: syncs the value files, then makes one batch durable in the manifest, and
 //! writes it to the index.
+//!
+//! The index, a sled database, maps each key to a slot: the location of its value, or a small value
+//! itself. The manifest is a second copy, from which the index can be rebuilt, and a checkpoint
+//! builds a new manifest. The digest is a hash of all entries of the index.
 
 use super::{EngineError, ValueLog, checkpoint, writer_state::WriterState};
 use crate::engine::{Batch, guard::to_sync_error};

@@ -3,6 +3,9 @@
 //! If a transfer is interrupted, the received part is kept for [`RESUME_WINDOW`] in a separate
 //! generation of the store, unless another transfer starts. It is not used until it is complete,
 //! and does not survive a restart.
+//!
+//! A generation is a complete set of the store's files. An `Install` writes a new one, chunk by
+//! chunk, and deletes it if it is dropped unfinished.
 
 use std::{
     sync::{Arc, Weak},
