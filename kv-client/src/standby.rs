@@ -1,5 +1,8 @@
 //! Calls for standbys, which copy another cluster until they are promoted. `quorate migrate` and
 //! nodes use them.
+//!
+//! The history of a cluster here means the ID and ancestry of its sequence of revisions. A fence is
+//! a change that stops the writes of a primary, so that its standby can take over.
 
 use bytes::Bytes;
 use http::Method;

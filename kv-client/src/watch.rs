@@ -73,6 +73,7 @@ pub enum WatchItem {
 pub struct Watch {
     client: Client,
     create_request: WatchCreateRequest,
+    /// Tracks the revision to resume from, and joins the fragments of a response.
     cursor: Cursor,
     created_revision: i64,
     /// Whether progress that was not requested is an item.
@@ -382,8 +383,9 @@ async fn open_stream_on_channel(
     let mut service =
         WatchClient::with_origin(channel, origin.clone()).max_decoding_message_size(usize::MAX);
     // With this, a member that loses its leader ends the watch, instead of going silent.
+    let needs_leader = true;
     let mut responses = service
-        .watch(request_with_leader_check(outgoing, true))
+        .watch(request_with_leader_check(outgoing, needs_leader))
         .await?
         .into_inner();
 

@@ -1,5 +1,9 @@
 //! Clusters of nodes in this process, with real logs, stores and sockets: how nodes create and join
 //! a cluster, and return to it. The root package's tests cover killed processes.
+//!
+//! A `Machine` is the data directory and the addresses of one node. `static_bootstrap` corresponds
+//! to `--initial-cluster`, and `dynamic_bootstrap(machines, n)` to `--join` with
+//! `--bootstrap-expect=n`. `Node::checks` returns the conditions for readiness.
 
 mod auth;
 mod autopilot;

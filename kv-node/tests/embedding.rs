@@ -1,4 +1,4 @@
-//! A node inside another program, started only through released functions.
+//! A node inside another program, started only through the published API.
 
 use kv_node::{Env, Running, run_node};
 
@@ -20,6 +20,7 @@ async fn embedded_node_runs_with_open_and_start_or_with_run_node() {
     drop(node);
 
     let mut value = String::new();
+    // `run_node` stops the node when this future completes.
     let read = async {
         wait_until_ready(address).await;
         value = reqwest::get(&url).await.unwrap().text().await.unwrap();

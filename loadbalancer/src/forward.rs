@@ -6,6 +6,10 @@
 //! ([`crate::resend`]), is also retried once after its backend has died or frozen, but never after
 //! a timeout. Retries need the whole request body in memory. If no node can serve a call of etcd's
 //! API, it waits for one ([`hold`]).
+//!
+//! A backend is frozen if it keeps its connections open but misses its health checks. A
+//! `BackendLease` is a slot for one request at a backend. `ProxyError::Full` means that there is no
+//! free slot, and `ProxyError::Broken` that the connection broke after the request was sent.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -96,7 +100,11 @@ type AttemptResult = Result<Option<Response<ProxyBody>>, ProxyError>;
 struct Delivery<'a> {
     pool: &'a Pool,
     picker: BackendPicker<'a>,
+    /// Counts the request towards its client's share of the pool's limit.
     share: Option<ShareGuard>,
+    /// The request, and what all its attempts have in common: `replay` keeps the body for retries,
+    /// `hold` is set if the request may wait for a node, and `end_streams` is cancelled when the
+    /// balancer stops waiting for requests that may never finish.
     attempt: Attempt<'a>,
     last_attempt: &'a mut Option<LastAttempt>,
     /// The error to report if no further attempt succeeds.
@@ -172,6 +180,8 @@ impl Delivery<'_> {
         let backend = lease.backend();
         let end_streams = self.attempt.end_streams;
         // Pings detect a frozen node on the connections of gRPC.
+        // Otherwise missed health checks do, if the backend is concurrent: it answers them during
+        // slow requests.
         let may_abandon =
             self.may_execute_again() && !self.attempt.is_grpc && backend.is_concurrent();
 
@@ -305,6 +315,7 @@ fn into_client_response(
     lease: BackendLease,
     share: Option<ShareGuard>,
 ) -> Response<ProxyBody> {
+    // There will be no retry, so the buffered request body can be freed.
     attempt.replay.commit();
 
     let backend = lease.backend();

@@ -1,5 +1,9 @@
 //! Opens data directories, standbys and backups of earlier builds. Clients must get the same
 //! responses as from those builds. tests/fixtures/README.md describes the data.
+//!
+//! `unpacked` extracts the named fixture archive of each earlier build in turn, and `recorded`
+//! reads the responses that were saved with it. A standby here is the target of a migration, which
+//! copies etcd until the cutover. The oracle is a real etcd.
 
 mod failover;
 mod forks;

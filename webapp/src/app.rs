@@ -1,4 +1,8 @@
 //! The state shared by all requests, and the operations shared by the pages and the API.
+//!
+//! The `Registry` reads and writes names in the store. A `Submission` is one submission of a name
+//! with all its retries, of which an earlier one may have stored the name. A `Problem` says why a
+//! request failed.
 
 use crate::clock::Clock;
 use crate::entry::{Entry, StoredEntry};
@@ -88,6 +92,7 @@ impl App {
         );
 
         let mut outcome = self.registry.register(&name, &stored).await;
+        // A store that rejects writes or is full may still show the result of an earlier attempt.
         if submission.may_be_stored
             && matches!(
                 outcome,

@@ -1,4 +1,7 @@
 //! The pages over a real listener, used without JavaScript.
+//!
+//! `TestApp::submit` registers a name through the form, and `register` through the JSON API.
+//! `FakeStore::take_range_sizes` returns the number of keys of each range read since its last call.
 
 use crate::common::store::FakeStore;
 use crate::common::{TestApp, header, read_text};

@@ -1,4 +1,11 @@
 //! The full backups of a timeline.
+//!
+//! A timeline is the part of an archive that one cluster wrote. Besides full backups, it has
+//! numbered segments with the changes; the newest is its `Head`. A span is a run of segments
+//! without a gap. A lineage identifies one continuous sequence of revisions; a restore or a forced
+//! promotion begins a new one.
+//!
+//! A `BackupInfo` is stored with a hash, which `seal` appends and `unseal` verifies.
 
 use std::{fs::File, io::BufWriter, path::Path};
 
@@ -47,7 +54,7 @@ pub struct BackupInfo {
     /// The cluster's lineage, as a fallback if the timeline's segments cannot be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lineage: Option<Lineage>,
-    /// Hashes of the members' peer URLs, see `practice_restore`.
+    /// Hashes of the members' peer URLs, which tell a cluster's successor from a practice restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) peers: Vec<String>,
     /// What is wrong with the backup's object, as far as a listing shows.
@@ -95,7 +102,8 @@ impl Archive {
         let prefix = format!("{timeline:04}/backup");
         let mut backups = Vec::new();
         let mut problems = Vec::new();
-        let objects = self.list(&prefix, "0").await?;
+        let start_after = "0";
+        let objects = self.list(&prefix, start_after).await?;
 
         for object in &objects {
             let name = format!(

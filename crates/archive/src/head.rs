@@ -1,4 +1,7 @@
 //! The head of a timeline: its newest segment.
+//!
+//! A timeline is the part of an archive that one cluster wrote. It stores the cluster's changes in
+//! a sequence of objects, the segments.
 
 use crate::Header;
 
@@ -6,7 +9,7 @@ use crate::Header;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Head {
-    /// The timeline.
+    /// The number of the timeline.
     pub timeline: u32,
     /// The header of the newest segment.
     pub header: Header,

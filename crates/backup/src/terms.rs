@@ -3,6 +3,9 @@
 //! A cluster whose disks were rolled back keeps its lineage and reuses revisions, and a compaction
 //! erases the writes that would show the difference. The random IDs that leaders draw for their
 //! terms still show it.
+//!
+//! The lineage is the ID of a cluster's sequence of revisions. `Evidence` says whether a comparison
+//! confirms or contradicts that two logs belong to the same sequence.
 
 use kv_core::internals::Evidence;
 use serde::{Deserialize, Serialize};

@@ -4,6 +4,10 @@
 //! after a planned promotion. A restore or a forced promotion begins a new one, because the old one
 //! may continue elsewhere. Cluster IDs cannot tell histories apart: they follow from the flags, so
 //! a cluster that starts again with empty disks has the same one.
+//!
+//! The primary is the cluster that accepts writes, and a standby replicates it. A promotion makes
+//! the standby the primary: a planned one first stops the old primary's writes with a *fence*, and
+//! a forced one proceeds without the old primary.
 
 use serde::{Deserialize, Serialize};
 

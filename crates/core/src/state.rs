@@ -1,4 +1,7 @@
 //! The in-memory state, and queries that it can answer alone.
+//!
+//! A record is a put or a deletion of a key. A compaction only makes old records unreachable; a
+//! later sweep removes them.
 
 use crate::alarm::Alarms;
 use crate::index::KeyIndex;
@@ -16,6 +19,7 @@ pub struct State {
     pub(crate) auth: Auth,
     pub(crate) leases: LeaseTable,
     pub(crate) alarms: Alarms,
+    /// The cluster that this one copies, while this one is a standby.
     pub(crate) source: Option<Source>,
 }
 

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use crate::intervals::DeletedKeys;
 use crate::{Command, DeleteRange, Error, LeaseGrant, LeaseTerm, NESTING_MAX, Op, Put, Range, Txn};
 
-/// How deeply transactions can be nested within the outermost one. The caller takes up one of the
-/// levels that can be decoded.
+/// How deeply transactions can be nested within the outermost one. The `Command::As` around it
+/// takes up one of the levels that can be decoded.
 const TXN_DEPTH_MAX: usize = NESTING_MAX - 1;
 
 /// Limits of a request.
@@ -45,6 +45,7 @@ impl Command {
             | Command::LeaseExpire(_)
             | Command::Alarm(_)
             | Command::Standby(_) => Ok(()),
+            // `As` wraps a command with its caller, and `bare` unwraps it.
             Command::As { .. } => self.bare().validate(limits),
         }
     }

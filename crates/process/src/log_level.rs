@@ -5,7 +5,7 @@
 
 use tracing::level_filters::LevelFilter;
 
-use crate::settings::clean;
+use crate::settings::clean as trim_and_unquote;
 
 /// The former and the current path of a module within its crate.
 type ModuleMove = (&'static str, &'static str);
@@ -82,9 +82,9 @@ pub fn normalize(input: &str, default: LevelFilter, warn: &mut dyn FnMut(String)
     let mut directives = Vec::new();
     let mut has_level = false;
     let mut has_modules = false;
-    for text in clean(input)
+    for text in trim_and_unquote(input)
         .split(',')
-        .map(clean)
+        .map(trim_and_unquote)
         .filter(|text| !text.is_empty())
     {
         if let Some(level) = canonical_level(text) {
@@ -92,11 +92,12 @@ pub fn normalize(input: &str, default: LevelFilter, warn: &mut dyn FnMut(String)
             directives.push(level);
         } else if let Some((module, module_level)) = text.split_once('=') {
             has_modules = true;
-            let module_level =
-                canonical_level(clean(module_level)).unwrap_or_else(|| module_level.to_owned());
-            directives.push(format!("{}={module_level}", clean(module)));
+            let module_level = canonical_level(trim_and_unquote(module_level))
+                .unwrap_or_else(|| module_level.to_owned());
+            directives.push(format!("{}={module_level}", trim_and_unquote(module)));
             directives.extend(
-                moved_module_paths(clean(module)).map(|module| format!("{module}={module_level}")),
+                moved_module_paths(trim_and_unquote(module))
+                    .map(|module| format!("{module}={module_level}")),
             );
         } else {
             if !text.contains(['_', ':']) {

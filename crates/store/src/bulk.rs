@@ -3,6 +3,9 @@
 //! Values are stored in revision order, with dozens of small ones per frame. Reading them in key
 //! order would cost a system call and the decompression of a whole frame for each, so they are read
 //! ahead in storage order, as far as memory allows.
+//!
+//! A frame is the unit of compression within a block of records. `LiveGeneration` is the store's
+//! current data: its engine (the storage on disk), and a queue of records not yet written to it.
 
 use kv_core::{Error, KeyValue, Revision};
 
@@ -47,7 +50,8 @@ fn read_uncached(
     put_revision: Revision,
     read_revision: i64,
 ) -> Result<KeyValue, ReadError> {
-    match live.read_value(put_revision, false) {
+    let should_cache = false;
+    match live.read_value(put_revision, should_cache) {
         Ok(Some(kv)) => Ok(kv),
         Ok(None) if live.core.read().state.compacted() > read_revision => {
             Err(Error::Compacted.into())

@@ -4,6 +4,9 @@
 //! Encoded keys have the same order as the enum. A value is returned only if its CRC32C matches.
 //! The CRC also covers the key, so a value under the wrong key is detected. `record`, `block` and
 //! `meta` define the payloads.
+//!
+//! The engine is the ordered key-value storage below the store. A record is a put or a deletion,
+//! and a sweep removes the records that a compaction has made unreachable.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::Revision;
@@ -13,7 +16,7 @@ use kv_core::Revision;
 pub(crate) enum Layout {
     /// All values except the blocks of format 4.
     Plain = 2,
-    /// The blocks of format 4, see `block`.
+    /// The blocks of format 4, which consist of separately compressed frames, see `block`.
     Frames = 3,
 }
 
@@ -23,19 +26,19 @@ pub(crate) const ENVELOPE_BYTES: usize = 1 + 4;
 /// Every key that the store writes. The order of the variants is the order on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key<'a> {
-    /// The applied point and related data, see `meta`.
+    /// The last applied log entry and related data, see `meta`.
     Meta,
-    /// A dictionary, see `compression`.
+    /// A compression dictionary, see `compression`.
     Dictionary(u32),
     /// A part of a copy of the index, see `saved_index`.
     IndexPart { copy: u64, part: u32 },
     /// Revisions that were swept after the index was saved, with the first of them.
     Dropped(Revision),
-    /// The authors of a group of revisions, see `authors`.
+    /// Who wrote each of a group of revisions, see `authors`.
     Authors(u64),
     /// A piece of the second copy of a dictionary, see `compression::replicas`.
     DictionaryPiece { number: u32, piece: u32 },
-    /// What has been erased, see `erase_state`.
+    /// How far compacted values have been erased from the files, see `erase_state`.
     Erasure,
     /// A metadata entry, with its key from kv-core.
     Metadata(&'a [u8]),

@@ -1,6 +1,10 @@
 //! What a store of format 4 contains must stay readable. `golden/format-4` has the pairs of its
 //! engine after [`write_golden_history`]: blocks with and without a dictionary, a saved index, and
 //! what was swept and written since. It never changes.
+//!
+//! The engine is the ordered key-value storage below the store. Sweeping removes compacted records
+//! from it. With `Drive::Caller`, the store has no writer thread, and `Store::drive` writes the
+//! applied entries to the engine.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -64,7 +68,8 @@ fn write_golden_history(store: &Store) {
 fn golden_store_of_format_4_opens_with_all_its_data() {
     let dir = SimDir::new();
     let mut batch = Batch::default();
-    for pair in pieces(include_bytes!("golden/format-4")).chunks(2) {
+    let keys_and_values = pieces(include_bytes!("golden/format-4"));
+    for pair in keys_and_values.chunks(2) {
         batch.put(Bytes::from_static(pair[0]), Bytes::from_static(pair[1]));
     }
     let engine = dir.engine(FIRST_GENERATION.generation);
@@ -78,7 +83,8 @@ fn golden_store_of_format_4_opens_with_all_its_data() {
         6,
         "every kind of key"
     );
-    let contents = load(&*engine, 0, LoadMode::Quick).unwrap();
+    let durable_index = 0;
+    let contents = load(&*engine, durable_index, LoadMode::Quick).unwrap();
     assert!(
         contents.meta.saved_index.is_some(),
         "the saved index is used"

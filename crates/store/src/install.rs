@@ -1,5 +1,12 @@
 //! Installs a snapshot: writes it to a new generation, verifies it, then switches to that
 //! generation.
+//!
+//! A generation is one complete copy of the store's data, with its own engine (key-value storage).
+//! It keeps records (puts and deletions) in blocks of separately compressed frames. A packed
+//! snapshot carries those frames and their dictionaries as they are.
+//!
+//! To seal a value is to add its checksum. A tally is a count and a sum that reveal missing or
+//! extra entries. The authors say who wrote each revision.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -579,6 +586,7 @@ impl Install {
         self.batch.put(Key::Meta.to_bytes(), meta.encode());
         self.flush_batch()?;
 
+        // With the index saved, the next start spends no time on replaying records.
         contents.replay_ns = 0;
         Ok(self.engine.sync()?)
     }

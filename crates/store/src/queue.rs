@@ -7,6 +7,10 @@
 //!
 //! An applier waits while more than [`QUEUED_BYTES_MAX`] are queued. If the disk is full then, or
 //! the engine has failed, it gets an error and nothing is applied.
+//!
+//! The engine is the key-value storage on disk. Its meta record holds the last applied log entry
+//! (`AppliedPoint`) and the revisions. The saved index is a copy of the key index that shortens a
+//! start. A sweep removes compacted records. An `Authorship` says who wrote a revision, and when.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,8 @@
 //! Iterates over an engine's keys and blocks without stopping at unreadable values.
+//!
+//! The engine is the ordered key-value storage below the store. `Engine::lengths` visits its keys
+//! with the lengths of their values, without reading the values. A block holds neighbouring records
+//! (puts and deletions) under the revision of the first one.
 
 use std::ops::{Bound, Range};
 

@@ -59,11 +59,12 @@ impl Span {
 
         let mut parent_context = opentelemetry::Context::new();
         if let Some(Context { trace, span, flags }) = parent {
+            let is_remote = true;
             let remote = SpanContext::new(
                 trace.into(),
                 span.into(),
                 TraceFlags::new(flags),
-                true,
+                is_remote,
                 state(),
             );
             parent_context = parent_context.with_remote_span_context(remote);

@@ -164,6 +164,7 @@ async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
         let writes = writes
             .iter()
             .map(|kind| (format!("shop/{kind}/"), Type::Readwrite));
+        // The keys with which the instances of a service tell balancers their addresses.
         let announcements = (format!("services/{name}/"), Type::Readwrite);
         add_role(store, name, reads.chain(writes).chain([announcements]))
     });
@@ -231,7 +232,8 @@ async fn reserve_paths(store: &Client) -> Result<(), DocumentError> {
         .map(|(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths })));
     // All at once, or else `/` would take the paths of the others for a moment.
     let changes = puts.collect::<Result<_, _>>()?;
-    store.change_if(Vec::new(), changes).await?;
+    let no_conditions = Vec::new();
+    store.change_if(no_conditions, changes).await?;
     Ok(())
 }
 

@@ -102,7 +102,8 @@ impl Session {
             file.display()
         );
         if !is_standard_output(file) {
-            print(kv_process::plain::plain(line) + "\n")?;
+            let escaped_line = kv_process::plain::plain(line);
+            print(escaped_line + "\n")?;
         }
         Ok(Exit::Ok)
     }
@@ -152,6 +153,7 @@ fn replace_file(file: &Path, text: &str) -> io::Result<()> {
         }
         temp_file => temp_file?,
     };
+    // `ignore_refusal` tolerates a mount that does not allow changing permissions.
     let written =
         kv_process::private::ignore_refusal(temp_file.set_permissions(existing.permissions()))
             .and_then(|()| temp_file.write_all(text.as_bytes()));

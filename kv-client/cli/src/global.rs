@@ -18,8 +18,10 @@ use kv_client::{Client, Config, Credentials, Error};
 
 /// All global flags. A new one is a field here, because [`GlobalArgs`] is released and cannot grow.
 #[derive(Clone, Debug, clap::Args)]
+// `output_alias::add` adds `-o` and `--output` as aliases of `--write-out`.
 #[command(mut_args = output_alias::add)]
 pub struct Global {
+    // The flags whose struct is part of the published Rust API.
     #[command(flatten)]
     pub(crate) released: GlobalArgs,
     /// Print keys, values and IDs in hexadecimal

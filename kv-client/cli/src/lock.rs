@@ -5,7 +5,7 @@ use std::fs::File;
 use std::os::unix::ffi::OsStringExt;
 
 use bytes::Bytes;
-use kv_process::{errln, output::closed};
+use kv_process::{errln, output::closed as stdout_closed};
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::commands::{CommandResult, Session};
@@ -65,7 +65,7 @@ impl Session {
         let lock = tokio::select! {
             lock = self.client.lock(&lease, &args.name) => lock?,
             () = interrupts.next() => return revoke_on_interrupt(lease).await,
-            () = closed(), if args.command.is_empty() => return revoke_on_closed_output(lease).await,
+            () = stdout_closed(), if args.command.is_empty() => return revoke_on_closed_output(lease).await,
         };
 
         let result = match Program::from_words(&args.command) {
@@ -93,6 +93,7 @@ impl Session {
         let exit = result?;
         match (unlock_result, exit) {
             // The command has run, and only its own exit code says whether it was successful.
+            // `Plain` escapes control characters.
             (Err(error), Exit::Program(_)) => errln!(
                 "others may have to wait until the lease ends: {}",
                 kv_process::plain::Plain(error)
@@ -112,7 +113,7 @@ impl Session {
         let leadership = tokio::select! {
             leadership = self.client.campaign(&lease, &args.name, proposal.clone()) => leadership?,
             () = interrupts.next() => return revoke_on_interrupt(lease).await,
-            () = closed() => return revoke_on_closed_output(lease).await,
+            () = stdout_closed() => return revoke_on_closed_output(lease).await,
         };
 
         let result = match self.show_owner_key(leadership.key(), true).await {
@@ -132,7 +133,7 @@ impl Session {
         loop {
             let leader = tokio::select! {
                 leader = observer.next() => leader?,
-                () = closed() => return Ok(Exit::Ok),
+                () = stdout_closed() => return Ok(Exit::Ok),
             };
 
             let response = RangeResponse {
@@ -176,7 +177,7 @@ impl Session {
 async fn hold_until_interrupted(lease: &Lease, interrupts: &mut Interrupts) -> CommandResult {
     tokio::select! {
         () = interrupts.next() => Ok(Exit::Ok),
-        () = closed() => Ok(Exit::Ok),
+        () = stdout_closed() => Ok(Exit::Ok),
         loss = lease.lost() => Err(Error::LeaseLost(loss).into()),
     }
 }

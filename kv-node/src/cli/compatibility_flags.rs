@@ -1,6 +1,6 @@
 //! `--compatible-with`, which restricts a node to the formats that an earlier release can read.
 
-use kv_process::settings::clean;
+use kv_process::settings::clean as trim_and_unquote;
 
 use super::ConfigError;
 use crate::{
@@ -26,12 +26,14 @@ impl CompatibilityFlags {
         let text = self
             .compatible_with
             .as_deref()
-            .map(clean)
+            .map(trim_and_unquote)
             .filter(|text| !text.is_empty())?;
         Some(text.strip_prefix('v').unwrap_or(text))
     }
 
     /// The newest formats that the node may use.
+    /// `copies` has the flags for the archive and for standby replication; its `upstream` is
+    /// `--standby-of`.
     pub(super) fn formats(&self, copies: &CopyOptions) -> Result<Formats, ConfigError> {
         let Some(release) = self.release() else {
             return Ok(Formats::NEWEST);

@@ -8,6 +8,9 @@
 //! also contain `fixtures/` (with `--auto-tls`), `revisions.json` (with auto-compaction),
 //! `revisions.unarchived` (with an archive), `tokens.used` (with simple tokens), `store.reserve`
 //! (when little space is free) and `last-error.json` (after a disk error).
+//!
+//! The `allowance` is memory that is exempt from the quota. The `reserve` is disk space that is set
+//! aside, because freeing space takes some.
 
 pub(crate) mod allowance;
 pub(crate) mod identity;

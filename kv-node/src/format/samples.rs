@@ -96,6 +96,7 @@ pub(crate) fn commands() -> NamedSamples<Command> {
             alarm: Alarm {
                 member_id: 3,
                 kind,
+                // Raised automatically, not by a client.
                 by_itself: true,
             },
             raise: false,
@@ -106,6 +107,7 @@ pub(crate) fn commands() -> NamedSamples<Command> {
         name: "alice".into(),
         revision: 3,
     }]);
+    // `As` wraps a command with its caller.
     let caller_commands = without_names(callers)
         .into_iter()
         .map(|caller| Command::As {
@@ -146,6 +148,7 @@ pub(crate) fn commands() -> NamedSamples<Command> {
     } commands)
 }
 
+/// The cluster that a standby replicates.
 pub(crate) const SOURCE: Source = Source {
     cluster_id: 5,
     backup_revision: 9,
@@ -456,6 +459,7 @@ pub(crate) fn member() -> Member {
         peer_urls: vec!["http://a:2380".to_owned()],
         client_urls: vec!["http://a:2379".to_owned()],
         role: MemberRole::Voter,
+        // The random ID of the data directory whose node has taken this member.
         claim: 7,
         ..Member::default()
     }
@@ -492,6 +496,7 @@ pub(crate) fn membership_with_unknown_field() -> Membership<u64, Member> {
         .nodes()
         .map(|(id, member)| (*id, member.clone()))
         .collect();
+    // `later` keeps the fields that this release does not know.
     for member in members
         .values_mut()
         .filter(|member| member.role == MemberRole::Voter)
@@ -503,7 +508,7 @@ pub(crate) fn membership_with_unknown_field() -> Membership<u64, Member> {
     Membership::new(membership.get_joint_config().clone(), members).expect("all voters have nodes")
 }
 
-/// The applied point of a store.
+/// What a store keeps of Raft's state: the last applied entry, and the membership.
 pub(crate) fn point(membership: Membership<u64, Member>) -> RaftPoint {
     RaftPoint {
         cluster_config: bytes::Bytes::new(),
@@ -593,15 +598,15 @@ pub(crate) fn vote_requests() -> [VoteRequest<TypeConfig>; 2] {
 /// Responses to vote requests.
 pub(crate) fn vote_responses() -> [VoteResponse<TypeConfig>; 2] {
     let [vote, leader] = votes();
-    [
-        VoteResponse::new(vote, Some(LOG_ID()), true),
-        VoteResponse::new(leader, None, false),
-    ]
+    let granted = VoteResponse::new(vote, Some(LOG_ID()), true);
+    let rejected = VoteResponse::new(leader, None, false);
+    [granted, rejected]
 }
 
 /// A request to transfer leadership.
 pub(crate) fn transfer_request() -> TransferLeaderRequest<TypeConfig> {
-    TransferLeaderRequest::new(votes()[1], 2, Some(LOG_ID()))
+    let new_leader = 2;
+    TransferLeaderRequest::new(votes()[1], new_leader, Some(LOG_ID()))
 }
 
 /// Responses to a leader transfer request.

@@ -1,4 +1,12 @@
 //! Reads and amends the cluster's [`ClusterConfig`].
+//!
+//! The configuration is replicated, and holds the archive, encryption and standby settings, and the
+//! lineage (the field `history`). A lineage identifies one continuous sequence of revisions; a
+//! restore or a forced promotion begins a new one. A forced promotion also skips to a later
+//! `Epoch`, a range of revisions.
+//!
+//! A standby is a cluster that replicates another one, its `Source`. A fence stops the writes of a
+//! primary by giving it a source. `LogCommand::Copy` carries a standby change without an amendment.
 
 use std::time::Duration;
 
@@ -48,6 +56,8 @@ impl AppliedClusterConfig {
         change: impl FnOnce(&mut ClusterConfig),
     ) -> Amendment {
         let mut cluster_config = ClusterConfig::clone(self);
+        // `serial` counts the amendments. The first one draws the incarnation, a random ID by which
+        // an archive recognizes its writer.
         if cluster_config.serial == 0 {
             cluster_config.incarnation = rand::random();
         }
@@ -65,7 +75,8 @@ impl AppliedClusterConfig {
     /// since this cluster configuration.
     pub(crate) fn prepare_fence(&self, role: Role, fence: Command) -> Amendment {
         self.prepare_amendment(Some(fence), |cluster_config| {
-            // Clear the fields that remain from the cluster's last promotion.
+            // Clear the fields that remain from the cluster's last promotion: whether it was being
+            // forced, and the revision to fall back to while a full backup was copied.
             if role == Role::Primary {
                 cluster_config.is_forcing = false;
                 cluster_config.fallback = None;
@@ -181,12 +192,16 @@ impl Node {
 
         let revision = self.store().revision();
         let new_lineage = Lineage::new(self.lineage_id().unwrap_or_else(rand::random), revision);
+        let is_forced = false;
         let lineage = match &self.inner.restored_from {
             Some(ParentHistory {
                 lineage: Some(parent),
                 revision,
-            }) => new_lineage.forked_from(Some(parent), *revision, false),
-            _ if self.is_descendant() => new_lineage.forked_from(None, revision, false),
+            }) => new_lineage.forked_from(Some(parent), *revision, is_forced),
+            _ if self.is_descendant() => {
+                let unknown_parent = None;
+                new_lineage.forked_from(unknown_parent, revision, is_forced)
+            }
             _ => new_lineage,
         };
 

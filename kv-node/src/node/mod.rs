@@ -3,6 +3,10 @@
 //!
 //! May import `cluster` and the layers below it.
 //!
+//! The archive holds full backups and the changes between them. A standby is a cluster that
+//! replicates another one. A lineage identifies one continuous sequence of revisions; a restore or
+//! a forced promotion begins a new one.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | this one | [`Node`] |
@@ -109,6 +113,7 @@ pub(crate) struct NodeInner {
     pub(crate) lease_ttl_s_min: i64,
     pub(crate) leadership: Leadership,
     pub(crate) leader_contact: LeaderContact,
+    /// What the other members report about their logs, to detect conflicting histories.
     pub(crate) peer_logs: PeerLogs,
     pub(crate) raft: Raft,
     pub(crate) wal: Wal,
@@ -126,7 +131,9 @@ pub(crate) struct NodeInner {
     pub(crate) read_index: ReadIndex,
     pub(crate) clock: ClusterClock,
     pub(crate) renewer: LeaseRenewer,
+    /// Asks the leader about leases.
     pub(crate) lease_route: LeaseRouter,
+    /// Which releases the other members run.
     pub(crate) releases: VersionTracker,
     /// `--compatible-with`.
     pub(crate) compatible_with: Option<String>,
@@ -134,6 +141,7 @@ pub(crate) struct NodeInner {
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
     pub(crate) audit: Option<AuditLog>,
+    /// The latest status of the archiver and of standby replication.
     pub(crate) copy_reports: change_stream::CopyReports,
     /// What the cluster is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
@@ -147,6 +155,7 @@ pub(crate) struct NodeInner {
     /// Whether the node was started with `--standby-of`.
     pub(crate) has_upstream: bool,
     pub(crate) started_at: Instant,
+    /// For how long the log and the store have made no progress.
     pub(crate) progress: Arc<Mutex<LocalProgress>>,
     pub(crate) background: TaskTracker,
     pub(crate) stop: CancellationToken,
@@ -154,6 +163,7 @@ pub(crate) struct NodeInner {
     pub(crate) rejection: watch::Sender<Option<JoinRejection>>,
     /// Why the node should start again, such as to replace its store.
     pub(crate) restart_reason: OnceLock<String>,
+    /// The last disk error.
     pub(crate) last_error: LastError,
 }
 
@@ -178,7 +188,8 @@ impl Node {
         command: Command,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let command = self.attach_origin(command, Caller::Node, String::new());
+        let no_address = String::new();
+        let command = self.attach_origin(command, Caller::Node, no_address);
         self.propose_with_origin(&command, deadline).await
     }
 
@@ -521,6 +532,7 @@ impl Node {
         change: Change,
         deadline: Instant,
     ) -> Result<Changed, ChangeError> {
+        // `ask` sends the change to the leader.
         let changed = self.inner.membership.ask(change, deadline).await?;
 
         let is_still_member = changed
@@ -650,7 +662,8 @@ impl Node {
 
     /// Why the store or the log has to be opened again.
     fn storage_failure(&self) -> Option<String> {
-        match self.store().trouble() {
+        let write_fault = self.store().trouble();
+        match write_fault {
             Some(StoreFault::NoSpace { .. }) | None => {
                 let log = self.wal().stats().failed;
                 log.or_else(|| self.inner.restart_reason.get().cloned())

@@ -51,7 +51,10 @@ impl Node {
                 return Ok(());
             }
 
-            let amendment = current_config.prepare_amendment(None, |config| {
+            // An amendment is a log entry that changes the cluster configuration by
+            // compare-and-set.
+            let no_command = None;
+            let amendment = current_config.prepare_amendment(no_command, |config| {
                 config.token_salt = Some(Secret(rand::random()))
             });
             match self

@@ -6,6 +6,9 @@
 //! they are, and combines the responses. Otherwise, members probe their links, and ask each other
 //! only now and then.
 //!
+//! The diagnosis derives findings (problems with their remedies) from the responses. The timeline
+//! is the list of recent events that operators see.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | `local_status`, `evidence` | what this node says about itself, its links and its machine |
@@ -64,7 +67,7 @@ pub(crate) use trace::WriteTimes;
 
 /// The call for the state of a member.
 const STATE_RPC: &str = "state";
-/// The call for the stages of a log entry.
+/// The call for how long ago a log entry was appended, synced, committed and applied.
 const STAGES_RPC: &str = "stages";
 /// The call that transfers leadership, for the leader.
 const TRANSFER_RPC: &str = "lead";
@@ -101,6 +104,7 @@ struct OverviewInner {
     client: ControlClient,
     environment: NodeEnvironment,
     links: LinkMonitor,
+    /// This node's samples of the last hour.
     trend: Mutex<Trend>,
     collector: ReportCollector,
     largest_prefixes: usage::PrefixSizeCache,
@@ -151,6 +155,7 @@ impl Overview {
     }
 }
 
+/// `requester` tells a poll for a watching operator from a periodic one, which needs less.
 async fn handle_state(
     overview: Overview,
     requester: Option<Requester>,

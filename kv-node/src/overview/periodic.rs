@@ -3,6 +3,10 @@
 //!
 //! Polling all members is the expensive part, so a node does it only once a minute, unless its own
 //! state shows a fault.
+//!
+//! `Overview` collects each member's observations of itself and its links (its evidence). The
+//! diagnosis derives findings from them: problems with a code, a remedy, and the members that cause
+//! them (the culprits).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +47,9 @@ impl Overview {
 
     async fn publish_findings(&self) {
         for code in Code::ALL {
-            metrics::set_finding(code.name(), "", false);
+            let no_culprit = "";
+            let is_active = false;
+            metrics::set_finding(code.name(), no_culprit, is_active);
         }
 
         let mut poll_state = PollState::default();
@@ -62,6 +68,7 @@ impl Overview {
             let local_state = self.sample_local_state();
             let is_due = polled_at.is_none_or(|at: Instant| at.elapsed() >= POLL_INTERVAL);
             if is_due || !published.is_empty() || self.has_symptoms(&poll_state, local_state) {
+                // A routine poll omits the request statistics, which cost time to measure.
                 self.poll_members(&mut poll_state, Requester::Routine).await;
                 published.update(&merge(&self.poll_results_with_report(&poll_state).await));
                 polled_at = Some(Instant::now());
@@ -69,7 +76,8 @@ impl Overview {
         }
     }
 
-    /// Updates the trend and the certificate metrics, and returns the state of this node.
+    /// Updates the trend (the samples of the last hour) and the certificate metrics, and returns
+    /// the state of this node.
     fn sample_local_state(&self) -> StateResponse {
         let sample = self.take_sample();
         let local_state = self.basic_state(&sample);
@@ -123,7 +131,8 @@ impl PublishedFindings {
             .filter(|key| !current.contains_key(key))
         {
             tracing::info!(code = code.name(), culprit, "a finding is resolved");
-            metrics::set_finding(code.name(), culprit, false);
+            let is_active = false;
+            metrics::set_finding(code.name(), culprit, is_active);
         }
         self.confirmed.retain(|key| current.contains_key(key));
 
@@ -132,7 +141,8 @@ impl PublishedFindings {
             if previously_seen.contains(&key) {
                 let (code, culprit) = &key;
                 log_finding(culprit, finding);
-                metrics::set_finding(code.name(), culprit, true);
+                let is_active = true;
+                metrics::set_finding(code.name(), culprit, is_active);
                 self.confirmed.insert(key);
             } else if !self.confirmed.contains(&key) {
                 self.unconfirmed.insert(key);

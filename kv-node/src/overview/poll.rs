@@ -1,4 +1,8 @@
 //! Polls all members for their state.
+//!
+//! `Overview` builds the cluster status for operators from the responses. A response's `evidence`
+//! is what the member has observed, and its `usage` lists the busiest clients and prefixes.
+//! `Requester` says whether the poll is for a watching operator or periodic.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -156,6 +160,7 @@ impl Overview {
             .call::<StateResponse>(&url, STATE_RPC, &requester, timeout);
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(mut response)) if self.is_from_member(&response, id) => {
+                // Releases 0.1.1 and 0.1.2 report their version as 0.1.0.
                 releases::correct_version(&mut response);
                 PollOutcome::Responded(id, Box::new(response))
             }
@@ -187,7 +192,8 @@ impl Overview {
             .collect()
     }
 
-    /// The responses, with the leader's report also if that runs an earlier release.
+    /// The responses, with the leader's report on the health of the members. A leader of an earlier
+    /// release is asked for it separately.
     pub(super) async fn poll_results_with_report(&self, poll_state: &PollState) -> PollResults {
         let mut results = self.poll_results(poll_state);
         if !results.has_report() && self.0.node.leader().is_some() {

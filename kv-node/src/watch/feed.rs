@@ -1,4 +1,8 @@
 //! The watches of one stream, and their next notifications.
+//!
+//! The node's `Hub` publishes each applied revision. A *live* watch is in the hub's registry, and
+//! gets its events through the feed's inbox, a queue that is closed when it overflows. A *lagging*
+//! watch reads the history until it has caught up.
 
 use std::{
     collections::{BTreeMap, HashMap},

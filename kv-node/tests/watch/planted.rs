@@ -1,5 +1,7 @@
 //! Checks that the property test of watches finds the known mistakes in watches (tests/planted).
 //! Each mistake is enabled in a separate process.
+//!
+//! A mistake is a deliberate bug in the product's code, which is inactive until `plant` enables it.
 
 use std::{env, process::Command};
 

@@ -3,6 +3,9 @@
 //!
 //! Caching takes most of the load of a popular page off its service. Nothing is revalidated, and
 //! nothing stale is sent.
+//!
+//! A cached response is called a page. A `Recording` collects the body of a page while it is passed
+//! on to the client.
 
 mod page;
 mod recording;
@@ -40,6 +43,7 @@ pub(crate) struct CacheSlot<'a> {
     cache: &'a Cache,
     lookup: CacheLookup<'a>,
     address: Address<'a>,
+    /// The cache's count of invalidations when the request began, to detect later ones.
     version_at_request: Version,
     /// Whether the pages of the address are removed when this is dropped. That includes a write
     /// whose client has left.
@@ -145,6 +149,7 @@ impl CacheSlot<'_> {
 
     /// Records that the service has not answered.
     pub(crate) fn handle_error(mut self, error: ProxyError) {
+        // Only after these errors may the service have executed the request.
         self.invalidates_on_drop &= matches!(
             error,
             ProxyError::Broken | ProxyError::Timeout | ProxyError::BadBody

@@ -1,4 +1,8 @@
 //! Failing backends: whether requests are retried, and what the client is told.
+//!
+//! A `Fixture` is a running balancer. It finds its storage nodes (`Kind::Node`) by resolving the
+//! name `nodes`, and its web apps (`Kind::Web`) by resolving `apps`. An echo backend responds with
+//! its name and the request body. An ejected backend is avoided for a while after failures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -182,7 +186,8 @@ async fn a_write_whose_connection_broke_is_not_sent_twice() {
     }
 
     assert_eq!((unknown, good.request_count()), (5, 5));
-    assert_eq!(fixture.pool(Kind::Node).broken, 5);
+    let counted_as_unknown = fixture.pool(Kind::Node).broken;
+    assert_eq!(counted_as_unknown, 5);
     assert!(broken.load(SeqCst) > 0);
 }
 
@@ -671,7 +676,12 @@ async fn a_connection_that_takes_no_more_requests_is_replaced() {
                         respond.send_reset(h2::Reason::REFUSED_STREAM);
                         continue;
                     }
-                    open_streams.push(respond.send_response(Response::new(()), false).unwrap());
+                    let end_of_stream = false;
+                    open_streams.push(
+                        respond
+                            .send_response(Response::new(()), end_of_stream)
+                            .unwrap(),
+                    );
                     connection.graceful_shutdown();
                 }
             });

@@ -1,4 +1,7 @@
 //! Injects the faults of a plan.
+//!
+//! A plan describes one simulated run. Weather is the delay and packet loss of the network. The
+//! `Verdict` collects violations, and is told which removals and rollbacks to expect.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +24,7 @@ use crate::{
 const NEXT_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A crash that is aimed at a step of a membership change waits for one no longer than this.
 const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Enough time for a leader to store an entry and to send it, in a plan with aimed faults.
+/// Enough time for a leader to store an entry and to send it, before it is made to crash.
 const APPEND_DELAY: Duration = Duration::from_millis(15);
 /// Enough time for a node to start, and to ask the others about its disk.
 const ROLLBACK_DETECTION_DELAY: Duration = Duration::from_secs(5);
@@ -55,14 +58,14 @@ impl FaultInjector {
             }
             Fault::PowerCut {
                 nodes,
-                chance,
+                chance: torn_writes_seed,
                 after_write,
                 ..
             } => {
                 if after_write {
                     self.wait_for_next_write().await;
                 }
-                self.crash_and_restart(&nodes, CrashKind::Power(chance), duration)
+                self.crash_and_restart(&nodes, CrashKind::Power(torn_writes_seed), duration)
                     .await;
             }
             Fault::Restart { node, .. } => {
@@ -111,6 +114,7 @@ impl FaultInjector {
                 self.disconnect_follower(follower, both_ways, duration)
                     .await
             }
+            // A membership change during which the leader crashes.
             Fault::CrashedChange {
                 change,
                 blows: crashes,
@@ -142,7 +146,7 @@ impl FaultInjector {
         nodes
             .filter(|(_, node)| {
                 node.led()
-                    .is_some_and(|(_, id)| id == node.identity().member_id)
+                    .is_some_and(|(_term, leader_id)| leader_id == node.identity().member_id)
             })
             .max_by_key(|(_, node)| node.term())
     }
@@ -188,6 +192,7 @@ impl FaultInjector {
             let mut links = Vec::new();
             for peer in hosts.into_iter().filter(|host| *host != leader) {
                 links.push((peer, leader));
+                // `is_sent` says whether the membership entry may reach the followers.
                 if !crash.is_sent {
                     links.push((leader, peer));
                 }

@@ -1,5 +1,9 @@
 //! One run: a cluster, clients and the faults of the plan. After the faults have ended, everything
 //! must recover.
+//!
+//! In a plan, `weather` is the delay and packet loss of the network, `tenants` are clients with
+//! leases and locks, and `operators` are clients that import, undo and revert keys (rewrites). The
+//! `Verdict` collects violations. The standby is a second cluster that replicates the first.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -168,7 +172,8 @@ impl Run {
             shutdown.cancel();
             while watchers.join_next().await.is_some() {}
             checker.abort();
-            invariants.check(true).await;
+            let is_last = true;
+            invariants.check(is_last).await;
         }
 
         let history = std::mem::take(&mut *self.history.lock());
@@ -197,11 +202,11 @@ impl Run {
     /// The latest term with a leader.
     async fn latest_term(&self) -> u64 {
         let cluster = self.cluster.lock().await;
-        let leaderships = cluster
+        let terms_and_leaders = cluster
             .iter()
             .filter_map(Machine::node)
             .filter_map(|node| node.led());
-        leaderships.map(|(term, _)| term).max().unwrap_or(0)
+        terms_and_leaders.map(|(term, _)| term).max().unwrap_or(0)
     }
 
     /// Runs the load and the faults.

@@ -2,6 +2,10 @@
 //!
 //! cargo builds the program of a package along with the tests only if the package has a test in
 //! this folder.
+//!
+//! The check compares a library's public API with the listings that were recorded for earlier
+//! releases. An entry is one line of a listing. A shape is an entry with all members of an
+//! exhaustive type, or the required ones of a trait.
 
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]
@@ -52,6 +56,7 @@ fn entries(source: &str) -> Entries {
     list_with_rustdoc(source, items::list_items).unwrap()
 }
 
+/// If it is not, the calling test is reported as skipped, with `cure` as the advice.
 fn is_rustdoc_format_supported() -> bool {
     let need = Need {
         what: "a format of rustdoc that public-api reads",

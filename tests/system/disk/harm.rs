@@ -1,4 +1,8 @@
 //! The kinds of file corruption, and the records that each may destroy.
+//!
+//! The `Ledger` has the expected contents of the store. Its values are random, so their first bytes
+//! locate them in a file. A `DirImage` is a copy of a directory in memory. The kind of a file is
+//! its path with `N` in place of each number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

@@ -1,5 +1,9 @@
 //! Fails one file operation, and another during the recovery. No data may be lost, and restarts
 //! must be enough to recover.
+//!
+//! A sweep repeats this for all points of a phase. A `Phase` is an activity of a node, such as its
+//! start or a compaction. A `Point` is a fault at the nth operation of one kind on one kind of
+//! file. The `Whole` outcomes mean that all nodes serve all data in the end.
 
 use std::time::Duration;
 
@@ -28,7 +32,9 @@ pub(super) async fn discover_fault_points(
     let sweep_cluster = &mut fixture.sweep_cluster;
     let disk = sweep_cluster.disks[phase.faulty_nodes(sweep_cluster)[0]].clone();
 
-    disk.fail_at(&Point::new(Fault::Io, "*", "*", 0));
+    // Operations count from 1, so this only lists them.
+    let nth = 0;
+    disk.fail_at(&Point::new(Fault::Io, "*", "*", nth));
     phase.run(sweep_cluster).await?;
     sleep(GRACE_PERIOD).await;
     sweep_cluster.kill(&sweep_cluster.all_nodes());
@@ -127,6 +133,7 @@ async fn run_with_fault(
         disk.fail_at(point);
     }
 
+    // `hit` returns the operation that a disk has made fail, if any.
     let failed_operation = || disks.iter().find_map(FaultyDisk::hit);
     let wait_for_fault = async || {
         while failed_operation().is_none() {
@@ -158,7 +165,8 @@ async fn check_after_error(sweep_cluster: &mut SweepCluster) -> CaseResult {
 
     let check = async {
         sweep_cluster.wait_until_ready().await?;
-        sweep_cluster.write(22).await?;
+        let write_count = 22;
+        sweep_cluster.write(write_count).await?;
         sweep_cluster.find_mismatch().await
     };
     match Box::pin(check).await {

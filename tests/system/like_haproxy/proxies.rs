@@ -50,8 +50,9 @@ impl TestEnv {
             return None;
         }
 
+        let virtualenv_bin = peers()?;
         Some(TestEnv {
-            python: peers()?.join("python"),
+            python: virtualenv_bin.join("python"),
             haproxy: haproxy?,
             dir: tempfile::tempdir().unwrap(),
         })
@@ -115,7 +116,8 @@ impl<'a> Proxies<'a> {
         std::fs::write(&file, config).unwrap();
         let args = vec!["-f".into(), file.display().to_string()];
         let haproxy_process = Process::start_program(&env.haproxy, "haproxy", dir, args);
-        let members = client.member_list(true).await.unwrap().members;
+        let linearizable = true;
+        let members = client.member_list(linearizable).await.unwrap().members;
         let balancer_process = start_balancer(dir, &members[0].client_ur_ls[0], balancer_port);
 
         wait_until_listening(haproxy_port).await;

@@ -1,4 +1,7 @@
 //! Follows the runbook QuorateOutOfSpace on disks that are really full.
+//!
+//! The reserve is a file with which a node sets disk space aside. The node releases it when the
+//! disk is full, because freeing space takes some.
 
 use quorate_harness::{Cluster, DEADLINE, Launcher, eventually, put_request};
 
@@ -131,6 +134,7 @@ async fn follow_the_runbook(node_count: usize, consumer: DiskConsumer) {
         assert_eq!(hashes[node], hashes[0]);
         assert_eq!(cluster.keys_on(node, "kept/").await.len(), kept);
     }
+    // No node may have exited by itself.
     cluster.check();
 }
 

@@ -1,3 +1,9 @@
+//! Tests the encoding of blocks, which store neighbouring records (puts and deletions) under one
+//! key. In the current format, a block consists of separately compressed frames.
+//!
+//! A `BlockDraft` is a block that can still be changed. Sealing it yields its key, and its value
+//! with a checksum.
+
 use std::sync::Arc;
 
 use kv_core::Record;
@@ -19,10 +25,12 @@ fn put_record(main: i64, sub: i64, value: Vec<u8>) -> (Revision, Record) {
 }
 
 fn new_builder(is_current_format: bool) -> BlockBuilder {
+    let dictionaries = Arc::default();
+    let training_sample_bytes = usize::MAX;
     BlockBuilder::new(
         StoreFormat::new(is_current_format),
-        Arc::default(),
-        usize::MAX,
+        dictionaries,
+        training_sample_bytes,
     )
 }
 

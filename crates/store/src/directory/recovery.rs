@@ -1,4 +1,8 @@
 //! Finds the live generation at a start, even if `CURRENT` is missing, damaged or an older copy.
+//!
+//! A generation is one complete copy of the store's data, in a numbered directory. The file
+//! `CURRENT` names the live one. Format 2 kept all data in sled; later formats use the engine
+//! `ValueLog`, which keeps values in files of its own.
 
 use std::{fs, ops::Bound};
 

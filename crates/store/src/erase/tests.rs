@@ -1,3 +1,12 @@
+//! Tests that erasing removes compacted values from all files of a store.
+//!
+//! A sweep only drops compacted records from their blocks. Traces stay in the compression
+//! dictionaries, the saved index and the garbage of the engine (the underlying key-value storage).
+//! An erase pass replaces each of these. `erase` returns `false` if an open snapshot prevents that.
+//!
+//! A generation is one complete copy of the store's data, and `Store::live` is the current one.
+//! `SimDir::fork` copies a simulated directory.
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -27,6 +36,7 @@ const KEPT: &str = "kept";
 /// The first bytes of every zstd frame.
 const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
 
+/// `drive` says who writes applied entries to the engine: the store's thread, or the caller.
 fn options(drive: Drive) -> Options {
     Options {
         cache_bytes: 1,
@@ -190,7 +200,9 @@ fn hash(store: &Store) -> u32 {
 }
 
 fn snapshot_chunks(view: &SnapshotView) -> Vec<Bytes> {
-    view.chunks_in(SnapshotEncoding::Packed, None, 4096)
+    let resume_from = None;
+    let chunk_bytes = 4096;
+    view.chunks_in(SnapshotEncoding::Packed, resume_from, chunk_bytes)
         .unwrap()
         .map(Result::unwrap)
         .collect()
@@ -213,7 +225,9 @@ fn copy_by_snapshot(from: &Store) -> Store {
 }
 
 fn run_erase_step(store: &Store) -> EraseStep {
-    erase_step(store, DAY, Duration::ZERO).unwrap()
+    let now = DAY;
+    let delay = Duration::ZERO;
+    erase_step(store, now, delay).unwrap()
 }
 
 fn current_stage(store: &Store) -> Option<EraseStage> {
@@ -292,6 +306,7 @@ fn erase_removes_compacted_values_from_files_and_snapshots_during_reads() {
                 .cycle()
                 .take_while(|_| !eraser.is_finished())
             {
+                // `put_at` reads the put of a revision. The first object has revision 2.
                 let kv = store
                     .put_at(Revision {
                         main: number + 2,

@@ -1,4 +1,7 @@
 //! What the effect of a command depends on, and which keys it can change.
+//!
+//! Salvage replays the log onto the readable parts of a damaged store, so it has to know whether a
+//! command depends on something that was lost.
 
 use kv_core::{Command, CompareTarget, DeleteRange, KeyRange, Op, Put, Txn};
 
@@ -27,7 +30,8 @@ pub(super) struct CommandDependencies<'a> {
 impl<'a> CommandDependencies<'a> {
     pub(super) fn from_command(command: &'a Command, has_auth: bool) -> CommandDependencies<'a> {
         let mut dependencies = CommandDependencies::default();
-        match command.bare() {
+        let without_caller = command.bare();
+        match without_caller {
             Command::Put(put) => dependencies.add_put(put),
             Command::DeleteRange(delete) => dependencies.add_delete(delete),
             Command::Txn(txn) => dependencies.add_txn(txn),
@@ -35,7 +39,7 @@ impl<'a> CommandDependencies<'a> {
         }
 
         // Using a lease takes permission for all its keys.
-        let uses_lease = matches!(command.bare(), Command::LeaseRevoke(_))
+        let uses_lease = matches!(without_caller, Command::LeaseRevoke(_))
             || dependencies.puts.iter().any(|put| put.lease != 0);
         if has_auth && uses_lease {
             dependencies.require(RequiredState::Keys);

@@ -1,4 +1,7 @@
 //! History is read in order and in whole revisions, wherever its records are stored.
+//!
+//! A record (a put or a deletion) waits in the write queue until it reaches the engine, the storage
+//! on disk. A sweep removes compacted records.
 
 use bytes::Bytes;
 use kv_core::{Caller, Command, KeyValue, Range, Record, Revision};
@@ -114,12 +117,14 @@ fn assert_bulk_read_matches(store: &Store, revision: i64, bytes_max: usize) {
         revision,
         ..Range::default()
     };
+    // This plans the read without fetching any value.
     let Ok(pieces) = store.range_pieces_by(&Caller::Node, &range) else {
         return;
     };
 
+    let put_revisions = pieces.places().to_vec();
     let kvs = store
-        .puts_at(pieces.places().to_vec(), revision, bytes_max)
+        .puts_at(put_revisions, revision, bytes_max)
         .expect("reads");
     let kvs: Vec<_> = kvs.map(|kv| kv.expect("reads")).collect();
     assert_eq!(kvs, store.range(&range).expect("reads").result.kvs);
@@ -189,14 +194,17 @@ fn bulk_read_of_swept_values_reports_compaction_instead_of_damage() {
     store.apply(&entries, Bytes::new()).expect("applies");
     sweep(&store);
 
+    let read_revision = 2;
+    let bytes_max = 1 << 20;
     let mut kvs = store
-        .puts_at(vec![Revision { main: 2, sub: 0 }], 2, 1 << 20)
+        .puts_at(vec![Revision { main: 2, sub: 0 }], read_revision, bytes_max)
         .expect("reads");
     assert!(matches!(
         kvs.next(),
         Some(Err(ReadError::Refused(kv_core::Error::Compacted)))
     ));
-    assert!(store.trouble().is_none());
+    let write_fault = store.trouble();
+    assert!(write_fault.is_none());
 }
 
 #[test]

@@ -64,6 +64,7 @@ impl CertificateChain<'_> {
             certificates
                 .try_for_each(|certificate| check_not_revoked(certificate, revocation_lists))
         };
+        let builtin_revocation_check = None;
         EndEntityCert::try_from(&leaf.certificate)?
             .verify_for_usage(
                 &algorithms,
@@ -71,7 +72,7 @@ impl CertificateChain<'_> {
                 &intermediates,
                 now,
                 usage,
-                None,
+                builtin_revocation_check,
                 Some(&check_revocation),
             )
             .map(drop)

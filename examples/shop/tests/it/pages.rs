@@ -1,10 +1,17 @@
 //! The pages of the shop, in a real browser.
+//!
+//! `Browser::sees` waits for a text, and `finds` for an element by XPath. `act` sends a WebDriver
+//! command to such an element. `fill` completes and submits the form with a heading.
 
 use quorate_browser::{Browser, ENTER};
 use serde_json::json;
 
 use crate::shop::{Shop, wait_until};
 
+const WITH_SCRIPTS: bool = true;
+const WITHOUT_SCRIPTS: bool = false;
+const DESKTOP_WIDTH: u32 = 1200;
+const PHONE_HEIGHT: u32 = 900;
 const PHONE_WIDTH: u32 = 390;
 /// Notes when the new item appears. The note is lost if the page is loaded again.
 const RECORD_APPEARANCE_TIME: &str = "new MutationObserver(() => { \
@@ -28,7 +35,7 @@ async fn people_can_buy() {
     }
 
     let shop = Shop::open().await;
-    let visitor = Browser::open(1200, true).await;
+    let visitor = Browser::open(DESKTOP_WIDTH, WITH_SCRIPTS).await;
     visitor.add_init_script(FAIL_FIRST_STREAM).await;
     visitor.go(&shop.url).await;
     visitor.run(RECORD_APPEARANCE_TIME).await;
@@ -36,7 +43,7 @@ async fn people_can_buy() {
     visitor.run("window.before = document.activeElement").await;
 
     // Staff add an item, which appears on the open page, even while the focus is among the goods.
-    let staff = Browser::open(1200, true).await;
+    let staff = Browser::open(DESKTOP_WIDTH, WITH_SCRIPTS).await;
     staff.go(&format!("{}/admin", shop.url)).await;
     staff
         .fill(
@@ -69,7 +76,7 @@ async fn people_can_buy() {
     assert_eq!(is_kept, true, "an unchanged product was replaced");
 
     check_description_and_image(&staff, &visitor, &shop).await;
-    staff.resize(PHONE_WIDTH, 900).await;
+    staff.resize(PHONE_WIDTH, PHONE_HEIGHT).await;
     assert_fits_viewport(&staff, &shop, "/admin?edit=night-cap").await;
     assert_fits_viewport(&staff, &shop, "/admin").await;
 
@@ -110,7 +117,7 @@ async fn forms_keep_input_and_scroll_position() {
 
     let shop = Shop::start(&["--monolith"]).await;
     shop.register_customer("ada").await;
-    let browser = Browser::open(1200, true).await;
+    let browser = Browser::open(DESKTOP_WIDTH, WITH_SCRIPTS).await;
     browser.go(&shop.url).await;
     check_adding_keeps_scroll_position(&browser).await;
     browser.press("Add Canvas shoes to the cart").await;
@@ -193,8 +200,11 @@ async fn check_saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
 
     browser.finds(&format!("{row}//*[@id='saved']")).await;
     assert_eq!(browser.run("return location.hash").await, "#saved");
-    shop.poll_until("/products/straw-hat", None, |hat| hat["price"] == 19.99)
-        .await;
+    let no_customer = None;
+    shop.poll_until("/products/straw-hat", no_customer, |hat| {
+        hat["price"] == 19.99
+    })
+    .await;
 }
 
 /// The description stays text, and an image from another server passes the content security policy.
@@ -225,8 +235,11 @@ async fn check_description_and_image(staff: &Browser, visitor: &Browser, shop: &
             &[("name", "Straw hat"), ("quantity", "60")],
         )
         .await;
+    let no_customer = None;
     let hat = shop
-        .poll_until("/products/straw-hat", None, |hat| hat["quantity"] == 60)
+        .poll_until("/products/straw-hat", no_customer, |hat| {
+            hat["quantity"] == 60
+        })
         .await;
     assert_eq!(hat["image_url"], "/pictures/hat.svg");
 }
@@ -255,7 +268,7 @@ async fn check_reloads_alternate_storefronts(shopper: &Browser, shop: &Shop) {
 
 /// Everything works without JavaScript and without a mouse, and fits on a narrow screen.
 async fn check_phone_without_scripts(shop: &Shop) {
-    let phone = Browser::open(PHONE_WIDTH, false).await;
+    let phone = Browser::open(PHONE_WIDTH, WITHOUT_SCRIPTS).await;
     phone.go(&format!("{}/account", shop.url)).await;
     phone
         .fill(

@@ -1,4 +1,9 @@
 //! `archive list|verify`, and what other commands read from an archive.
+//!
+//! An archive holds full backups, and segments with the changes between them. A timeline is the
+//! part that one cluster wrote, a span is a part of that without a gap, and `Reached` is a
+//! restorable revision with its time. A lineage identifies one continuous sequence of revisions; a
+//! restore or a forced promotion begins a new one.
 
 mod default_timeline;
 mod lag;
@@ -171,6 +176,7 @@ async fn list(global: &Global, url: &str) -> CommandResult {
         .iter()
         .flat_map(|(_, timeline)| describe_problems(timeline))
     {
+        // `Plain` escapes control characters.
         errln!("warning: {}", Plain(problem));
     }
     Ok(Exit::Ok)

@@ -1,4 +1,7 @@
 //! etcd's KV service. `kv_core` implements what the requests do.
+//!
+//! A `Session` is one request's access to the node, with the permissions of its caller. A
+//! `MemoryClaim` tracks the memory that a request needs for its response, and has reserved.
 
 use futures::{StreamExt, stream::BoxStream};
 use kv_core::Command;
@@ -137,7 +140,7 @@ impl KvService {
 
 /// The claim of a request to memory for its response.
 fn memory_claim<T>(session: &Session, request: &Request<T>) -> MemoryClaim {
-    // The JSON gateway adds the source of its client.
+    // The JSON gateway adds a `Source`, which says where its client has connected from.
     let encoding = match request.extensions().get::<Source>() {
         Some(_) => ResponseEncoding::Json,
         None => ResponseEncoding::Binary,

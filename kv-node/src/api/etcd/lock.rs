@@ -1,5 +1,7 @@
 //! etcd's Lock service. The owner of the oldest key under a lock's name holds the lock, see
 //! `lock_queue`.
+//!
+//! A `Session` is one request's access to the node, with the permissions of its caller.
 
 use bytes::Bytes;
 use kv_core::{Command, DeleteRange};
@@ -26,7 +28,8 @@ impl LockService {
         request: pb::LockRequest,
     ) -> Result<pb::LockResponse, ApiError> {
         let queue = LockQueue::new(&request.name);
-        let joined = queue.join(session, request.lease, Bytes::new()).await?;
+        let value = Bytes::new();
+        let joined = queue.join(session, request.lease, value).await?;
         test_only_bug!("lock-not-waited-for" => return Ok(self.lock_response(joined.entry.key)));
         queue.wait_until_first(session, &joined.entry).await?;
         Ok(self.lock_response(joined.entry.key))

@@ -1,4 +1,7 @@
 //! `GET /v1/history` and `GET /v1/revision`.
+//!
+//! A `Session` is one request's access to the node, with the permissions of its caller. A `Problem`
+//! is an error response, and a `Moment` is a revision with its time.
 
 use axum::{
     Json,
@@ -118,7 +121,12 @@ async fn get_revision(session: &Session, head: &Parts) -> Result<Response, Probl
 
     moment.time = session
         .run_scan(|| {
-            let authorship = store.authors(moment.revision..=moment.revision, 1)?.pop();
+            let limit = 1;
+            // The time of a revision is stored with its author. It is corrected for clocks that
+            // were set back.
+            let authorship = store
+                .authors(moment.revision..=moment.revision, limit)?
+                .pop();
             let corrected_time = history::monotonic_time_fn(session.node())?;
             let timestamp = authorship.map(|authorship| time::utc(corrected_time(&authorship)));
             Ok::<_, kv_store::StoreFault>(timestamp)

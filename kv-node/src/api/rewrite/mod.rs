@@ -46,13 +46,15 @@ use crate::format::protocol::Feature;
 /// Maximum number of attempts at a rewrite that conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Runs a rewrite with the permissions of the caller.
+/// Runs a rewrite with the permissions of the caller. A `Problem` is an HTTP error response.
 pub(super) async fn run(
     session: &Session,
     rewrite: &Rewrite,
     options: &Options,
 ) -> Result<Report, Problem> {
     let subject = rewrite.subject();
+    // The new revision is marked as a rewrite by a suffix of its author's address, as in
+    // `10.0.0.9;undo=1433`.
     let mark = mark::address_suffix(rewrite, options);
     let purpose = TxnPurpose {
         action: rewrite.action(),
@@ -118,11 +120,14 @@ pub(super) async fn run(
 
 /// Tells the audit log of a rewrite that has proposed nothing.
 fn log_rejection(session: &Session, purpose: TxnPurpose<'_>, problem: Problem) -> Problem {
-    session.audit_context().log(purpose.action, None, |line| {
-        line.outcome = "refused";
-        line.error = Some(problem.name());
-        line.detail = Some(purpose.detail.to_owned());
-    });
+    let api_error = None;
+    session
+        .audit_context()
+        .log(purpose.action, api_error, |line| {
+            line.outcome = "refused";
+            line.error = Some(problem.name());
+            line.detail = Some(purpose.detail.to_owned());
+        });
     problem
 }
 

@@ -46,7 +46,9 @@ pub struct RequestBody {
 struct PartialMessage {
     framing: Framing,
     client: IpAddr,
+    /// The pool of bytes that all clients share. `place` reserves a part of it.
     memory: Room,
+    /// This message's part of `memory`. It is lost if the pool evicts it for another client.
     reservation: Option<Place>,
     may_pause: bool,
     pause_timer: Option<Pin<Box<Sleep>>>,

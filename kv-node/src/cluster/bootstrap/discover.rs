@@ -1,4 +1,7 @@
 //! Finds other nodes: resolves names to addresses, and asks each address which node it is.
+//!
+//! That request is called hello. In its response, `seen` has the node's identity and bootstrap
+//! status, and `speaks` the protocol versions that it supports.
 
 use std::{collections::BTreeMap, io};
 

@@ -3,6 +3,11 @@
 //!
 //! A new fault starts a series of checks, each more tolerant than the one before ([`CheckKind`]).
 //! While the fault lasts, the series is repeated with exponential backoff.
+//!
+//! The constants in `limits` are numbers of ticks: work is overdue after `OVERDUE`, and justifies a
+//! transfer once it has been overdue for `CONFIRMED`. In a `VoterHealth`, `misses_leader` means
+//! that a call to the leader is overdue, and `declines` that the voter does not want to lead,
+//! because it is stopping or its disk is nearly full.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

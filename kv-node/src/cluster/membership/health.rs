@@ -50,7 +50,8 @@ impl HealthTracker {
         samples: impl IntoIterator<Item = (u64, bool, ReplicationSample)>,
     ) {
         let elapsed = now.saturating_sub(self.checked_at);
-        if term.is_none() || term != self.term || elapsed > self.tick * limits::LEADER_PAUSE {
+        let was_paused = elapsed > self.tick * limits::LEADER_PAUSE;
+        if term.is_none() || term != self.term || was_paused {
             self.members.clear();
         }
         self.term = term;

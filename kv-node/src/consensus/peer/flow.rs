@@ -41,6 +41,7 @@ struct FlowState {
     /// Whether the latest request had entries, and only commands. A change of members is never held
     /// back.
     had_commands: bool,
+    /// What the follower last said about whether any of its clients waits for commits.
     notice: InterestNotice,
     /// The task that sends the requests, while it waits. A notice wakes it.
     sender_waker: Option<Waker>,
@@ -64,7 +65,7 @@ impl FlowState {
 }
 
 impl AppendFlow {
-    /// Passes requests on. `log` is the extent of the log from which they are created.
+    /// Passes requests on. `log` reports the last appended and committed index of the leader's log.
     pub(super) fn schedule_requests(
         self,
         mut requests: impl Stream<Item = Request> + Send + Unpin,

@@ -3,6 +3,12 @@
 //! The archiver reads committed changes from the store on its own thread, so that no write waits
 //! for it. Each job has its own loop, so that a slow one does not delay the others.
 //!
+//! The `Shipper` uploads the changes as segments. A timeline is the part of the archive that one
+//! cluster wrote, and its head is the newest segment. An audit checks that the timeline can still
+//! be restored. A lineage identifies one continuous sequence of revisions; a restore or a forced
+//! promotion begins a new one. A standby is a cluster that replicates another one; it is seeding
+//! while it copies a full backup.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | this one | the loop that ships segments; the report |
@@ -72,6 +78,7 @@ pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writ
     }
 }
 
+/// Updates the metrics and `copy_reports`, the node's status of archiving and replication.
 fn publish_report(node: &Node, report: Option<copies::Archive>) {
     metrics::record_archive(report.as_ref().unwrap_or(&copies::Archive::default()));
     node.inner.copy_reports.lock().archive = report;
@@ -85,6 +92,7 @@ fn saturating_millis(duration: Duration) -> u64 {
 struct Archiver<'a> {
     node: &'a Node,
     archive: &'a Archive,
+    /// The flags for the archive, encryption and standby replication.
     options: &'a CopyOptions,
     writes: &'a WriteStats,
     term: u64,
@@ -112,7 +120,7 @@ struct ArchiverState {
     loss: Option<String>,
     /// Whether the shipper has to look for the newest segment again.
     is_head_lost: bool,
-    /// See [`kv_archive::internals::Auditor::intact_from`], with its timeline.
+    /// A timeline, and the segment before which merging has found damage in it.
     intact_from: (u32, u64),
     /// The first and last revision that were compacted before they could be uploaded.
     gap: Option<(i64, i64)>,
@@ -200,7 +208,8 @@ impl Archiver<'_> {
             );
             self.record_upload(&shipper, shipped, started_at);
 
-            if !matches!(shipped, Some(Shipped::Some | Shipped::Gap(_))) {
+            let has_more = matches!(shipped, Some(Shipped::Some | Shipped::Gap(_)));
+            if !has_more {
                 sleep_until(started_at + SHIP_INTERVAL).await;
             }
         }
@@ -235,6 +244,7 @@ impl Archiver<'_> {
         Ok(shipped)
     }
 
+    /// Notes whether the archive belongs to another cluster (is foreign), or a key is unusable.
     fn record_rejection(&self, error: Option<&ArchiveError>) {
         let is_foreign = matches!(error, Some(ArchiveError::Foreign));
         let reports = &self.node.inner.copy_reports;

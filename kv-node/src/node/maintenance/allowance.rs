@@ -1,7 +1,8 @@
 //! Distributes the leader's quota allowance to all members, and persists it. `data_dir::allowance`
 //! defines the allowance.
 //!
-//! The allowance is the amount of memory that is exempt from the quota.
+//! The allowance is the amount of memory that is exempt from the quota. It exists for stores that
+//! were filled by release 0.1.2, which did not count memory, and it falls as they shrink.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,10 +22,10 @@ use crate::{
 
 /// The call with which a member asks the leader.
 const RPC_NAME: &str = "quota-allowance";
-/// Pause between two reviews, as long as there is an allowance.
-const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two updates of the allowance, as long as there is one.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval while no leader is known. It is short, because a new leader admits any amount of
-/// memory while its allowance is open.
+/// memory until it has decided on an allowance.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Serialize, Deserialize)]
@@ -91,7 +92,7 @@ async fn sync_with_leader(
         tokio::select! {
             biased;
             changed = roles.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(REVIEW_INTERVAL), if !has_ended => {}
+            () = tokio::time::sleep(UPDATE_INTERVAL), if !has_ended => {}
         }
     }
 }

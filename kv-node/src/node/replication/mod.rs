@@ -1,12 +1,15 @@
 //! Standby replication: following another cluster, and taking over from it. Runs only on the
 //! leader.
 //!
+//! The primary is the cluster that accepts writes. A standby copies it, directly or from its
+//! archive (the source), until a promotion makes the standby the primary.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | `failover` | what the leader does next, without I/O or a clock |
 //! | `driver` | executes those decisions, and publishes the status |
 //! | `replicator`, `seed` | apply the stream of changes; and a full backup, where the stream does not reach back far enough |
-//! | `copy` | divides a copy into entries of the log |
+//! | `copy` | divides the copied changes into entries of the log |
 //! | `source_log` | detects a rollback of the source by the terms of its log |
 //! | `takeover` | the last steps of a promotion |
 //! | `rivals` | which of two primaries must stop |

@@ -1,5 +1,14 @@
 //! Findings about members whose histories have forked, or that withhold their votes to prevent a
 //! fork.
+//!
+//! Histories fork when members commit different entries, such as after their disks were restored
+//! from older images. A member is *outvoted* once it finds that the cluster continues with another
+//! history, and has *yielded* if it stays so when the other side stops. A lineage is the random ID
+//! of a history.
+//!
+//! A finding is a problem that is reported to the operator, with the members that cause it
+//! (culprits) or may cause it (suspects). A reporter is a member that has just responded with its
+//! state and its observations (`evidence`).
 
 use kv_process::{shell, words::count};
 
@@ -354,6 +363,7 @@ fn check_withheld_votes(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let past_startup = input
         .reporters()
         .filter(|reporter| reporter.node.uptime_ms >= limits::STARTUP_MS);
+    // `awaited` is the member for which the reporter withholds its vote.
     let waiting = past_startup.filter(|reporter| reporter.evidence.awaited.is_some());
     // A member may wait for one that waits in turn. Only the last in that chain prevents the
     // election.

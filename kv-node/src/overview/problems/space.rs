@@ -1,4 +1,8 @@
 //! Findings about a quota or a disk that is full, or is forecast to fill up.
+//!
+//! A finding is a problem that is reported to the operator, with a remedy and the members that
+//! cause it (culprits). A reporter is a member that has just responded with its state and its
+//! observations (`evidence`). A standby is a cluster that replicates another one, its source.
 
 use kv_proto::cluster::{Node, duration};
 
@@ -70,7 +74,8 @@ fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
     if let Some(node) =
         node.filter(|node| node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN))
     {
-        return full_disk_finding(id, name, node, "Writes are rejected").error_if(true);
+        let requests_fail = true;
+        return full_disk_finding(id, name, node, "Writes are rejected").error_if(requests_fail);
     }
 
     let quota = node.map_or(String::new(), |node| {

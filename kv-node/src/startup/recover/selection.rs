@@ -1,8 +1,12 @@
 //! Decides which survivor is the best, and what may be lost.
+//!
+//! A survivor is a stopped member whose data directory is given to `quorate recover`. It is fenced
+//! if it knows that the cluster has continued without it. Two logs have forked if they have
+//! committed different entries.
 
 use std::collections::BTreeSet;
 
-use kv_process::{numbers, plain::plain};
+use kv_process::{numbers, plain::plain as escape_controls};
 
 use super::survivor::Survivor;
 
@@ -69,7 +73,7 @@ pub(super) fn select_best(
     let mut survivor_ids = BTreeSet::new();
     for survivor in survivors {
         if !survivor_ids.insert(survivor.node_id) {
-            return Err(Objection::Twice(plain(&survivor.name)));
+            return Err(Objection::Twice(escape_controls(&survivor.name)));
         }
     }
     reject_forks(survivors)?;
@@ -85,18 +89,7 @@ pub(super) fn select_best(
     let selected = survivors[best_index];
     let voters: BTreeSet<u64> = selected.voter_sets.iter().flatten().copied().collect();
 
-    let mut lost_ids = BTreeSet::new();
-    for name_or_id in lost.iter().map(plain) {
-        let ids = find_members(selected, &name_or_id);
-        if ids.is_empty() {
-            let voter_names = selected.member_names(&voters).join(", ");
-            return Err(Objection::Unknown(name_or_id, voter_names));
-        }
-        if ids.is_subset(&survivor_ids) {
-            return Err(Objection::NotLost(name_or_id));
-        }
-        lost_ids.extend(ids.difference(&survivor_ids).copied());
-    }
+    let mut lost_ids = resolve_lost_ids(lost, selected, &voters, &survivor_ids)?;
 
     // A fenced member has its data, but never starts again.
     let fenced = survivors.iter().filter(|survivor| survivor.is_fenced);
@@ -124,6 +117,28 @@ pub(super) fn select_best(
         unchecked_voters: selected.member_names(&unchecked_ids),
     };
     Ok(SurvivorSelection { best_index, loss })
+}
+
+/// The IDs of the members that `--lost` names, in the membership of the selected survivor.
+fn resolve_lost_ids(
+    lost: &BTreeSet<String>,
+    selected: &Survivor,
+    voters: &BTreeSet<u64>,
+    survivor_ids: &BTreeSet<u64>,
+) -> Result<BTreeSet<u64>, Objection> {
+    let mut lost_ids = BTreeSet::new();
+    for name_or_id in lost.iter().map(escape_controls) {
+        let ids = find_members(selected, &name_or_id);
+        if ids.is_empty() {
+            let voter_names = selected.member_names(voters).join(", ");
+            return Err(Objection::Unknown(name_or_id, voter_names));
+        }
+        if ids.is_subset(survivor_ids) {
+            return Err(Objection::NotLost(name_or_id));
+        }
+        lost_ids.extend(ids.difference(survivor_ids).copied());
+    }
+    Ok(lost_ids)
 }
 
 /// The members that a value of `--lost` refers to. There can be several: while a member's disk is
@@ -162,7 +177,10 @@ fn reject_forks(survivors: &[&Survivor]) -> Result<(), Objection> {
                 && let Some(right_log) = &right.log_summary
                 && left_log.conflicts_with(right_log)
             {
-                return Err(Objection::Forked(plain(&left.name), plain(&right.name)));
+                return Err(Objection::Forked(
+                    escape_controls(&left.name),
+                    escape_controls(&right.name),
+                ));
             }
         }
     }

@@ -1,4 +1,8 @@
 //! Reads the data directory of a stopped member.
+//!
+//! `quorate recover` creates a new cluster from such survivors after the quorum is lost. It reads
+//! them with the code of `quorate salvage`: a `SalvageAttempt` is a store onto which the log has
+//! been replayed, and its `point` has the last applied entry and the membership.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use kv_process::{plain::plain, shell};
+use kv_process::{plain::plain as escape_controls, shell};
 use kv_wal::Position;
 
 use crate::{
@@ -73,8 +77,8 @@ pub(super) struct Survivor {
     pub(super) name: String,
     pub(super) node_id: u64,
     pub(super) cluster_id: u64,
-    /// Whether it has found that an earlier recovery has replaced its cluster, or has yielded to
-    /// the other side of a fork.
+    /// Whether it has found that an earlier recovery has replaced its cluster, or that the cluster
+    /// continues with a log that conflicts with its own (a fork).
     pub(super) is_fenced: bool,
     /// The highest term in which it voted or followed.
     pub(super) term: u64,
@@ -98,7 +102,7 @@ impl Survivor {
     /// The printable name of a member, or its ID if it has never started.
     pub(super) fn member_name(&self, id: u64) -> String {
         match self.members.get(&id) {
-            Some(member) if member.is_started() => plain(&member.name),
+            Some(member) if member.is_started() => escape_controls(&member.name),
             _ => format!("{id:x}"),
         }
     }
@@ -140,7 +144,8 @@ impl SurvivorDir {
         if !DataDir::has_identity(path) {
             return Err(SurvivorError::NoIdentity);
         }
-        let source = SalvageSource::lock(path, None).map_err(|error| match error {
+        let wal_dir = None;
+        let source = SalvageSource::lock(path, wal_dir).map_err(|error| match error {
             Error::InUse(_) => SurvivorError::InUse,
             error => error.into(),
         })?;
@@ -241,7 +246,7 @@ fn read_state_and_vote(
     if data.point.last_applied.is_none() && log.last.is_none() && log.is_end_certain {
         return Err(SurvivorError::Empty);
     }
-    // Like a node, recovery tolerates missing author records.
+    // Like a node, recovery tolerates missing records of who wrote a revision.
     if !data.losses.has_all_writes() {
         return Err(damage_error(path, &data.losses.problems.join("; ")));
     }
@@ -280,6 +285,7 @@ mod tests {
     #[test]
     fn a_fork_is_found_although_the_identity_lacks_the_last_term() {
         let mut identity = Identity::new(1);
+        // The arguments are the term and the term's ID of each entry, and the commit index.
         identity.terms = Some(summary_of(&[(0, 0), (1, 7), (2, 8)], 0));
         let local_log = summarize_log(&identity, Position::new(3, 9), 8).unwrap();
         assert!(local_log.conflicts_with(&summary_of(&[(0, 0), (1, 7), (1, 7)], 2)));

@@ -26,8 +26,9 @@ impl Fixture {
         let clock = Arc::new(Mutex::new(Duration::ZERO));
         let shared = clock.clone();
         let now = Arc::new(move || *shared.lock());
-        let cluster =
-            TestCluster::new(world, 3, 3).with_env(move |env| env.monotonic = now.clone());
+        let (machines, founders) = (3, 3);
+        let cluster = TestCluster::new(world, machines, founders)
+            .with_env(move |env| env.monotonic = now.clone());
         let nodes = cluster.bootstrap().await;
         Fixture {
             cluster,
@@ -38,6 +39,10 @@ impl Fixture {
 
     fn advance_clock(&self, by: Duration) {
         *self.clock.lock() += by;
+    }
+
+    fn cut_all_peer_links(&self) {
+        self.cluster.cut(|_from, _to| true);
     }
 
     fn all_nodes(&self, condition: impl Fn(&RunningNode) -> bool) -> bool {
@@ -92,7 +97,7 @@ impl RunningNode {
         remaining_ms[0].map(Duration::from_millis)
     }
 
-    /// A lease and its remaining time, according to the replicated state.
+    /// The TTL and expiry of a lease, and its remaining time, according to the replicated state.
     fn stored_lease(&self, id: i64) -> Option<(LeaseTerm, Duration)> {
         let now_ms = self.node.clock_ms();
         let term = self.node.store().with_state(|state| state.lease(id))?;
@@ -154,7 +159,7 @@ fn a_lease_survives_a_time_without_a_quorum() {
         let server = fixture.leader().await;
         server.grant_lease(7, 2).await;
 
-        fixture.cluster.cut(|_, _| true);
+        fixture.cut_all_peer_links();
         wait_until("its TTL has elapsed", || {
             // No faster than simulated time, in which the leader notices that it has no quorum.
             fixture.advance_clock(POLL_INTERVAL);
@@ -236,7 +241,7 @@ fn a_leader_without_a_quorum_renews_nothing() {
         fixture.wait_until_settled().await;
         let leader = fixture.leader().await;
 
-        fixture.cluster.cut(|_, _| true);
+        fixture.cut_all_peer_links();
         leader.node.renew_lease(7).await.unwrap_err();
     });
 }
@@ -247,7 +252,12 @@ fn renewals_go_through_the_log_while_a_member_is_unknown() {
     simulate(async |world| {
         let fixture = Fixture::start(world).await;
         fixture.nodes[0].grant_lease(7, 60).await;
-        fixture.nodes[0].add_member(3, true).await.unwrap();
+        let absent_host = 3;
+        let is_learner = true;
+        fixture.nodes[0]
+            .add_member(absent_host, is_learner)
+            .await
+            .unwrap();
 
         for server in &fixture.nodes {
             fixture.advance_clock(TTL / 4);

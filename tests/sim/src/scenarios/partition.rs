@@ -51,11 +51,9 @@ async fn interrupt_change(
     sleep(Duration::from_millis(cut_after_ms)).await;
     let was_in_progress = !change_task.is_finished();
     cluster.cut(|from, to| from == leader || to == leader);
-    wait_until("another leader", || {
-        find_leader(nodes, Some(leader)).is_some()
-    })
-    .await;
-    let successor = find_leader(nodes, Some(leader)).unwrap();
+    let excluded = Some(leader);
+    wait_until("another leader", || find_leader(nodes, excluded).is_some()).await;
+    let successor = find_leader(nodes, excluded).unwrap();
     nodes[successor].put("a", &cut_after_ms.to_string()).await;
 
     cluster.heal();
@@ -68,8 +66,10 @@ async fn interrupt_change(
 #[test]
 fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
     simulate(async |world| {
+        let (machines, founders) = (NODES + 1, NODES);
+        // `--reap-after=0` keeps the leader from removing members that do not respond.
         let cluster =
-            TestCluster::with_discovery(world, NODES + 1, NODES).with_flags("--reap-after=0");
+            TestCluster::with_discovery(world, machines, founders).with_flags("--reap-after=0");
         let nodes = cluster.bootstrap().await;
         nodes[0].put("a", "first").await;
 

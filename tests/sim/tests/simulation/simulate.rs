@@ -1,4 +1,8 @@
 //! The command `simulate`, on whose output and exit code `scripts/test nightly` relies.
+//!
+//! A plan is the cluster, load and faults that a seed generates; `--keep` saves those of failed
+//! runs. `--plant` enables a deliberate bug in the product (a mistake). `--aimed`, `--busy`,
+//! `--damage` and the like select the kind of plan, and `--budget` limits the time in seconds.
 
 use std::{fs, path::Path};
 

@@ -1,5 +1,8 @@
 //! The sole founder of a grown cluster restarts with an empty disk. Its flags list only itself, but
 //! the other members keep calling it.
+//!
+//! A founder is one of the members that created the cluster. `World` holds the simulated machines
+//! and their network.
 
 use crate::{
     host::Disks,
@@ -13,6 +16,7 @@ impl World {
     pub(in crate::restores) async fn run_empty_founder(&self) -> CheckResult {
         self.prepare_cluster().await?;
         self.take_down(FOUNDER).await?;
+        // `inject` tells the checker that data lost in this step is not the fault of a node.
         self.inject(|| self.replace_disks(FOUNDER, Disks::empty()))?;
 
         // After a short absence the others may have no leader, and after a long one they may call
@@ -29,12 +33,15 @@ impl World {
         self.start(FOUNDER);
         self.check_none_serves(&[FOUNDER], "a founder serves without its data")
             .await?;
+        // The other members must still serve, and report their status correctly.
         self.check_majority().await?;
 
+        let has_intact_majority = true;
         let serving = self
-            .wait_until_settled(true)
+            .wait_until_settled(has_intact_majority)
             .await?
             .ok_or("no member serves")?;
+        // As an operator would, remove the members that do not serve, and add them again.
         self.repair(&serving).await
     }
 }
