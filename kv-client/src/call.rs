@@ -45,11 +45,12 @@ impl EncodedRequest {
             Method::Range => channel.options.range_bytes_max,
             _ => usize::MAX,
         };
+        // Such a login works without a leader. Its token only shows the state of the cluster.
         let is_diagnosis_login =
             self.method == Method::Authenticate && channel.options.is_for_diagnosis;
-        let origin = channel.origin.clone();
+        let server_uri = channel.origin.clone();
         let mut client =
-            Grpc::with_origin(channel, origin).max_decoding_message_size(response_bytes_max);
+            Grpc::with_origin(channel, server_uri).max_decoding_message_size(response_bytes_max);
 
         let mut request = request_with_leader_check(self.message, self.needs_leader);
         if let Some(Ok(trace)) = self.trace.map(|trace| trace.header().parse()) {
@@ -66,7 +67,10 @@ impl EncodedRequest {
 
 /// Sends a request once, on one connection.
 pub(crate) async fn send<C: Call>(channel: Channel, request: &C) -> Result<C::Response, Status> {
-    let response = EncodedRequest::new(request, false).send(channel).await?;
+    let needs_leader = false;
+    let response = EncodedRequest::new(request, needs_leader)
+        .send(channel)
+        .await?;
     C::Response::decode(response).map_err(|error| Status::internal(error.to_string()))
 }
 

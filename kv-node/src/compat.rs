@@ -116,15 +116,18 @@ impl From<Config> for Settings {
             etcd_version: EtcdVersion::default(),
             wal_dir: None,
             audit: None,
+            // No archive, and not a standby of another cluster.
             copies: CopyOptions::default(),
             compatible_with: None,
             formats: Formats::NEWEST,
             memory_budget: CACHES_BYTES,
+            // The metrics omit the durations of gRPC calls.
             measures_calls: false,
             injects_faults: false,
             names: crate::consensus::peer::resolver::SYSTEM_RESOLVER.clone(),
             resources: crate::runtime::resources::sample_process,
             free_inodes: crate::runtime::resources::free_inodes,
+            // The node probes its links, and logs the problems that it finds.
             diagnoses: true,
             flags_to_persist: None,
         }

@@ -21,13 +21,13 @@ impl RequestTrace {
     /// The ID that a request already has is kept, so that it is the same in the logs of a proxy in
     /// front and of all services that call each other. Backends follow `traceparent` in whether
     /// they record a trace, so it is only touched if this span is recorded.
-    pub(crate) fn start<B>(request: &mut Request<B>, visitor: &ClientInfo) -> RequestTrace {
-        let mut span = Span::http(request, visitor.is_secure);
+    pub(crate) fn start<B>(request: &mut Request<B>, client: &ClientInfo) -> RequestTrace {
+        let mut span = Span::http(request, client.is_secure);
         let headers = request.headers_mut();
         let id = request_id(headers).map_or_else(|| span.context().trace_id(), str::to_owned);
 
         if span.is_recorded() {
-            span.set("client.address", visitor.ip.to_canonical());
+            span.set("client.address", client.ip.to_canonical());
             span.set("quorate.request_id", &id);
             span.context().write(headers);
         }

@@ -89,7 +89,14 @@ mod tests {
         // The reservation keeps the system and other tests from taking the port once it is free.
         let port = kv_process::ports::reserve(1).unwrap();
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-        let mut plan = child_specs(&Ports::new(1, None), Path::new("/data"), None);
+        let node_count = 1;
+        let base_port = None;
+        let certs = None;
+        let mut plan = child_specs(
+            &Ports::new(node_count, base_port),
+            Path::new("/data"),
+            certs,
+        );
         plan.truncate(1);
         plan[0].ports = vec![(port, "its clients")];
 

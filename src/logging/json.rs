@@ -42,8 +42,9 @@ where
             Level::INFO => "info",
             _ => "debug",
         };
-        let ts =
-            DateTime::<Utc>::from(SystemTime::now()).to_rfc3339_opts(SecondsFormat::Micros, true);
+        let use_z_suffix = true;
+        let ts = DateTime::<Utc>::from(SystemTime::now())
+            .to_rfc3339_opts(SecondsFormat::Micros, use_z_suffix);
         let caller = Value::from(fields.caller());
         let msg = &fields.message;
 

@@ -1,4 +1,7 @@
 //! Migrates a running etcd to Quorate while a client keeps writing.
+//!
+//! Until the *cutover*, the new cluster is a *standby*: it copies etcd's changes, and rejects
+//! writes and linearizable reads. A `Target` is a running cluster of either kind.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -7,7 +10,7 @@ use bytes::Bytes;
 use kv_client::{Client, Config, Credentials, Error};
 use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use quorate_harness::{DEADLINE, Execute, Process, eventually, put, quorate};
-use quorate_oracle as oracle;
+use quorate_oracle as real_etcd;
 
 use crate::etcdctl::{populate, target::Target};
 
@@ -18,9 +21,11 @@ const WRITES_REJECTED_ERRORS: [&str; 2] = [
 ];
 /// How many writes the new cluster must accept.
 const WRITES_AFTER_CUTOVER: usize = 20;
+const CURRENT_REVISION: i64 = 0;
 
 fn connect(target: &Target, user: &str) -> Client {
-    let credentials = Some(Credentials::new(user, None));
+    let separate_password = None;
+    let credentials = Some(Credentials::new(user, separate_password));
     let config = Config::new([target.endpoint()]);
     Client::new(Config {
         credentials,
@@ -77,16 +82,17 @@ fn migrate_args(etcd: &Target, destination: &Target) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_etcd_is_replaced_without_losing_a_write() {
-    if !oracle::is_installed() {
+    if !real_etcd::is_installed() {
         return;
     }
 
     let (etcd, destination) = tokio::join!(Target::start_etcd(1), Target::start_nodes(3));
+    // Creates keys with a history, leases, users and roles.
     let etcd = populate(etcd).await;
     let old_client = connect(&etcd, "root:secret");
     let new_client = connect(&destination, "root:secret");
     let filled_revision = old_client
-        .range(all_keys_request(0))
+        .range(all_keys_request(CURRENT_REVISION))
         .await
         .unwrap()
         .header
@@ -115,7 +121,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         .await;
         first_attempt.kill();
         let error = connect(&destination, "root:secret")
-            .range(all_keys_request(0))
+            .range(all_keys_request(CURRENT_REVISION))
             .await
             .unwrap_err();
         assert!(error.to_string().contains("is a standby"), "{error}");
@@ -195,7 +201,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
 /// the deletion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
-    if !oracle::is_installed() {
+    if !real_etcd::is_installed() {
         return;
     }
 
@@ -234,7 +240,11 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
         .run_async()
         .await;
     if cutover.status.success() {
-        let keys = new_client.range(all_keys_request(0)).await.unwrap().kvs;
+        let keys = new_client
+            .range(all_keys_request(CURRENT_REVISION))
+            .await
+            .unwrap()
+            .kvs;
         assert_eq!(keys.len(), 1, "{keys:?}");
     } else {
         let error = String::from_utf8_lossy(&cutover.stderr);

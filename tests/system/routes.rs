@@ -25,9 +25,11 @@ const IN_FLIGHT_MAX: usize = 8;
 pub(super) async fn start_named_service(name: &'static str) -> String {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
+    let connections_max = 100;
+    let requests_max = 100;
     let port = Port {
         security: Security::Plain,
-        clients: Clients::new(100, 100),
+        clients: Clients::new(connections_max, requests_max),
         timing: Timing::default(),
         window_bytes: 64 << 10,
         stop: CancellationToken::new(),

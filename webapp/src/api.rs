@@ -72,6 +72,7 @@ pub(crate) async fn create(State(app): State<Arc<App>>, request: Request) -> Res
 async fn try_create(app: &App, request: Request) -> Result<Response, Problem> {
     let body = body::read(request, "application/json").await?;
     let create_request = parse_create_request(&body)?;
+    // A `Submission` identifies a registration across its retries. Each API request is a new one.
     let RegisteredName { name, entry, .. } = app
         .register(&create_request.name, Submission::random())
         .await?;

@@ -20,6 +20,9 @@ struct LockHold<'a> {
     until_ns: u64,
 }
 
+/// Returns `None` if no lock was acquired. `replay` has the changes of each revision, if the
+/// history could be replayed on a model of the store. `key_index` maps keys to the IDs in those
+/// changes, and `revision_times` says when each revision was known.
 pub(crate) fn check(
     history: &[Record],
     key_index: &KeyIndex,

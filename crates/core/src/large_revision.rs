@@ -3,6 +3,9 @@
 //! Only deletions make a revision much larger than its request: those of a range, or of a lease.
 //! The standby has the same keys as its source had before that revision, so the entry names them by
 //! their places among those. That takes at most about a byte for each key of the store.
+//!
+//! A standby is a cluster that replicates another one, its source. It applies the source's records
+//! in batches of the type `Copied`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -58,8 +61,8 @@ impl LargeRevision {
         }
     }
 
-    /// The copy that it stands for. In another state than it was packed for, that copy is invalid,
-    /// and changes nothing.
+    /// The batch that it stands for. In another state than it was packed for, that batch is
+    /// invalid, and changes nothing.
     pub fn unpack(&self, state: &State) -> Copied {
         let mut records = Vec::new();
         for (first_sub, piece) in &self.pieces {
@@ -94,10 +97,11 @@ fn encode_deletions(state: &State, records: &[(Revision, Record)]) -> (usize, Ve
     let mut skipped_keys = 0;
     let mut runs = vec![0];
 
+    // Visits the existing keys in order, until the closure returns `false`.
     state.index.visit(
         KeyRange::From(first.key()),
         state.revision(),
-        |parts, _, _| {
+        |stored_key, _, _| {
             let Some((at, Record::Delete { key })) = records.get(count) else {
                 return false;
             };
@@ -105,7 +109,7 @@ fn encode_deletions(state: &State, records: &[(Revision, Record)]) -> (usize, Ve
                 return false;
             }
 
-            if parts.to_vec() != *key {
+            if stored_key.to_vec() != *key {
                 skipped_keys += 1;
                 return count > 0 && skipped_keys <= SKIPPED_KEYS_MAX;
             }
@@ -131,17 +135,19 @@ fn decode_deletions(state: &State, from: &[u8], runs: &[u64]) -> Vec<Record> {
         .flat_map(|(count, flag)| (0..*count).map(move |_| flag));
 
     let mut records = Vec::new();
-    state
-        .index
-        .visit(KeyRange::From(from), state.revision(), |parts, _, _| {
+    state.index.visit(
+        KeyRange::From(from),
+        state.revision(),
+        |stored_key, _, _| {
             let next = deletion_flags.next();
             if next == Some(true) {
                 records.push(Record::Delete {
-                    key: parts.to_vec().into(),
+                    key: stored_key.to_vec().into(),
                 });
             }
             next.is_some()
-        });
+        },
+    );
     records
 }
 

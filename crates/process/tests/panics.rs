@@ -1,4 +1,8 @@
 //! Tests which panics end a process. Each test runs itself again as a child process.
+//!
+//! A panic ends the process unless it is *contained*: it happens in a closure passed to `contain`,
+//! or in a future passed to `contained`. `as_here` wraps a closure for another thread, and gives it
+//! the containment of the current one.
 
 // Helpers of tests may panic, too.
 #![allow(clippy::unwrap_used)]
@@ -29,7 +33,8 @@ fn run_in_child(test_name: &str, program: impl Future<Output = ()>) -> Output {
     }
 
     kv_process::log("info".parse().unwrap());
-    kv_process::run(Some(2), program).unwrap();
+    let worker_threads = Some(2);
+    kv_process::run(worker_threads, program).unwrap();
     process::exit(SURVIVED_EXIT_CODE)
 }
 

@@ -2,6 +2,9 @@
 //!
 //! While a client reads nothing, hyper does not poll the body of the response, so the body cannot
 //! abort it. The task that sends the response can. It runs here.
+//!
+//! A `Place` is a client's reservation in a *fair pool*, which divides a resource such as memory
+//! among clients. When the pool is full, it evicts stalled reservations.
 
 use std::{cell::RefCell, pin::pin, sync::Arc, task::Poll};
 
@@ -50,6 +53,7 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     fn execute(&self, stream: F) {
+        // With `contained`, a panic ends only this stream, and not the process.
         tokio::spawn(contained(run_until_evicted(stream)));
     }
 }

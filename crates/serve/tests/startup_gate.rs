@@ -1,4 +1,9 @@
 //! Tests of the startup gate, with clients on a real port.
+//!
+//! While a server starts, its gate is closed, and accepts calls only during short *call windows*.
+//! The policy decides about each call. With `SendAwayAfter`, the client gets a GOAWAY after that
+//! time if another replica serves. With `Answer`, the service gets the call unless its client is
+//! sent away. With `Pass`, it gets the call at once.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -66,7 +71,9 @@ impl StartingServer {
             request_count: Arc::default(),
         };
 
-        let clients = Clients::new(100, 100);
+        let connections_max = 100;
+        let requests_max = 100;
+        let clients = Clients::new(connections_max, requests_max);
         let gate = StartupGate::new(server.opened.clone(), policy);
         set_startup_gate(&clients, gate);
         let port = Port {
@@ -120,7 +127,8 @@ fn send_request(sender: &mut SendRequest<Bytes>, path: &str) -> ResponseFuture {
     let request = Request::get(format!("http://server{path}"))
         .body(())
         .unwrap();
-    sender.send_request(request, true).unwrap().0
+    let end_of_stream = true;
+    sender.send_request(request, end_of_stream).unwrap().0
 }
 
 #[tokio::test]

@@ -7,6 +7,11 @@
 //! If this ledger is missing or damaged, nothing counts as erased. That is right for a store of an
 //! earlier release, and for a snapshot, whose dictionaries may be old. It stays true while an
 //! earlier release runs, which cannot bring back what was compacted.
+//!
+//! To *erase* is to remove every trace of those values from the files. Records are stored in
+//! *blocks* of compressed *frames*. The compression dictionaries are trained on values and can
+//! contain parts of them, so they are replaced (*retired*) as well. `codec::seal` adds a checksum
+//! to a value, and `codec::unseal` verifies and removes it.
 
 use std::collections::BTreeSet;
 

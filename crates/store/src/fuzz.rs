@@ -1,5 +1,10 @@
 //! Fuzz targets for everything that reads stored bytes: the engine's pairs, blocks, the saved
 //! index, snapshots, and `CURRENT`.
+//!
+//! The engine is the ordered key-value storage beneath the store, and holds the records in
+//! *blocks*. The file `CURRENT` names the *generation*, the copy of the data that is in use. To
+//! *seal* a value is to add its checksum. A *tally* is a count and a sum over stored items, which
+//! reveals missing or extra ones.
 
 use std::{ops::Bound, path::Path};
 
@@ -7,7 +12,7 @@ use bytes::Bytes;
 use kv_core::{
     Caller, Command, Compact, DeleteRange, LeaseGrant, Op, Outcome, Put, Range, SortTarget, Txn,
 };
-use quorate_fuzzing::{join, pieces};
+use quorate_fuzzing::{join as join_parts, pieces as split_parts};
 
 use crate::{
     Drive, HistoryLimits, Options, PreparedSnapshot, SnapshotError, SnapshotHeader, Store,
@@ -36,6 +41,7 @@ const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
 fn options() -> Options {
     Options {
         cache_bytes: 64 << 10,
+        // No writer thread.
         drive: Drive::Caller,
         ..Options::default()
     }
@@ -49,7 +55,7 @@ fn options() -> Options {
 /// # Panics
 /// If a store opens, but cannot be read, written, or sent.
 pub fn engine(input: &[u8]) {
-    let parts: Vec<Bytes> = pieces(input)
+    let parts: Vec<Bytes> = split_parts(input)
         .into_iter()
         .map(Bytes::copy_from_slice)
         .collect();
@@ -68,7 +74,7 @@ pub fn engine(input: &[u8]) {
 /// # Panics
 /// If a snapshot is accepted, but the store cannot be read, written, or sent.
 pub fn snapshot(input: &[u8]) {
-    let mut parts = pieces(input).into_iter();
+    let mut parts = split_parts(input).into_iter();
     let Some(header) = parts.next().and_then(decode_header) else {
         return;
     };
@@ -106,7 +112,7 @@ pub fn engine_seeds() -> Vec<Vec<u8>> {
             let pairs = engine
                 .scan(ALL_KEYS)
                 .map(|pair| pair.expect("it is in memory"));
-            join(pairs.flat_map(|(key, value)| [key, value]))
+            join_parts(pairs.flat_map(|(key, value)| [key, value]))
         })
         .into()
 }
@@ -117,11 +123,12 @@ pub fn snapshot_seeds() -> Vec<Vec<u8>> {
         .map(|(store, _)| {
             let view = store.snapshot().expect("nothing fails in memory");
             [SnapshotEncoding::Plain, SnapshotEncoding::Packed].map(|encoding| {
+                let resume_from = None;
                 let chunks = view
-                    .chunks_in(encoding, None, CHUNK_BYTES)
+                    .chunks_in(encoding, resume_from, CHUNK_BYTES)
                     .expect("nothing fails in memory");
                 let chunks = chunks.map(|chunk| chunk.expect("nothing fails in memory"));
-                join(
+                join_parts(
                     [encode_header(view.header()).into()]
                         .into_iter()
                         .chain(chunks),
@@ -482,7 +489,7 @@ fn send_snapshot(from: &Store, to: &Store) {
     to.install(prepared).expect("the other store is empty");
 }
 
-/// Writes, compacts and sweeps.
+/// Writes, compacts, and removes the compacted records.
 fn exercise_writes(store: &Store) {
     let apply = |command: Command| -> Outcome {
         let index = store.applied().map_or(1, |point| point.index + 1);

@@ -4,6 +4,10 @@
 //! A reader keeps the generation that it started with, so it never sees a mix of old and new data
 //! after an install. Locks are taken in this order: core, queue. None is held during the engine's
 //! I/O, except when a command needs a value that was not prefetched (see `prefetch`).
+//!
+//! The engine is the ordered key-value storage beneath the store. It holds the records in *blocks*,
+//! which are compressed with `dictionaries`. A *sweep* removes compacted records from their blocks,
+//! and *erasure* removes what is left of them in the files.
 
 use std::{
     sync::{
@@ -46,6 +50,7 @@ use crate::{
 pub(crate) struct CoreState {
     pub(crate) state: State,
     pub(crate) applied: Option<AppliedPoint>,
+    /// The latest changes of metadata, such as leases and users.
     pub(crate) journal: MetadataJournal,
     /// All records and authors from this revision on are present. It is at most the compacted
     /// revision.
@@ -110,6 +115,7 @@ pub(crate) struct LiveGeneration {
     /// Locked before `maintenance`.
     pub(crate) erasure: Mutex<EraseState>,
     pub(crate) maintenance: Mutex<MaintenanceState>,
+    /// How outdated the saved copy of the key index is.
     pub(crate) index_staleness: Arc<IndexStaleness>,
     /// Number of [`GenerationPin`]s, which prevent sweeps. Changed with the core locked.
     pin_count: AtomicUsize,
@@ -227,7 +233,8 @@ impl LiveGeneration {
 
     /// The value of a revision; `None` if there is none, or it was removed.
     pub(crate) fn get_value(&self, revision: Revision) -> Result<Option<KeyValue>, StoreFault> {
-        self.read_value(revision, true)
+        let should_cache = true;
+        self.read_value(revision, should_cache)
     }
 
     /// The values for a plan. Those of a long list bypass the cache: they would only replace the

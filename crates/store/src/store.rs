@@ -1,4 +1,9 @@
 //! The store: open, apply, read, make durable.
+//!
+//! The key index and the metadata are in memory (`core.state`). Applied records pass through a
+//! queue to the *engine*, the ordered key-value storage beneath the store, from which a *sweep*
+//! later removes the compacted ones. A *generation* is one complete copy of the data. Installing a
+//! snapshot replaces the one in use, the *live* generation.
 
 use std::{
     io,
@@ -59,7 +64,7 @@ pub(crate) struct StoreInner {
     /// Locked during a sync.
     sync_lock: Mutex<()>,
     pub(crate) durable_index: AtomicU64,
-    /// See `retained::limit_sweeps`.
+    /// Sweeps keep the compacted revisions beyond this one, see `retained::limit_sweeps`.
     pub(crate) sweep_limit: AtomicI64,
     load_stats: Loaded,
     /// Dropped last, so that everything in the directory is closed before it is unlocked.
@@ -268,7 +273,8 @@ impl Store {
         self.apply_with(entries, &[], raft)
     }
 
-    /// Like [`Store::apply`], with the provenance of each entry.
+    /// Like [`Store::apply`], with the provenance of each entry: where the authors of its
+    /// revisions come from.
     ///
     /// # Errors
     /// As [`Store::apply`].

@@ -9,6 +9,9 @@
 //!
 //! Conversely, a listed certificate that is not a CA cannot vouch for other certificates, as in
 //! etcd. webpki alone would treat it as a CA.
+//!
+//! webpki refuses some certificates for their form alone, such as those of version 1. It therefore
+//! reads a `StandIn`: a copy that says the same in a form that it accepts.
 
 mod chain;
 // The tests of the published package have neither `testing` nor quorate-fuzzing.

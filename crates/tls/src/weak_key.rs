@@ -8,6 +8,9 @@ use crate::der;
 
 /// The shortest RSA key that aws-lc-rs accepts.
 const RSA_BITS_MIN: usize = 2048;
+/// Positions of fields in the DER sequences of private keys.
+const PKCS8_PRIVATE_KEY_FIELD: usize = 2;
+const PKCS1_MODULUS_FIELD: usize = 1;
 
 /// Describes a public key if it is weak.
 pub(crate) fn public_key_weakness(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
@@ -22,14 +25,14 @@ pub(crate) fn private_key_weakness(key: &PrivateKeyDer<'_>) -> Option<String> {
     let pkcs1 = match key {
         PrivateKeyDer::Pkcs8(key) => {
             der::parse_sequence(key.secret_pkcs8_der())?
-                .get(2)?
+                .get(PKCS8_PRIVATE_KEY_FIELD)?
                 .contents
         }
         other => other.secret_der(),
     };
 
     // Keys of other kinds have no number in this place.
-    let modulus = *der::parse_sequence(pkcs1)?.get(1)?;
+    let modulus = *der::parse_sequence(pkcs1)?.get(PKCS1_MODULUS_FIELD)?;
     if modulus.tag != der::INTEGER {
         return None;
     }

@@ -131,8 +131,9 @@ where
             }
         }
 
+        let use_z_suffix = true;
         let line = LogLine {
-            ts: Utc::now().to_rfc3339_opts(SecondsFormat::Micros, true),
+            ts: Utc::now().to_rfc3339_opts(SecondsFormat::Micros, use_z_suffix),
             level: event.metadata().level().as_str().to_lowercase(),
             host: &self.host,
             request_id: RequestId::current(),
@@ -140,6 +141,7 @@ where
             fields,
         };
         let json = serde_json::to_string(&line).map_err(|_| fmt::Error)?;
+        // Also escapes the control characters that JSON allows in strings.
         writeln!(out, "{}", plain::json(&json))
     }
 }

@@ -39,7 +39,7 @@ impl Fields {
 
     /// A number or a word.
     pub(super) fn plain(mut self, name: &str, value: impl Display) -> Fields {
-        // Writing to a string cannot fail.
+        // `Plain` escapes control characters. Writing to a string cannot fail.
         let _ = writeln!(self.text, "\"{name}\" : {}", Plain(value));
         self
     }

@@ -80,6 +80,7 @@ pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<SplitLine,
             }
             _ => {
                 let (word, after) = rest.split_at(rest.find(is_space).unwrap_or(rest.len()));
+                // Notice a word that ends with the quote that an earlier word left open.
                 let unpaired = ['"', '\'']
                     .into_iter()
                     .find(|quote| word.matches(*quote).count() % 2 == 1);

@@ -29,6 +29,8 @@ macro_rules! requests {
 }
 
 /// The requests of all services, and the messages between nodes.
+/// Each has a function for the decoded message. `check_proposal` asserts that a valid command can
+/// be encoded and applied, and that an invalid one has an error message.
 const REQUESTS: &[MessageCheck] = requests! {
     "etcdserverpb.RangeRequest" pb::RangeRequest, check_range;
     "etcdserverpb.PutRequest" pb::PutRequest, |put| check_proposal(&Command::Put(convert::put_from_proto(put)));

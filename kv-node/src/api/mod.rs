@@ -1,7 +1,7 @@
 //! The client port of a node: etcd's gRPC services, their JSON gateway, a REST API, and endpoints
 //! for operators.
 //!
-//! May import `overview` and the layers below it.
+//! May import `overview`, which builds the cluster status for operators, and the layers below it.
 //!
 //! - Every error has its gRPC code, HTTP status and text in the table in [`errors`].
 //! - A request whose outcome is unknown is never reported as failed.
@@ -48,7 +48,8 @@ use server::switch::Front;
 pub use web::browsers::Browsers;
 pub(crate) use web::browsers::{OriginError, is_probe};
 
-/// The service of a client port.
+/// The service of a client port. `Front` passes requests below its `path` directly to its `grpc`
+/// service, and all remaining ones to the router in `rest`.
 pub type ClientPort = Front<etcd::KvEndpoint>;
 
 /// Everything that a node serves on its client port. Must be called inside a tokio runtime, once

@@ -4,6 +4,9 @@
 //! never call the old members: those ask at the addresses of their own peers. A practice recovery
 //! runs at another address, so production never hears of it. Even at such an address, it is no
 //! successor while the member from whose data it was created still responds.
+//!
+//! `hello` is the call that asks a node who it is. The field `seen` of the response has that node's
+//! own member and cluster IDs.
 
 use std::time::Duration;
 
@@ -102,11 +105,12 @@ mod tests {
     }
 
     fn hello(identity: Identity) -> HelloResponse {
+        let protocol_version = 1;
         LocalNode::new(
             DataDir::in_memory(Default::default()),
             identity,
             Member::default(),
-            1,
+            protocol_version,
         )
         .hello()
     }

@@ -5,15 +5,15 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `bootstrap` | creating or finding a cluster |
-//! | `membership` | joining, leaving, and autopilot |
+//! | `membership` | joining, leaving, and autopilot, which promotes and replaces members |
 //! | `lease` | renewals and expiry |
 //! | `monitor` | measures the health of this node and its followers at each tick |
 //! | `probe` | tests the link to another member |
 //! | `leader_transfer` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
 //! | `fencing` | finds out whether `recover` has replaced this cluster |
-//! | `duplicates` | keeps a copy of a member from displacing it |
-//! | `log_survey` | exchanges log summaries, to detect forks |
+//! | `duplicates` | keeps a second process with the identity of a member from displacing it |
+//! | `log_survey` | exchanges log summaries, to detect members whose histories have diverged |
 //! | `quorum_check` | tells a starting node whether the other members serve |
 //! | `peer_repair` | fetches the records of damaged blocks from other members |
 //! | `releases`, `versions` | the version of the protocol that all members speak |

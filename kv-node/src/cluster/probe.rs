@@ -1,5 +1,7 @@
 //! The probe with which leader transfer and the diagnosis test a link: a request of a given size,
 //! which the other member sends back.
+//!
+//! The diagnosis is the search for problems that `quorate status` reports.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //! of the members, but only one notes a backup, and only the leader its election and outages.
 //!
 //! The timeline is kept only in memory, so a restarted node gets it from the other members.
+//!
+//! The timeline is the list of recent cluster events that operators see. It is part of the node's
+//! telemetry (`instruments`). `Overview` builds the cluster status that shows it.
 
 use std::time::Duration;
 

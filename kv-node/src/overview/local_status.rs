@@ -1,4 +1,9 @@
 //! Builds this node's response to a request for its state.
+//!
+//! `Overview` combines these responses into the cluster status. A request is either a routine one
+//! between members, or made for a *watcher*: an operator who is viewing the status. The
+//! *instruments* are the node's telemetry, which measures requests in detail only for watchers.
+//! `Evidence` holds the observations from which problems are diagnosed.
 
 use std::collections::BTreeMap;
 
@@ -114,6 +119,7 @@ impl Overview {
                 failing: failing.chain(damage).collect(),
                 backup_failure: instruments.backup_failure(),
             },
+            // The status of the archive and of standby replication.
             copies: Some(node.copies()),
             compatible_with: node.inner.compatible_with.clone(),
             ballot: instruments.last_vote(),
@@ -178,6 +184,7 @@ impl Overview {
             shares_data_dir: environment.shares_data_dir,
             growth: trend.growth(sample),
             log: Some(node.log_report()),
+            // The member for which this one withholds its vote.
             awaited: node
                 .inner
                 .peer_logs

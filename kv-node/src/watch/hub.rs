@@ -1,4 +1,8 @@
 //! Publishes applied writes to all watches of a node.
+//!
+//! A `Feed` holds the watches of one stream, and an `Interest` is the key range of a watch. A watch
+//! is either *live*, and the hub puts its events into the feed's `Inbox`, or *behind*, and the feed
+//! reads them from the history. If an inbox is closed or cleared, its watches fall behind.
 
 use std::{
     cmp::Reverse,
@@ -138,6 +142,7 @@ impl Hub {
                     .counters
                     .fell_behind
                     .fetch_add(overflow_count, Ordering::Relaxed);
+                // Keep the next events in memory for the watches that have fallen behind.
                 registry.recent.renew_budget();
             }
         }
@@ -342,7 +347,8 @@ impl WatchRegistry {
                 if at.main >= target.from && target.filter.accepts(record) {
                     let event =
                         event.get_or_insert_with(|| Arc::new(Event::new(*at, record.clone())));
-                    if target.inbox.stage(target.watch, event) {
+                    let is_first_event = target.inbox.stage(target.watch, event);
+                    if is_first_event {
                         touched.push(target.inbox.clone());
                     }
                 }
@@ -352,7 +358,8 @@ impl WatchRegistry {
 
         let mut overflow_count = 0;
         for inbox in touched.drain(..) {
-            if !inbox.commit() {
+            let has_overflowed = !inbox.commit();
+            if has_overflowed {
                 overflow_count += 1;
             }
         }

@@ -23,7 +23,9 @@ use super::{
 };
 use crate::common::ELECTION_TIMEOUT_MS;
 
-/// Three nodes behind switches, with a leader.
+const LONG_ELECTION_TIMEOUT_MS: u64 = 3000;
+
+/// Three nodes with a leader, on a network whose links a test can stall or break.
 struct TestCluster {
     network: TestNetwork,
     nodes: Vec<TestNode>,
@@ -104,7 +106,7 @@ fn unavailable(message: &str) -> (Code, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn write_forwarded_with_stale_credentials_is_rejected() {
     // The timeout is long enough to prevent an election, although the follower receives nothing.
-    let cluster = TestCluster::start(3000).await;
+    let cluster = TestCluster::start(LONG_ELECTION_TIMEOUT_MS).await;
     let leader = cluster.client(cluster.leader);
     let follower = cluster.client(cluster.follower());
     enable_auth(&leader).await;
@@ -171,7 +173,8 @@ impl TestCluster {
 
         let heal = async {
             wait_until("another leader", || {
-                find_leader(&self.nodes, Some(self.leader)).is_some()
+                let except = Some(self.leader);
+                find_leader(&self.nodes, except).is_some()
             })
             .await;
             self.network.heal();
@@ -241,7 +244,7 @@ async fn replaced_leader_reports_unknown_outcome_for_a_membership_change() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disconnected_follower_reports_unknown_outcome_for_a_write() {
-    let cluster = TestCluster::start(3000).await;
+    let cluster = TestCluster::start(LONG_ELECTION_TIMEOUT_MS).await;
     let client = cluster.client(cluster.follower());
     put(client.clone()).await.unwrap();
     let leader = cluster.port(cluster.leader);
@@ -292,7 +295,7 @@ fn put_command() -> Command {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
     // The timeout is long enough to prevent an election before all three writes wait.
-    let cluster = TestCluster::start(3000).await;
+    let cluster = TestCluster::start(LONG_ELECTION_TIMEOUT_MS).await;
     let leader = cluster.port(cluster.leader);
     let old_leader = &cluster.nodes[cluster.leader].node;
     let follower = &cluster.nodes[cluster.follower()].node;
@@ -360,12 +363,8 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
         peer_urls: vec![format!("http://{}", machine.peer_address)],
         ..Member::default()
     };
-    let network = Network::new(
-        identity.cluster_id,
-        identity.member_id,
-        Arc::new(dial),
-        None,
-    );
+    let tls = None;
+    let network = Network::new(identity.cluster_id, identity.member_id, Arc::new(dial), tls);
     let forwarded = ProposeRequest {
         commands: vec![Proposal::new(&put_command()).unwrap().encoded],
     };
@@ -378,6 +377,7 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
         let forwarded = forwarded.clone();
         followers.push(tokio::spawn(async move {
             while let Ok(response) = leader.propose(forwarded.clone()).await {
+                // The leader's result for the forwarded command.
                 let attempt: Attempt = decode(&response.into_inner().outcomes[0]).unwrap();
                 assert!(
                     matches!(attempt, Attempt::Done(_) | Attempt::NotLeader),

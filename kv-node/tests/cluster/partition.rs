@@ -19,7 +19,10 @@ const RESENT_BYTES_MAX: usize = 25 << 20;
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_snapshot_transfer_resumes() {
     let network = TestNetwork::default();
-    let launcher = Launcher::new(4).with_discovery(3).with_network(&network);
+    let initial_members = 3;
+    let launcher = Launcher::new(4)
+        .with_discovery(initial_members)
+        .with_network(&network);
     let mut nodes = launcher.start_cluster().await;
 
     let value = incompressible_bytes(1 << 20);

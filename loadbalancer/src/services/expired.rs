@@ -3,6 +3,9 @@
 //!
 //! Watch events do not say why a key was deleted, but the store's history does. It also serves a
 //! balancer that was not running at the time.
+//!
+//! An announcement is a key in the store whose JSON value tells balancers the address and paths of
+//! one instance of a service. It expires with its lease.
 
 use std::collections::BTreeSet;
 
@@ -43,6 +46,7 @@ pub(super) async fn find_since_last_put(
         .take_while(|entry| {
             entry.created + entry.updated == 0 && entry.revision > history.compacted
         })
+        // The author of a revision is a lease if its expiry has caused the revision.
         .filter(|entry| entry.author.lease.is_some())
         .collect();
     let Some(oldest) = expiries.last() else {

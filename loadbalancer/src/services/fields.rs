@@ -3,6 +3,9 @@
 //! An unknown field is no error, because programs add their own. But it may be a misspelled one, so
 //! it causes a warning. An invalid `name`, `health` or `protocol` also causes only a warning:
 //! programs can have fields of their own with these names, and must stay reachable.
+//!
+//! An announcement is a key in the store whose JSON value tells balancers the address and paths of
+//! one instance of a service.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -159,7 +162,7 @@ struct UntypedFields {
 
 /// The fields whose faults leave the announcement valid.
 #[derive(Default, serde::Deserialize)]
-struct Optional {
+struct OptionalFields {
     name: Option<Value>,
     host: Option<Value>,
     health: Option<Value>,
@@ -217,10 +220,10 @@ impl AnnouncementFields {
 
     fn read_optional_fields(&mut self, json: &str) {
         self.warnings.extend(unknown_field_warnings(json));
-        let optional: Optional = serde_json::from_str(json).unwrap_or_else(|error| {
+        let optional: OptionalFields = serde_json::from_str(json).unwrap_or_else(|error| {
             let warning = format!("the fields name, health and protocol have no effect: {error}");
             self.warnings.push(warning);
-            Optional::default()
+            OptionalFields::default()
         });
 
         let host = optional.host.filter(Value::is_string);

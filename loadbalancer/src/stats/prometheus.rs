@@ -2,6 +2,9 @@
 //!
 //! The library does not count: it cannot take over counts from a histogram, and would store every
 //! duration until the next scrape.
+//!
+//! The snapshot is the balancer's statistics at one moment. A *pool* is a group of interchangeable
+//! backends, and a *finding* is a problem that the balancer has detected.
 
 use std::fmt::Display;
 
@@ -15,6 +18,9 @@ use super::certificates::{CertificateReport, FINDING_CODES};
 use super::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::health::State;
 use crate::histogram::BOUNDS_US;
+
+/// Only the samples of a histogram have a suffix after the name of their metric.
+const NO_SUFFIX: Option<&str> = None;
 
 /// `None` if the pool does not have this metric.
 type PoolValue = fn(&PoolSnapshot) -> Option<u64>;
@@ -176,7 +182,7 @@ pub(super) fn render(snapshot: &Snapshot) -> String {
         "The version of the balancer.",
     );
     let version = label_set(vec![Label::new("version", snapshot.version)]);
-    write_sample(&mut out, &name, None, &version, 1);
+    write_sample(&mut out, &name, NO_SUFFIX, &version, 1);
 
     let name = write_header(
         &mut out,
@@ -185,13 +191,19 @@ pub(super) fn render(snapshot: &Snapshot) -> String {
         "1 while the balancer is draining.",
     );
     let draining = u8::from(snapshot.draining);
-    write_sample(&mut out, &name, None, &label_set(Vec::new()), draining);
+    write_sample(&mut out, &name, NO_SUFFIX, &label_set(Vec::new()), draining);
 
     for (name, kind, help, value) in POOL_METRICS {
         let name = write_header(&mut out, name, kind, help);
         for pool in &snapshot.pools {
             if let Some(value) = value(pool) {
-                write_sample(&mut out, &name, None, &series_labels(pool, None), value);
+                write_sample(
+                    &mut out,
+                    &name,
+                    NO_SUFFIX,
+                    &series_labels(pool, None),
+                    value,
+                );
             }
         }
     }
@@ -201,7 +213,7 @@ pub(super) fn render(snapshot: &Snapshot) -> String {
         for pool in &snapshot.pools {
             for backend in &pool.backends {
                 let labels = series_labels(pool, Some(backend));
-                write_sample(&mut out, &name, None, &labels, value(backend));
+                write_sample(&mut out, &name, NO_SUFFIX, &labels, value(backend));
             }
         }
     }
@@ -238,7 +250,7 @@ pub(super) fn render_certificates(report: &CertificateReport) -> String {
     );
     for validity in report.validities.values() {
         let labels = label_set(vec![Label::new("flag", validity.flag)]);
-        write_sample(&mut out, &name, None, &labels, validity.not_after);
+        write_sample(&mut out, &name, NO_SUFFIX, &labels, validity.not_after);
     }
 
     let help = "1 while the balancer has a finding about certificates with this code, else 0.";
@@ -246,7 +258,7 @@ pub(super) fn render_certificates(report: &CertificateReport) -> String {
     for code in FINDING_CODES {
         let is_found = report.findings.iter().any(|finding| finding.code == code);
         let labels = label_set(vec![Label::new("code", code)]);
-        write_sample(&mut out, &name, None, &labels, u8::from(is_found));
+        write_sample(&mut out, &name, NO_SUFFIX, &labels, u8::from(is_found));
     }
     out
 }
@@ -259,7 +271,7 @@ fn write_backend_names(out: &mut String, metric: &str, pool: &PoolSnapshot) {
             Label::new("backend", address.clone()),
             Label::new("name", name.clone()),
         ]);
-        write_sample(out, metric, None, &label_set(labels), 1);
+        write_sample(out, metric, NO_SUFFIX, &label_set(labels), 1);
     }
 }
 
@@ -287,8 +299,9 @@ fn label_set(labels: Vec<Label>) -> LabelSet {
 /// Writes the lines above a metric, and returns its full name.
 fn write_header(out: &mut String, name: &str, kind: &str, help: &str) -> String {
     let name = format!("quorate_lb_{name}");
-    write_help_line(out, &name, None, None, help);
-    write_type_line(out, &name, None, None, kind);
+    let unit = None;
+    write_help_line(out, &name, unit, NO_SUFFIX, help);
+    write_type_line(out, &name, unit, NO_SUFFIX, kind);
     name
 }
 
@@ -299,7 +312,9 @@ fn write_sample(
     labels: &LabelSet,
     value: impl Display,
 ) {
-    write_metric_line(out, name, suffix, labels, None::<(_, &str)>, value, None);
+    let extra_label = None::<(_, &str)>;
+    let unit = None;
+    write_metric_line(out, name, suffix, labels, extra_label, value, unit);
 }
 
 fn write_duration_histogram(out: &mut String, name: &str, pool: &PoolSnapshot) {
@@ -312,7 +327,8 @@ fn write_duration_histogram(out: &mut String, name: &str, pool: &PoolSnapshot) {
         .map(|us| micros_to_seconds(*us).to_string());
     for (bound, count) in bounds.chain(["+Inf".to_owned()]).zip(counts) {
         let bound = Some(("le", bound));
-        write_metric_line(out, name, Some("bucket"), labels, bound, count, None);
+        let unit = None;
+        write_metric_line(out, name, Some("bucket"), labels, bound, count, unit);
     }
 
     write_sample(out, name, Some("sum"), labels, micros_to_seconds(*sum_us));
@@ -360,7 +376,8 @@ mod tests {
     #[test]
     fn backends_that_are_gone_have_no_metrics() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 3000));
-        let pool = Pool::for_service(1);
+        let in_flight_max = 1;
+        let pool = Pool::for_service(in_flight_max);
         let backend = Backend::new(
             addr.into(),
             Kind::Web,
@@ -381,7 +398,8 @@ mod tests {
 
     #[test]
     fn durations_are_counted_in_every_bucket_above_them() {
-        let pool = Pool::for_service(1);
+        let in_flight_max = 1;
+        let pool = Pool::for_service(in_flight_max);
         for us in [100, 2_000, 9_000_000] {
             pool.totals.duration.observe(Duration::from_micros(us));
         }

@@ -3,6 +3,9 @@
 //! Their code is behind the cargo feature `planted`, which only `quorate-sim` and `kv-node-tests`
 //! enable. `cargo build` therefore omits it. With `--workspace`, as in `scripts/build`, cargo
 //! includes it, but a mistake is only active after a call to [`plant`].
+//!
+//! The descriptions use the terms of docs/reference/glossary.md. A *fork* is a divergence between
+//! the histories of members, and a *founder* is an initial member of a cluster.
 
 use std::sync::OnceLock;
 
@@ -359,7 +362,7 @@ pub fn is_enabled(name: &str) -> bool {
 }
 
 /// Does something wrong if a mistake is enabled, or gives a variable a wrong value. Crates call it
-/// through their own macro `planted`, which does nothing without the feature `planted`.
+/// through their own macro `test_only_bug`, which does nothing without the feature `planted`.
 #[macro_export]
 macro_rules! when {
     ($name:literal => let $variable:ident = $wrong:expr) => {

@@ -1,4 +1,7 @@
 //! Runs many seeds, each in its own process, and summarizes their outcomes.
+//!
+//! A *plan* describes the run that a seed generates, and can be saved as JSON. A *planted mistake*
+//! is a deliberate bug, enabled to show that the simulation detects it.
 
 use std::{
     collections::BTreeMap,

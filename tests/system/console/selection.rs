@@ -29,7 +29,8 @@ async fn a_selection_survives_a_reload_and_follows_the_back_button() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let with_tour = false;
+    let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
     for (key, _, row, _) in KEYS {
         put(&console.client(), key, row).await.unwrap();

@@ -1,4 +1,7 @@
 //! The tour of a demo with web apps, for somebody without a mouse.
+//!
+//! The tour is the web console's step-by-step introduction, in which the user kills and isolates
+//! nodes of `quorate demo`.
 
 use quorate_browser::{Browser, ENTER, TAB};
 use serde_json::json;
@@ -50,7 +53,8 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
         return;
     }
 
-    let console = ConsoleFixture::open_with(true, &["--ephemeral"]).await;
+    let with_tour = true;
+    let console = ConsoleFixture::open_with(with_tour, &["--ephemeral"]).await;
     let browser = &console.browser;
     browser.resize(LAPTOP_VIEWPORT.0, LAPTOP_VIEWPORT.1).await;
     browser
@@ -98,8 +102,8 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     browser.go(link.as_str().unwrap()).await;
     browser.sees("<i>Ada").await;
 
-    let site =
-        quorate_harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 1));
+    let web_port = console.demo.base_port + 1;
+    let site = quorate_harness::Browser::new(format!("http://127.0.0.1:{web_port}"));
     assert_eq!(site.names().await.unwrap(), ["<i>Ada"]);
     console.stop().await;
 }

@@ -91,6 +91,7 @@ async fn check_editor(console: &ConsoleFixture) {
     ] {
         open_key(console, key, &[value.as_bytes()]).await;
         browser.press("Edit").await;
+        // WebDriver's `value` command types the text.
         browser
             .act("//dialog[@open]//textarea", "value", json!({"text": "\nc"}))
             .await;
@@ -121,7 +122,8 @@ async fn values_are_shown_and_edited_exactly() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let with_tour = false;
+    let console = ConsoleFixture::open(with_tour).await;
     check_views(&console).await;
     check_diffs(&console).await;
     check_editor(&console).await;

@@ -2,6 +2,10 @@
 //! alarm.
 //!
 //! `QUORATE_COMPOSE_SEED` repeats the commands of a run.
+//!
+//! The names are those that visitors register in the web app. A false alarm is a problem (a
+//! *finding*) in `quorate status` that says that a member has lost its data. *Reaping* is the
+//! automatic removal of members that have failed for `reap_after`.
 
 use std::collections::BTreeSet;
 
@@ -59,9 +63,10 @@ fn restart_or_scale_randomly(project: &ComposeProject, rng: &mut StdRng) -> usiz
 async fn check_members(project: &ComposeProject) {
     let endpoints: Vec<String> = project.nodes().into_iter().map(|(_, url)| url).collect();
     let client = Client::new(Config::new(endpoints.clone())).unwrap();
+    let linearizable = true;
     let list = eventually("the members", || async {
         client
-            .member_list(true)
+            .member_list(linearizable)
             .await
             .map_err(|error| error.to_string())
     })
@@ -92,9 +97,14 @@ async fn check_members(project: &ComposeProject) {
 }
 
 async fn run_sequence(reap_after: &'static str) {
-    let Some(mut project) =
-        ComposeProject::build(ComposeVersion::Current, "", "Dockerfile", &["quorate"])
-    else {
+    let project_dir = "";
+    let binaries = ["quorate"];
+    let Some(mut project) = ComposeProject::build(
+        ComposeVersion::Current,
+        project_dir,
+        "Dockerfile",
+        &binaries,
+    ) else {
         return;
     };
     project.reap_after = reap_after;

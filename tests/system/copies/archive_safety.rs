@@ -1,10 +1,18 @@
 //! The archive's protection against empty clusters, compactions and practice restores.
+//!
+//! A `Site` is one cluster with a client. A *timeline* is the part of an archive that one cluster
+//! wrote. A *practice restore* creates a second cluster from the archive, and must not *fence*
+//! production, that is, stop its writes.
 
 use std::fs;
 
 use quorate_harness::{Execute, eventually, put_eventually, quorate};
 
 use super::{Site, TestEnvironment, standby_safety::write_past_and_compact};
+
+const NODE_COUNT: usize = 1;
+const NO_FLAGS: &str = "";
+const CURRENT_REVISION: i64 = 0;
 
 impl TestEnvironment {
     /// Makes all requests to the `file://` archive fail, by putting a link to itself in its place.
@@ -43,12 +51,12 @@ impl Site<'_> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
     let env = TestEnvironment::without_s3();
-    let mut site = env.prepare_site("n", 1);
-    site.archive_key_and_kill("").await;
+    let mut site = env.prepare_site("n", NODE_COUNT);
+    site.archive_key_and_kill(NO_FLAGS).await;
 
     site.cluster.wipe(0);
     env.break_archive();
-    site.start("").await;
+    site.start(NO_FLAGS).await;
     site.wait_for_warning("until it can read its archive").await;
     env.repair_archive();
     site.cluster.nodes[0]
@@ -65,14 +73,14 @@ async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
 
     site.destroy();
     env.run(&site.restore_command());
-    site.start("").await;
-    assert_eq!(site.keys_at(0).await.len(), 1);
+    site.start(NO_FLAGS).await;
+    assert_eq!(site.keys_at(CURRENT_REVISION).await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_serves_once_it_can_read_its_archive() {
     let env = TestEnvironment::without_s3();
-    let mut site = env.prepare_site("n", 1);
+    let mut site = env.prepare_site("n", NODE_COUNT);
     fs::create_dir(env.path("archive")).unwrap();
     env.break_archive();
     site.start(&format!("--archive={}", env.url("archive")))
@@ -100,7 +108,7 @@ async fn a_new_cluster_serves_once_it_can_read_its_archive() {
 async fn a_compacted_rollback_begins_a_new_timeline() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut site = env.prepare_site("n", 1);
+    let mut site = env.prepare_site("n", NODE_COUNT);
     site.start(&format!("--archive={url}")).await;
     site.wait_until_archived(site.write_keys("shared/", 1).await)
         .await;
@@ -124,11 +132,11 @@ async fn a_compacted_rollback_begins_a_new_timeline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
     let env = TestEnvironment::without_s3();
-    let mut site = env.prepare_site("n", 1);
-    site.archive_key_and_kill("").await;
+    let mut site = env.prepare_site("n", NODE_COUNT);
+    site.archive_key_and_kill(NO_FLAGS).await;
 
     env.break_archive();
-    site.start("").await;
+    site.start(NO_FLAGS).await;
     let overwritten = site.write_keys("hot/", 3).await;
     let last_revision = site.write_keys("hot/", 3).await;
     site.run(&format!("compact {last_revision}"));
@@ -147,7 +155,7 @@ async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
 
     site.kill();
     env.repair_archive();
-    site.start("").await;
+    site.start(NO_FLAGS).await;
     site.wait_until_archived(last_revision).await;
     site.run(&format!(
         "archive verify {} --all --against-cluster",
@@ -161,12 +169,12 @@ async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unarchived_revisions_are_dropped_before_the_quota_is_full() {
     let env = TestEnvironment::without_s3();
-    let mut site = env.prepare_site("n", 1);
+    let mut site = env.prepare_site("n", NODE_COUNT);
     site.archive_key_and_kill("--quota-backend-bytes=4000000")
         .await;
 
     env.break_archive();
-    site.start("").await;
+    site.start(NO_FLAGS).await;
     let value = "x".repeat(400_000);
     for _ in 0..12 {
         let revision = put_eventually(&site.client, "large", &value).await;
@@ -180,16 +188,16 @@ async fn unarchived_revisions_are_dropped_before_the_quota_is_full() {
 #[tokio::test(flavor = "multi_thread")]
 async fn practice_restore_neither_becomes_the_default_nor_fences_production() {
     let env = TestEnvironment::without_s3();
-    let mut production = env.prepare_site("production", 1);
-    let mut practice = env.prepare_site("practice", 1);
-    production.archive_key_and_kill("").await;
+    let mut production = env.prepare_site("production", NODE_COUNT);
+    let mut practice = env.prepare_site("practice", NODE_COUNT);
+    production.archive_key_and_kill(NO_FLAGS).await;
 
     // As many revisions as a forced promotion skips.
     env.run(&format!(
         "{} --bump-revision 1000000000000",
         practice.restore_command()
     ));
-    practice.archive_key_and_kill("").await;
+    practice.archive_key_and_kill(NO_FLAGS).await;
     practice.cluster.wipe(0);
 
     env.assert_fails(
@@ -199,7 +207,7 @@ async fn practice_restore_neither_becomes_the_default_nor_fences_production() {
     let restored = env.run(&format!("{} --timeline 1", practice.restore_command()));
     assert!(restored.contains("the data of revision 2."), "{restored}");
 
-    production.start("").await;
+    production.start(NO_FLAGS).await;
     production
         .wait_until_archived(production.write_keys("later/", 1).await)
         .await;
@@ -209,12 +217,12 @@ async fn practice_restore_neither_becomes_the_default_nor_fences_production() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_on_the_same_servers_becomes_the_default() {
     let env = TestEnvironment::without_s3();
-    let mut site = env.prepare_site("n", 1);
-    site.archive_key_and_kill("").await;
+    let mut site = env.prepare_site("n", NODE_COUNT);
+    site.archive_key_and_kill(NO_FLAGS).await;
 
     site.cluster.wipe(0);
     env.run(&site.restore_command());
-    site.start("").await;
+    site.start(NO_FLAGS).await;
     site.wait_until_archived(site.write_keys("later/", 1).await)
         .await;
 

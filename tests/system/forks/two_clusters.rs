@@ -1,4 +1,8 @@
 //! A recovery or a wiped machine neither leaves two clusters serving, nor stops the real one.
+//!
+//! A member is *fenced* when it learns that `quorate recover` has replaced its cluster: it exits,
+//! and does not start again. The fixture addresses nodes by index, and shows their data as
+//! `key=value` pairs.
 
 use std::path::Path;
 
@@ -52,10 +56,12 @@ async fn assert_fenced(fixture: &mut ForkFixture, index: usize) {
 
 /// A cluster with `old=1` that the first member has created alone, and the second one has joined.
 async fn grow_to_two_members() -> ForkFixture {
-    let mut fixture = ForkFixture::start_first_node_only(2).await;
+    let node_count = 2;
+    let mut fixture = ForkFixture::start_first_node_only(node_count).await;
     fixture.put(0, "old=1").await;
+    let via_member = 0;
     fixture
-        .add_and_start(1, 0, &fixture.member_add_command(1))
+        .add_and_start(1, via_member, &fixture.member_add_command(1))
         .await;
     fixture.assert_all_serve("old=1").await;
     fixture
@@ -63,7 +69,8 @@ async fn grow_to_two_members() -> ForkFixture {
 
 #[tokio::test]
 async fn lost_members_that_kept_running_are_fenced_permanently_and_keep_their_data() {
-    let mut fixture = start_with_old_key(Launcher::new(3).joining(3)).await;
+    let initial_size = 3;
+    let mut fixture = start_with_old_key(Launcher::new(3).joining(initial_size)).await;
     fixture.pause(1).await;
     fixture.pause(2).await;
     fixture.cluster.nodes[0].kill();
@@ -80,7 +87,8 @@ async fn lost_members_that_kept_running_are_fenced_permanently_and_keep_their_da
     fixture.cluster.nodes[0].kill();
     fixture.cluster.nodes[1].start_again();
     assert_fenced(&mut fixture, 1).await;
-    assert_eq!(fixture.salvage_pairs(fixture.data_dir(1)).await, "old=1");
+    let pairs_on_disk = fixture.salvage_pairs(fixture.data_dir(1)).await;
+    assert_eq!(pairs_on_disk, "old=1");
 }
 
 #[tokio::test]
@@ -89,8 +97,9 @@ async fn a_member_that_joined_the_recovered_cluster_fences_a_lost_one() {
     fixture.cluster.kill_all();
     recover_in_place(&mut fixture).await;
     fixture.cluster.wipe(1);
+    let via_member = 0;
     fixture
-        .add_and_start(1, 0, &fixture.member_add_command(1))
+        .add_and_start(1, via_member, &fixture.member_add_command(1))
         .await;
     fixture.assert_all_serve("new=1 old=1").await;
 

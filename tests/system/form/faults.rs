@@ -5,14 +5,16 @@ use quorate_harness::{DEADLINE, System, eventually};
 use rustix::process::Signal;
 
 async fn open_form(has_scripts: bool) -> (System, Browser) {
-    let browser = Browser::open(900, has_scripts).await;
+    let window_width = 900;
+    let browser = Browser::open(window_width, has_scripts).await;
     // Only the health checks can end a request to a frozen web app before the test gives up.
     let flags = [
         "--check-timeout=2s",
         "--response-timeout=10m",
         "--drain-timeout=10m",
     ];
-    let system = System::start_with_balancer_flags(1, &flags).await;
+    let node_count = 1;
+    let system = System::start_with_balancer_flags(node_count, &flags).await;
     wait_for_usable_web_apps(&system, 2).await;
 
     browser.go(&system.site()).await;
@@ -42,7 +44,8 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
     if !quorate_browser::exists() {
         return;
     }
-    let (mut system, browser) = open_form(true).await;
+    let has_scripts = true;
+    let (mut system, browser) = open_form(has_scripts).await;
 
     // The live list and the watches of the web apps are open, and must not delay the exit.
     assert!(system.balancer.terminate(DEADLINE).await.success());
@@ -64,7 +67,8 @@ async fn a_form_without_scripts_survives_frozen_and_dead_web_apps() {
     if !quorate_browser::exists() {
         return;
     }
-    let (mut system, browser) = open_form(false).await;
+    let has_scripts = false;
+    let (mut system, browser) = open_form(has_scripts).await;
 
     // Round-robin sends one of two names to the frozen instance.
     system.web[0].signal(Signal::STOP);

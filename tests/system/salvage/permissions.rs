@@ -1,4 +1,7 @@
 //! Directories that root has used, and mounts that refuse to change modes.
+//!
+//! A `Need` is a prerequisite of a test, and its `cure` says how to provide it. If it is not met,
+//! the test is reported as skipped.
 
 use std::{
     fs,
@@ -13,6 +16,7 @@ use quorate_needs::Need;
 use super::{Fixture, list_files};
 
 const OWNER_UID: u32 = 54321;
+const NO_FLAGS: &str = "";
 
 #[tokio::test]
 async fn node_run_as_root_restores_the_ownership_of_its_files() {
@@ -26,13 +30,17 @@ async fn node_run_as_root_restores_the_ownership_of_its_files() {
 
     let fixture = Fixture::new();
     let data = fixture.path("data");
-    fixture.start("data", "").await.terminate(DEADLINE).await;
+    fixture
+        .start("data", NO_FLAGS)
+        .await
+        .terminate(DEADLINE)
+        .await;
     for path in list_files(&data).keys().chain([&data]) {
         lchown(path, Some(OWNER_UID), Some(OWNER_UID)).unwrap();
     }
     fs::write(data.join("notes"), "").unwrap();
 
-    let mut node = fixture.start("data", "").await;
+    let mut node = fixture.start("data", NO_FLAGS).await;
     fixture.run("put a 1");
     node.terminate(DEADLINE).await;
 
@@ -81,7 +89,7 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
 
     fixture.run("snapshot restore share/out.db --data-dir share/restored");
     for data in ["share/data", "share/restored"] {
-        let mut node = fixture.start(data, "").await;
+        let mut node = fixture.start(data, NO_FLAGS).await;
         assert_eq!(fixture.run("get a"), "a\n1\n");
         node.kill();
     }

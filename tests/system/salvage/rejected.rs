@@ -1,11 +1,15 @@
 //! A restore with an invalid command line keeps nodes from serving an empty store.
+//!
+//! It *marks* the data directory with the file `restore.quorate.part`. A node refuses to start
+//! there until a restore has succeeded.
 
 use super::Fixture;
 
 #[tokio::test]
 async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
     let fixture = Fixture::new();
-    let mut node = fixture.start("data", "").await;
+    let flags = "";
+    let mut node = fixture.start("data", flags).await;
     fixture.run("snapshot save out.db");
     node.kill();
 

@@ -10,6 +10,9 @@ const QUOTA_BYTES: usize = 1 << 20;
 const REVISION_BYTES: usize = 120;
 /// Puts in a transaction.
 const BATCH_SIZE: usize = 100;
+const SMALL_VALUE_BYTES: usize = 1;
+/// More puts than the quota allows.
+const PUTS_MAX: usize = 20_000;
 
 fn quota_flag() -> [String; 1] {
     [format!("--quota-backend-bytes={QUOTA_BYTES}")]
@@ -69,8 +72,9 @@ fn read_identity(cluster: &Cluster, node: usize) -> serde_json::Map<String, serd
     serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
 
-/// Waits until the `quota_allowance` of each running node meets a condition. The allowance keeps a
-/// store from before the quota counted memory writable.
+/// Waits until the `quota_allowance` of each running node meets a condition. The allowance is a
+/// number of bytes that the quota does not count. It keeps a store from before the quota counted
+/// memory writable.
 async fn wait_for_saved_allowance(cluster: &Cluster, is_expected: fn(u64) -> bool) {
     for node in cluster.running() {
         eventually("the saved allowance", || async {
@@ -88,14 +92,14 @@ async fn wait_for_saved_allowance(cluster: &Cluster, is_expected: fn(u64) -> boo
 #[tokio::test]
 async fn quota_counts_memory_for_small_values_and_size_for_large_ones() {
     for (key_count, value_bytes, bytes_per_put) in [
-        (BATCH_SIZE, 1, REVISION_BYTES),
-        (usize::MAX, 1, 202),
+        (BATCH_SIZE, SMALL_VALUE_BYTES, REVISION_BYTES),
+        (usize::MAX, SMALL_VALUE_BYTES, 202),
         (usize::MAX, 256, 264),
     ] {
         let cluster = Launcher::new(1).flags(quota_flag()).start().await;
         wait_for_saved_allowance(&cluster, |bytes| bytes == 0).await;
 
-        let written = write_until_full(&cluster, key_count, value_bytes, 20_000).await;
+        let written = write_until_full(&cluster, key_count, value_bytes, PUTS_MAX).await;
         assert!(
             written.abs_diff(QUOTA_BYTES / bytes_per_put) <= BATCH_SIZE,
             "{written} puts of {value_bytes} B"
@@ -109,15 +113,16 @@ async fn quota_counts_memory_for_small_values_and_size_for_large_ones() {
 
 #[tokio::test]
 async fn an_older_store_gets_its_allowance_once() {
+    let initial_size = 1;
     let mut cluster = Launcher::new(3)
-        .joining(1)
+        .joining(initial_size)
         .flags(["--snapshot-count=10"])
         .prepare();
     cluster.nodes[0].start_again();
     cluster.ready().await;
     assert_eq!(
-        write_until_full(&cluster, BATCH_SIZE, 1, 20_000).await,
-        20_000
+        write_until_full(&cluster, BATCH_SIZE, SMALL_VALUE_BYTES, PUTS_MAX).await,
+        PUTS_MAX
     );
     cluster.nodes[0].kill();
 
@@ -134,7 +139,7 @@ async fn an_older_store_gets_its_allowance_once() {
     wait_for_saved_allowance(&cluster, |bytes| bytes > 0).await;
     wait_for_quota_usage(&cluster, 50).await;
     assert_eq!(
-        write_until_full(&cluster, BATCH_SIZE, 1, 2_000).await,
+        write_until_full(&cluster, BATCH_SIZE, SMALL_VALUE_BYTES, 2_000).await,
         2_000
     );
 
@@ -159,7 +164,7 @@ async fn an_older_store_gets_its_allowance_once() {
     })
     .await;
 
-    let written = 2_000 + write_until_full(&cluster, BATCH_SIZE, 1, 20_000).await;
+    let written = 2_000 + write_until_full(&cluster, BATCH_SIZE, SMALL_VALUE_BYTES, PUTS_MAX).await;
     assert!(
         written.abs_diff(QUOTA_BYTES / 2 / REVISION_BYTES) <= BATCH_SIZE,
         "{written}"

@@ -1,4 +1,8 @@
 //! Archives a cluster that the run has started, and simulates the loss of all its nodes.
+//!
+//! The archive holds full backups and the changes between them. A *timeline* is the part of it that
+//! one cluster wrote, and a *span* is a stretch of a timeline in which every revision can be
+//! restored.
 
 use std::time::Instant;
 
@@ -31,6 +35,7 @@ impl Cluster {
         let started = Instant::now();
 
         loop {
+            // `copies` is the status of the archive and of standby replication.
             let report = client
                 .cluster_with_copies()
                 .await

@@ -40,8 +40,8 @@ pub(super) struct DemoNode {
     pub(super) name: String,
     pub(super) client_url: String,
     pub(super) data_dir: PathBuf,
-    /// The flags that a guest needs as well, to serve the console and to continue the archive if it
-    /// leads.
+    /// The flags that a node added by the chaos run needs as well, to serve the console and to
+    /// continue the archive if it leads.
     pub(super) shared_flags: Vec<String>,
 }
 
@@ -120,7 +120,8 @@ fn list_processes() -> Vec<ProcessInfo> {
     let refresh_kind = ProcessRefreshKind::nothing()
         .without_tasks()
         .with_cmd(UpdateKind::Always);
-    system.refresh_processes_specifics(ProcessesToUpdate::All, true, refresh_kind);
+    let remove_dead_processes = true;
+    system.refresh_processes_specifics(ProcessesToUpdate::All, remove_dead_processes, refresh_kind);
 
     let processes = system.processes().iter().filter_map(|(pid, process)| {
         let arguments = process

@@ -3,9 +3,10 @@
 use kv_client::{Client, Error};
 use kv_proto::etcdserverpb::ResponseHeader;
 use quorate_checkers::history::{Answer, Keys, Outcome, Reply, Request, TxnReply};
-use quorate_checkers::wire::{
-    compare_and_set, delete, key_values, op_reply, put, range, text, txn,
-};
+use quorate_checkers::wire;
+
+/// In a range request, selects the current revision.
+const CURRENT_REVISION: i64 = 0;
 
 /// Executes a request, and returns its outcome.
 pub(crate) async fn execute(client: &Client, request: &Request) -> Outcome {
@@ -28,19 +29,23 @@ async fn send_request(client: &Client, request: &Request) -> Result<Answer, Erro
             revision,
         } => {
             let response = client
-                .range(range(keys, *serializable, revision.unwrap_or(0)))
+                .range(wire::range(
+                    keys,
+                    *serializable,
+                    revision.unwrap_or(CURRENT_REVISION),
+                ))
                 .await?;
             Ok(answer_from_header(
                 response.header,
-                Reply::Read(key_values(response.kvs)),
+                Reply::Read(wire::key_values(response.kvs)),
             ))
         }
         Request::Put { key, value, lease } => {
-            let response = client.put(put(key, value, *lease)).await?;
+            let response = client.put(wire::put(key, value, *lease)).await?;
             Ok(answer_from_header(response.header, Reply::Put))
         }
         Request::Delete { keys } => {
-            let response = client.delete_range(delete(keys)).await?;
+            let response = client.delete_range(wire::delete(keys)).await?;
             let deleted = response.deleted.cast_unsigned();
             Ok(answer_from_header(
                 response.header,
@@ -53,7 +58,7 @@ async fn send_request(client: &Client, request: &Request) -> Result<Answer, Erro
             value,
         } => {
             let response = client
-                .txn(compare_and_set(key, expected.as_deref(), value))
+                .txn(wire::compare_and_set(key, expected.as_deref(), value))
                 .await?;
             let reply = Reply::CompareAndSet {
                 succeeded: response.succeeded,
@@ -61,38 +66,43 @@ async fn send_request(client: &Client, request: &Request) -> Result<Answer, Erro
             Ok(answer_from_header(response.header, reply))
         }
         Request::Txn(transaction) => {
-            let response = client.txn(txn(transaction)).await?;
+            let response = client.txn(wire::txn(transaction)).await?;
             let reply = TxnReply {
                 succeeded: response.succeeded,
                 results: response
                     .responses
                     .into_iter()
-                    .filter_map(op_reply)
+                    .filter_map(wire::op_reply)
                     .collect(),
             };
             Ok(answer_from_header(response.header, Reply::Txn(reply)))
         }
         Request::SetAdd { set, element } => {
+            // A set is a prefix with one key for each element.
+            let lease = None;
             let response = client
-                .put(put(&format!("{set}{element}"), element, None))
+                .put(wire::put(&format!("{set}{element}"), element, lease))
                 .await?;
             Ok(answer_from_header(response.header, Reply::SetAdd))
         }
         Request::SetRead { set, serializable } => {
-            let mut request = range(&Keys::Prefix(set.clone()), *serializable, 0);
+            let mut request =
+                wire::range(&Keys::Prefix(set.clone()), *serializable, CURRENT_REVISION);
             request.keys_only = true;
             let response = client.range(request).await?;
             let elements = response
                 .kvs
                 .iter()
-                .map(|kv| text(&kv.key)[set.len()..].to_owned());
+                .map(|kv| wire::text(&kv.key)[set.len()..].to_owned());
             Ok(answer_from_header(
                 response.header,
                 Reply::SetRead(elements.collect()),
             ))
         }
         Request::LockRelease { key, .. } => {
-            let response = client.delete_range(delete(&Keys::Key(key.clone()))).await?;
+            let response = client
+                .delete_range(wire::delete(&Keys::Key(key.clone())))
+                .await?;
             Ok(answer_from_header(response.header, Reply::LockReleased))
         }
         Request::LeaseGrant { lease, ttl_s } => {
@@ -110,7 +120,8 @@ async fn send_request(client: &Client, request: &Request) -> Result<Answer, Erro
             ))
         }
         Request::LeaseTimeToLive { lease } => {
-            let response = client.lease_time_to_live(*lease, false).await?;
+            let with_keys = false;
+            let response = client.lease_time_to_live(*lease, with_keys).await?;
             // The TTL is 0 in the last second, and -1 if the lease does not exist.
             let ttl_s = if response.ttl == 0 { 1 } else { response.ttl };
             Ok(answer_from_header(response.header, lease_reply(ttl_s)))

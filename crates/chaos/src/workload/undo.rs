@@ -44,8 +44,13 @@ pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Re
 }
 
 async fn undo(client: &Client, revision: u64, reply: Reply) -> anyhow::Result<Outcome> {
+    let force = false;
+    let previewed_revision = None;
     match client
-        .rewrite(&Rewrite::undo(revision.cast_signed(), false), None)
+        .rewrite(
+            &Rewrite::undo(revision.cast_signed(), force),
+            previewed_revision,
+        )
         .await
     {
         Ok(report) => {

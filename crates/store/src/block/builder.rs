@@ -1,4 +1,7 @@
 //! Collects records into frames, and frames into blocks.
+//!
+//! A *frame* is a run of records that are compressed together. A *block* is a run of frames that is
+//! stored as one value, and a `BlockDraft` is a block that has not been written yet.
 
 use std::sync::Arc;
 

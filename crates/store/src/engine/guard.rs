@@ -40,6 +40,8 @@ impl FailureGuard {
             Err(EngineError::Corrupt(reason))
         });
 
+        // After `NoSpace`, a call can be repeated. After `SpaceRanOut`, the engine must be
+        // reopened:
         // sled does not retry a failed write, and from then on returns the same error for reads.
         result.map_err(|error| match error {
             EngineError::NoSpace { .. } => EngineError::SpaceRanOut(error.to_string()),
@@ -92,6 +94,7 @@ pub(super) struct SledPanic(String);
 pub(super) fn catch_panic<T>(
     call: impl FnOnce() -> sled::Result<T>,
 ) -> Result<Result<T, EngineError>, SledPanic> {
+    // Outside `contain`, the panic hook would end the process.
     catch_unwind(AssertUnwindSafe(|| contain(call)))
         .map(|result| result.map_err(EngineError::from))
         .map_err(|panic| SledPanic(panic_message(panic.as_ref())))

@@ -1,5 +1,10 @@
 //! Repairs damaged engine values other than blocks. Each is rewritten from local data or dropped,
 //! so no peer is needed.
+//!
+//! The engine is the ordered key-value storage beneath the store, and *blocks* are its values that
+//! hold the records. `codec::seal` adds a checksum to a value, and `codec::unseal` verifies and
+//! removes it. A *tally* is a count and a sum over stored items, which reveals missing or extra
+//! ones. `run_job` lets the store's writer prepare a batch, and waits until that is written.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -58,6 +63,7 @@ fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), Store
             let dictionaries = live.dictionaries.clone();
             live.run_job(move |edit| dictionaries.repair(edit.engine, edit.batch))
         }
+        // The saved key index, and the list of revisions that were removed since it was saved.
         Ok(Key::IndexPart { .. } | Key::Dropped(_)) if store.format_is_current() => {
             save_index_durably(live, &mut live.maintenance.lock())
         }
@@ -65,6 +71,7 @@ fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), Store
             let entries = in_memory_metadata(live);
             live.run_job(move |edit| restore_metadata(edit, &entries))
         }
+        // The store can do without the authors of revisions, and the progress of erasing.
         Ok(Key::Authors(_) | Key::Erasure) => live.run_job(move |edit| {
             // The writer may have replaced the value since it was checked.
             if is_damaged(edit.engine, &key)? {

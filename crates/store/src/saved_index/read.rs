@@ -1,4 +1,10 @@
 //! Reads the saved index.
+//!
+//! The saved index is a copy of the in-memory key index, from which a `Restorer` rebuilds the state
+//! without reading all records. A *sweep* removes compacted records from the engine, the ordered
+//! key-value storage beneath the store. The revisions swept since the save are listed under
+//! `Key::Dropped`. A *tally* is a count and a sum over stored items, which reveals missing or extra
+//! ones.
 
 use std::{collections::HashMap, ops::Bound};
 
@@ -33,6 +39,7 @@ pub(crate) fn read(
         }
         .to_bytes();
         let value = engine.get(&key)?.ok_or(Damage("a part is missing"))?;
+        // Verifies and removes the checksum.
         let payload = codec::unseal(&key, &value)?;
 
         let mut input = &payload[..];
@@ -65,6 +72,7 @@ impl SweptRevisions {
     fn read(engine: &dyn Engine) -> Result<SweptRevisions, StoreFault> {
         let mut swept = SweptRevisions::default();
         let from = Key::Dropped(Revision::default()).to_bytes();
+        // The next kind of key in the engine's order.
         let to = Key::FIRST_AUTHORS.to_bytes();
         for pair in engine.scan((Bound::Included(&from), Bound::Excluded(&to))) {
             let (key, value) = pair?;

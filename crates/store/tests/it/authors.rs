@@ -1,4 +1,7 @@
 //! Tests that the author of a revision is kept as long as the revision, and is removed with it.
+//!
+//! The author is the user and client address that made a revision. A *sweep* removes compacted
+//! records from the engine, the ordered key-value storage beneath the store.
 
 use std::ops::RangeInclusive;
 
@@ -42,6 +45,7 @@ fn write_up_to(store: &Store, last: i64) {
         let address = format!("10.0.0.{}", authorship.revision % 10);
         apply(
             store,
+            // Attaches the caller, the time and the address of the request.
             put().sent(Caller::Anonymous, authorship.unix_ms, address),
         );
         if authorship.revision % 100 == 0 {
@@ -54,6 +58,7 @@ fn all_authors(store: &Store) -> Vec<Authorship> {
     store.authors(0..=i64::MAX, usize::MAX).expect("reads")
 }
 
+/// Options without a writer thread, so that writes stay queued until a call needs them written.
 fn caller_driven_options() -> Options {
     Options {
         drive: Drive::Caller,
@@ -71,8 +76,9 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
         expected_authors(2..=1_050),
         "the last ones are queued"
     );
+    let limit = 4;
     assert_eq!(
-        store.authors(999..=1_003, 4).expect("reads"),
+        store.authors(999..=1_003, limit).expect("reads"),
         expected_authors(999..=1_002)
     );
     drop(store);
@@ -84,7 +90,8 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
     write_up_to(&store, 1_300);
 
     let copy = Store::in_memory(options()).expect("opens");
-    transfer_view(SnapshotEncoding::Packed, &view, &copy, 1_000);
+    let chunk_bytes = 1_000;
+    transfer_view(SnapshotEncoding::Packed, &view, &copy, chunk_bytes);
     assert_eq!(all_authors(&copy), expected_authors(600..=1_200));
 
     write_up_to(&copy, 1_300);
@@ -97,7 +104,8 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
 
     let older = Store::in_memory(options()).expect("opens");
     let view = store.snapshot().expect("a view");
-    transfer_view(SnapshotEncoding::Plain, &view, &older, 10_000);
+    let chunk_bytes = 10_000;
+    transfer_view(SnapshotEncoding::Plain, &view, &older, chunk_bytes);
     assert_eq!(
         all_authors(&older),
         [],

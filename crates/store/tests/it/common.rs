@@ -262,7 +262,7 @@ pub(crate) fn apply_log(store: &Store, last_index: u64, batch_size: u64) {
     }
 }
 
-/// Sweeps until nothing is left.
+/// Removes all compacted records from the storage engine.
 pub(crate) fn sweep(store: &Store) {
     while store.sweep_step().expect("sweeps") == SweepStep::Removed {}
 }
@@ -287,7 +287,7 @@ pub(crate) fn transfer_snapshot(source: &Store, target: &Store, chunk_bytes: usi
     transfer_view(SnapshotEncoding::Packed, &view, target, chunk_bytes);
 }
 
-/// Installs a view in a store, and returns the bytes that this took.
+/// Installs an open snapshot in a store, and returns the bytes that this took.
 pub(crate) fn transfer_view(
     encoding: SnapshotEncoding,
     view: &SnapshotView,
@@ -298,7 +298,11 @@ pub(crate) fn transfer_view(
         .begin_install(view.header_in(encoding))
         .expect("begins");
     let mut bytes = 0;
-    for chunk in view.chunks_in(encoding, None, chunk_bytes).expect("reads") {
+    let resume_from = None;
+    for chunk in view
+        .chunks_in(encoding, resume_from, chunk_bytes)
+        .expect("reads")
+    {
         let chunk = chunk.expect("a chunk");
         install.push(&chunk).expect("is accepted");
         bytes += chunk.len();

@@ -2,6 +2,8 @@
 //!
 //! The CAs have fixed Ed25519 keys, whose signatures are deterministic. So a certificate is genuine
 //! exactly if signing it again gives the same bytes, which can be told without the verifier.
+//!
+//! A *stand-in* is a copy of a certificate that says the same in a form that webpki accepts.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -68,15 +70,17 @@ pub fn certificate(input: &[u8]) {
     };
 
     for certificate in &chain {
+        let is_leaf = true;
         check_stand_in(
             certificate,
             &StandIn::for_leaf(certificate).certificate,
-            true,
+            is_leaf,
         );
+        let is_leaf = false;
         check_stand_in(
             certificate,
             &StandIn::for_issuer(certificate).certificate,
-            false,
+            is_leaf,
         );
     }
     check_chain(&chain);
@@ -259,6 +263,7 @@ fn issue_version_1(name: &str) -> Vec<u8> {
         .iter()
         .map(|field| field.encoded)
         .collect();
+    // Leaves out the version before these fields, and the extensions after them.
     sign(&der::encode_element(SEQUENCE, &fields[1..7]), &ROOT_KEY)
 }
 

@@ -100,17 +100,20 @@ impl SalvagedLog {
         };
         let segments = segment_numbers(&names);
         let last = *segments.last().ok_or(OpenError::Missing)?;
+        // The name of a marker file records the newest segment, which may itself be lost.
         let newest = find_newest_marker(&names).map_or(last, |(marked, _)| marked.max(last));
 
         let mut inventory = Inventory::new(log_id);
         for &number in &segments {
             inventory.scan_segment(disk, number, number == newest)?;
             if number < newest && segments.binary_search(&(number + 1)).is_err() {
-                inventory.report_damage(number + 1, 0, "the segment is missing");
+                let offset = 0;
+                inventory.report_damage(number + 1, offset, "the segment is missing");
                 inventory.tail = TailState::Lost;
             }
         }
 
+        // The watermark is the end of a batch that was durable, so the log must reach it.
         if let Some(watermark) = Watermark::read(disk, &names, log_id) {
             inventory.check_watermark(watermark);
         }
@@ -120,7 +123,8 @@ impl SalvagedLog {
     fn from_inventory(mut inventory: Inventory, segments: Vec<u32>) -> SalvagedLog {
         let gaps = inventory.log.gaps();
         if inventory.damage.is_empty() && !gaps.is_empty() {
-            inventory.report_damage(segments[0], 0, "segments before it are missing");
+            let offset = 0;
+            inventory.report_damage(segments[0], offset, "segments before it are missing");
         }
         let mut damage = std::mem::take(&mut inventory.damage);
         let log = &inventory.log;
@@ -169,16 +173,16 @@ impl SalvagedLog {
         let Location {
             segment, offset, ..
         } = location;
-        let seed = segment_seed(self.inventory.log_id, segment);
+        let checksum_seed = segment_seed(self.inventory.log_id, segment);
         let size = encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes);
 
         let mut bytes =
             self.inventory.files[&segment].read_vec_at(size as usize, u64::from(offset))?;
-        if !is_checksum_valid(seed, offset, &bytes) {
-            correct_record(&mut bytes, seed, offset);
+        if !is_checksum_valid(checksum_seed, offset, &bytes) {
+            correct_record(&mut bytes, checksum_seed, offset);
         }
 
-        match ScannedRecord::parse(&bytes, seed, offset) {
+        match ScannedRecord::parse(&bytes, checksum_seed, offset) {
             Some(record) if decode_position(record.payload) == Some(position) => Ok(Entry {
                 position,
                 payload: Bytes::copy_from_slice(&record.payload[ENTRY_PREFIX_BYTES as usize..]),

@@ -55,7 +55,12 @@ impl Editor {
             "/bin/sh",
             &["-c".into(), script.into(), "sh".into(), file.into()],
         );
-        match shell.run_forwarding_signals([], interrupts, false).await? {
+        let env_variables = [];
+        let as_process_group = false;
+        match shell
+            .run_forwarding_signals(env_variables, interrupts, as_process_group)
+            .await?
+        {
             0 => Ok(()),
             code if LAUNCH_FAILURE_CODES.contains(&code) => Err(Failure::usage(
                 format!("the editor `{command}` cannot be run"),

@@ -1,5 +1,9 @@
 //! Shows what a job would change, gets the user's consent, and runs it: in one revision if that is
 //! enough.
+//!
+//! A job is an undo, a revert or an import, which the API calls *rewrites*. One that is too large
+//! for a single revision is written in *parts*, one revision each. An import holds the keys to
+//! write in its `spool`, and deletes the other keys that `pruned` selects.
 
 use std::io::IsTerminal;
 
@@ -90,7 +94,10 @@ impl Session {
             let result = if needs_preview {
                 self.client.preview(&single_request).await
             } else {
-                self.client.rewrite(&single_request, None).await
+                let previewed_revision = None;
+                self.client
+                    .rewrite(&single_request, previewed_revision)
+                    .await
             };
             if let Some(report) = none_if_too_large(result)? {
                 return Ok(Preview {
@@ -131,7 +138,8 @@ impl Session {
         }
 
         if is_finished || consent.dry_run {
-            self.print_job_report(&total, true)?;
+            let with_changes = true;
+            self.print_job_report(&total, with_changes)?;
             if needs_in_parts_flag && !is_finished {
                 errln!("note: that is {TOO_MANY_CHANGES}; --in-parts uses several");
             }
@@ -153,15 +161,17 @@ impl Session {
             ));
         }
 
+        let is_previewed = !consent.yes;
         let written = match single_request {
             Some(single_request) => self
                 .client
                 .rewrite(&single_request, Some(total.report.revision))
                 .await?
                 .into(),
-            None => parts::write(self, job, &total, !consent.yes).await?,
+            None => parts::write(self, job, &total, is_previewed).await?,
         };
-        self.print_job_report(&written, consent.yes)?;
+        let with_changes = !is_previewed;
+        self.print_job_report(&written, with_changes)?;
         Ok(written)
     }
 

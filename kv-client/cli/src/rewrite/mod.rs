@@ -44,6 +44,7 @@ impl Session {
             print_resolved_time(when);
         }
 
+        // `consent` holds the flags --yes, --dry-run and --in-parts.
         let (job, consent) = match command {
             RewriteCommand::Export { prefix, rev } => {
                 return export::run(&self.client, prefix, self.revision_at(*rev).await?).await;
@@ -89,6 +90,7 @@ impl Session {
             ),
         };
 
+        // `pruned` selects the keys that an import deletes unless it contains them.
         if let RewriteJob::Revert { keys, .. }
         | RewriteJob::Import {
             pruned: Some(keys), ..
@@ -194,7 +196,8 @@ impl Session {
             report.changes.push(change);
         }
 
-        self.print_job_report(&report.into(), true)?;
+        let with_changes = true;
+        self.print_job_report(&report.into(), with_changes)?;
         Ok(Exit::Ok)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kv_proto::cluster::{Cluster, Member, duration, health};
+use kv_proto::cluster::{Cluster, Member, duration as format_duration, health as format_health};
 use ratatui::backend::TestBackend;
 use ratatui::layout::{Constraint, Layout, Rect, Size};
 use ratatui::style::{Color, Modifier, Style, Stylize};
@@ -176,7 +176,7 @@ fn member_row(member: &Member, column_count: usize) -> Row<'_> {
     let cells = [
         member_name(member).to_owned(),
         member.role.clone(),
-        health(&member.health),
+        format_health(&member.health),
         or_empty(
             member
                 .lag
@@ -269,7 +269,7 @@ fn timeline_lines(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line<
 
     let mut lines = Vec::new();
     for event in &cluster.timeline {
-        let mut age = duration(now.saturating_sub(event.at_unix_ms));
+        let mut age = format_duration(now.saturating_sub(event.at_unix_ms));
         for text in wrap_text(&event.text, width.saturating_sub(AGE_WIDTH + 2)) {
             lines.push(Line::from(vec![
                 Span::raw(format!("{age:>AGE_WIDTH$}  ")).dim(),

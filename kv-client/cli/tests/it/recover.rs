@@ -13,7 +13,8 @@ async fn the_error_names_the_missing_program() {
 
     let mut command = tokio::process::Command::new(client_binary);
     command.args(["recover", "data/n1"]).env("PATH", dir.path());
-    let output = run_to_completion(&mut command, "").await;
+    let stdin = "";
+    let output = run_to_completion(&mut command, stdin).await;
 
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(

@@ -320,6 +320,7 @@ mod tests {
         let deepest = Command::Txn(txn_from_proto(decode_nested(50).unwrap()).unwrap());
         assert_eq!(deepest.validate(&kv_core::Limits::default()), Ok(()));
 
+        // Attaching the caller adds another level of nesting.
         let command = deepest.by(kv_core::Caller::User {
             name: "alice".into(),
             revision: 1,

@@ -1,4 +1,8 @@
 //! etcd's Maintenance service: status, alarms, hashes, backups and leadership transfers.
+//!
+//! Hashes, backups and defragmentation must also work on a full disk. They first call `make_room`,
+//! which then releases the disk space that the node has set aside, and waits until the store writes
+//! again.
 
 use std::{
     sync::{
@@ -17,7 +21,7 @@ use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
     internals::NO_DOWNGRADE,
-    internals::hold::Client,
+    internals::hold::Client as ClientKind,
 };
 use kv_store::{Store, StoreFault, internals};
 use tokio::sync::Semaphore;
@@ -102,6 +106,7 @@ impl MaintenanceService {
                 let alarm = Alarm {
                     member_id: request.member_id,
                     kind,
+                    // Not raised automatically, so it stays until a client clears it.
                     by_itself: false,
                 };
                 let raise = action == AlarmAction::Activate;
@@ -139,7 +144,7 @@ impl MaintenanceService {
 impl MaintenanceService {
     /// Erases compacted values from all files, and returns their space to the disk. Requests are
     /// served in the meantime.
-    async fn defragment(&self, client: Client) -> Result<pb::DefragmentResponse, ApiError> {
+    async fn defragment(&self, client: ClientKind) -> Result<pb::DefragmentResponse, ApiError> {
         let _in_flight = self.0.metrics().start_defragmentation();
         self.0.node().inner.space.make_room().await;
 
@@ -148,6 +153,7 @@ impl MaintenanceService {
         if self.0.node().status().leader.is_some() {
             let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.read_barrier()).await;
         }
+        // Compacted revisions may still be on their way to the archive.
         crate::node::archiver::unarchived::wait_for_upload(self.0.node().store()).await;
 
         let erase_result = self.erase_compacted().await;
@@ -164,16 +170,17 @@ impl MaintenanceService {
     /// programs can read it.
     fn header_for_quorate_client(
         &self,
-        client: Client,
+        client: ClientKind,
         revision: i64,
     ) -> Option<pb::ResponseHeader> {
-        (client == Client::Quorate).then(|| self.0.header(revision))
+        (client == ClientKind::Quorate).then(|| self.0.header(revision))
     }
 
     /// Erases compacted values. Frees as much space as possible even on failure.
     async fn erase_compacted(&self) -> Result<(), ApiError> {
         for _ in 0..ERASE_ATTEMPTS_MAX {
-            if self.run_blocking_on_store(internals::erase).await? {
+            let is_erased = self.run_blocking_on_store(internals::erase).await?;
+            if is_erased {
                 return Ok(());
             }
             tokio::time::sleep(ERASE_RETRY_INTERVAL).await;
@@ -202,7 +209,7 @@ impl MaintenanceService {
 
     async fn move_leader(
         &self,
-        client: Client,
+        client: ClientKind,
         request: pb::MoveLeaderRequest,
     ) -> Result<pb::MoveLeaderResponse, ApiError> {
         let node = self.0.node();
@@ -222,8 +229,9 @@ impl MaintenanceService {
             return Err(MaintenanceError::TransferTimedOut.into());
         }
 
+        let revision = 0;
         Ok(pb::MoveLeaderResponse {
-            header: self.header_for_quorate_client(client, 0),
+            header: self.header_for_quorate_client(client, revision),
         })
     }
 
@@ -279,6 +287,7 @@ impl MaintenanceService {
         let header = self.0.header(self.0.node().store().revision());
         let node = self.0.node().clone();
         let version = self.0.version();
+        // A standby cluster is seeding until it has copied a full backup of its source.
         let was_seeding = node.is_seeding();
         let complete_flag = Arc::new(AtomicBool::new(false));
         let is_complete = complete_flag.clone();
@@ -349,6 +358,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let call = self.0.metrics().start_call(Method::Status);
         let mut response = call.end(Ok(self.status()))?;
+        // Adds an empty `downgradeInfo` field to the encoded response.
         response.extensions_mut().insert(NO_DOWNGRADE);
         Ok(response)
     }

@@ -32,6 +32,9 @@ const CREATE_REVISION: HeaderName = HeaderName::from_static("quorate-create-revi
 const VERSION: HeaderName = HeaderName::from_static("quorate-version");
 const LEASE: HeaderName = HeaderName::from_static("quorate-lease");
 
+/// Lets the node choose the ID of a new lease.
+const RANDOM_LEASE_ID: i64 = 0;
+
 /// Reads a key.
 pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["rev", "consistency", "watch", "decode"])?;
@@ -42,6 +45,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         ..Range::default()
     };
 
+    // Reserves memory for a large response until the client has received it.
     let mut claim = MemoryClaim::new(
         session.source(),
         &head.headers,
@@ -71,6 +75,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     );
 
     let decoded = if query.decode {
+        // Decoding may take long. `run_scan` keeps it from blocking other tasks.
         session
             .run_scan(|| kv_values::internals::render_kubernetes_object(&kv.value))
             .await
@@ -97,7 +102,10 @@ pub(super) async fn put(
         .await?;
 
     let lease = match query.ttl_s {
-        Some(ttl_s) => Box::pin(grant_lease(session, 0, ttl_s)).await?.1,
+        Some(ttl_s) => {
+            let (_, lease_id, _) = Box::pin(grant_lease(session, RANDOM_LEASE_ID, ttl_s)).await?;
+            lease_id
+        }
         None => 0,
     };
 
@@ -130,7 +138,8 @@ pub(super) async fn put(
                 headers.insert(LEASE, HeaderValue::from(lease));
             }
 
-            let json = write_response_json(revision, query.prev, prev_kv, None);
+            let deleted = None;
+            let json = write_response_json(revision, query.prev, prev_kv, deleted);
             Ok((status, headers, Json(json)).into_response())
         }
         _ => Err(ApiError::UnexpectedResponse.into()),

@@ -45,6 +45,7 @@ pub(crate) fn read_limit_bytes() -> usize {
 /// The server finds the reservation in the response's extensions, in an `Arc`. Such a response is
 /// never refused for lack of memory.
 pub(crate) struct Reservation {
+    /// A share of the memory pool. If the pool is full, shares that make no progress are evicted.
     allocation: Place,
     /// Keeps others waiting until the response is built.
     exclusive_permit: Option<OwnedSemaphorePermit>,
@@ -74,6 +75,7 @@ impl Reservation {
         exclusive_permit: Option<OwnedSemaphorePermit>,
         on_free: Arc<Notify>,
     ) -> Reservation {
+        // Counts as making progress while the response is built.
         allocation.moves();
         Reservation {
             allocation,
@@ -94,7 +96,9 @@ impl Reservation {
     pub(super) fn take_from(extensions: &mut Extensions) -> Option<Reservation> {
         let mut reservation = Arc::into_inner(extensions.remove::<Arc<Reservation>>()?)?;
         reservation.exclusive_permit = None;
+        // Records progress one last time, so that the allocation can stall from now on.
         reservation.allocation.moved();
+        // Aborts the response if the allocation is evicted.
         ends_with(&reservation.allocation);
         Some(reservation)
     }

@@ -167,7 +167,8 @@ impl Browsers {
             && headers
                 .get("sec-fetch-mode")
                 .is_some_and(|mode| mode == "navigate");
-        if is_link || !origin::is_another(uri, headers) {
+        let is_cross_origin = || origin::is_another(uri, headers);
+        if is_link || !is_cross_origin() {
             return Admission::Allow;
         }
 

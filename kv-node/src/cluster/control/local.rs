@@ -37,6 +37,7 @@ impl LocalNode {
     /// What this node tells other nodes about itself.
     pub(crate) fn bootstrap_status(&self) -> BootstrapStatus {
         let configured = self.member.clone();
+        // Updates this node's entry in the member list with its current configuration.
         let member = match self.identity.members.get(&self.identity.node_id) {
             Some(listed) => listed.with_announcement(configured),
             None => configured,
@@ -45,11 +46,14 @@ impl LocalNode {
         BootstrapStatus {
             node_id: self.identity.node_id,
             member: Member {
+                // The random number with which this node claimed a reserved member ID, or 0.
                 claim: self.identity.claim,
                 ..member
             },
             cluster_id: self.identity.cluster_id,
+            // The proposal to bootstrap a cluster that this node agrees to.
             ballot: self.identity.ballot.clone(),
+            // The lowest author ID of all such proposals that it has agreed to.
             floor: self.identity.floor,
         }
     }
@@ -96,6 +100,7 @@ impl LocalNode {
             seen: self.bootstrap_status(),
             restored: self.identity.restored.clone(),
             members: self.identity.members.clone(),
+            // The clusters that `quorate recover` has replaced with this one.
             predecessors: self.identity.predecessors.clone(),
         }
     }

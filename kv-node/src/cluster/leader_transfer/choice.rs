@@ -260,6 +260,8 @@ mod tests {
     use super::*;
 
     const LIMIT: Duration = Duration::from_millis(250);
+    /// The duration of a probe that fails.
+    const TIMED_OUT_MS: u64 = 9999;
 
     /// A check by `leader`, in which a probe takes `probe_ms(from, to)`, or fails after twice the
     /// limit.
@@ -285,11 +287,13 @@ mod tests {
 
     /// A check by voter 0, in which the probes along the `(from, to)` links in `cut` time out.
     fn with_cut_links(voters: u64, cut: &[(u64, u64)]) -> Connectivity {
-        connectivity(
-            voters,
-            0,
-            |from, to| if cut.contains(&(from, to)) { 9999 } else { 1 },
-        )
+        connectivity(voters, 0, |from, to| {
+            if cut.contains(&(from, to)) {
+                TIMED_OUT_MS
+            } else {
+                1
+            }
+        })
     }
 
     #[test]
@@ -312,8 +316,9 @@ mod tests {
 
     #[test]
     fn a_majority_with_quick_links_is_served_before_one_with_a_slow_link() {
-        let connectivity =
-            connectivity(3, 0, |from, to| [0, 9999, 480, 1, 0][(from + to) as usize]);
+        let connectivity = connectivity(3, 0, |from, to| {
+            [0, TIMED_OUT_MS, 480, 1, 0][(from + to) as usize]
+        });
         assert_eq!(connectivity.better_leaders(&[1].into()), [1, 2]);
     }
 
@@ -357,11 +362,14 @@ mod tests {
 
     #[test]
     fn follower_distrusts_an_unreachable_leader_only_if_it_reaches_a_majority() {
-        for (to_leader_ms, to_other_ms, expected) in
-            [(9999, 1, true), (400, 1, false), (9999, 400, false)]
-        {
-            let connectivity =
-                connectivity(3, 0, |_, to| [to_leader_ms, 9999, to_other_ms][to as usize]);
+        for (to_leader_ms, to_other_ms, expected) in [
+            (TIMED_OUT_MS, 1, true),
+            (400, 1, false),
+            (TIMED_OUT_MS, 400, false),
+        ] {
+            let connectivity = connectivity(3, 0, |_, to| {
+                [to_leader_ms, TIMED_OUT_MS, to_other_ms][to as usize]
+            });
             assert_eq!(
                 connectivity.reports[&1].reaches_majority_without(0, 3, LIMIT),
                 expected
@@ -371,7 +379,7 @@ mod tests {
 
     #[test]
     fn missing_report_delay_is_the_longest_round_trip() {
-        let mut connectivity = connectivity(4, 0, |_, to| [0, 2, 400, 9999][to as usize]);
+        let mut connectivity = connectivity(4, 0, |_, to| [0, 2, 400, TIMED_OUT_MS][to as usize]);
         connectivity.reports.remove(&3);
         assert_eq!(connectivity.missing_report_delay(), None);
 
@@ -405,7 +413,7 @@ mod tests {
 
         /// While the links stay the same, the leadership never returns to a voter.
         #[test]
-        fn transfers_never_cycle(ms in prop::collection::vec(prop::sample::select(vec![1, 1, 1, 300, 9999]), 25)) {
+        fn transfers_never_cycle(ms in prop::collection::vec(prop::sample::select(vec![1, 1, 1, 300, TIMED_OUT_MS]), 25)) {
             let mut leaders = vec![0];
             loop {
                 let leader = leaders[leaders.len() - 1];

@@ -1,4 +1,8 @@
 //! Creates the report on the members and autopilot's decisions, or requests it from the leader.
+//!
+//! Autopilot is the leader's task that promotes learners, and replaces or removes (reaps) failed
+//! members. It decides from the `Roster`: all members as the leader sees them. A failed member is
+//! either *silent* (it does not respond) or *stalled* (it responds, but stores no new entries).
 
 use std::time::Duration;
 
@@ -210,6 +214,7 @@ impl Membership {
                 Roster::member_health(peer)
             },
             is_stalled: peer.stalled_for.is_some(),
+            // Whether its history has diverged from the cluster's.
             is_forked: peer.member.is_forked,
             for_ms: millis(peer.stalled_for.unwrap_or(peer.state_duration)),
             next: roster.predict_action(*id),

@@ -1,4 +1,6 @@
 //! Fuzz targets for frames from peers and from the log. Ordinary tests run them as well.
+//!
+//! A frame is one encoded value with a checksum.
 
 use bytes::Bytes;
 use kv_store::SnapshotHeader;
@@ -33,12 +35,14 @@ const DECODERS: [fn(&[u8]) -> bool; 15] = [
     |frame| check_frame(frame, |_: AppendResult<TypeConfig>| {}),
     |frame| check_frame(frame, |_: VoteResponse<TypeConfig>| {}),
     |frame| check_frame(frame, |_: SnapshotResponse<TypeConfig>| {}),
+    // The leader's result for a forwarded proposal.
     |frame| check_frame(frame, |_: Attempt| {}),
     |frame| {
         check_zero_copy_frame(frame, format::decode_whole_command, |command| {
             check_apply(&command)
         })
     },
+    // The last applied entry, and the membership at that entry.
     |frame| check_frame(frame, |_: RaftPoint| {}),
     |frame| check_frame(frame, |_: Vote| {}),
     |frame| check_frame(frame, |_: SnapshotHeader| {}),

@@ -4,6 +4,9 @@
 //! their keys are deleted and their locks free. Only the archive tells it from a new cluster, so
 //! both wait until they can read it: one disaster can destroy the disks and cut off the object
 //! store. A cluster that has data never waits for its archive.
+//!
+//! The archive holds full backups and the changes between them, in *segments*. A *timeline* is the
+//! part of it that one cluster wrote, and its `head` is the newest segment.
 
 use std::time::Duration;
 
@@ -27,6 +30,7 @@ const NEEDS_ACCESS: &str = "this cluster is empty, and serves no clients until i
 
 /// The readiness check that fails while this node refuses clients.
 pub(crate) fn failed_check(node: &Node) -> Option<Check> {
+    // `copy_reports` holds the status of archiving and of standby replication.
     node.inner.copy_reports.failed_check.lock().clone()
 }
 
@@ -79,10 +83,13 @@ async fn confirm_empty_archive(node: &Node, archive: &Archive) {
 /// Whether the cluster is empty, although it is no standby and was not restored to an empty state.
 fn is_new_and_empty(node: &Node) -> bool {
     let cluster_config = node.cluster_config();
+    // A lineage identifies one continuous sequence of revisions; a restore or a forced promotion
+    // starts a new one, with the earlier ones as its ancestors.
     let has_ancestors = cluster_config
         .history
         .as_ref()
         .is_some_and(|lineage| !lineage.ancestors.is_empty());
+    // A descendant has received its data from another cluster.
     node.store().with_state(State::is_unused) && !node.is_descendant() && !has_ancestors
 }
 

@@ -1,5 +1,11 @@
 //! Fencing through the archive. Stops this cluster's writes when the archive names a successor, and
 //! marks the timelines that this cluster has replaced.
+//!
+//! A *fence* is an object in the archive with which another cluster, the successor, takes over. A
+//! *timeline* is the part of the archive that one cluster wrote. A *lineage* identifies one
+//! continuous sequence of revisions; a restore or a forced promotion starts a new one, with the
+//! earlier ones as its *ancestors*. An *epoch* is the range of revisions between two forced
+//! promotions of a standby. A *primary term* is the time during which one cluster is the primary.
 
 use std::time::Duration;
 
@@ -85,6 +91,7 @@ impl Archiver<'_> {
         let fence = self.read_fence(timeline).await?;
 
         let cluster_config = node.cluster_config();
+        // `source` is the cluster that this one follows or is fenced for. A primary has none.
         let (revision, source) = node
             .store()
             .with_state(|state| (state.revision(), state.source().copied()));

@@ -1,5 +1,11 @@
 //! The source of a standby: another cluster, or an archive. Both deliver the same stream of
 //! changes.
+//!
+//! The archive holds full backups and the changes between them, in *segments*. A *timeline* is the
+//! part of it that one cluster wrote. A *lineage* identifies one continuous sequence of revisions;
+//! a restore or a forced promotion starts a new one. To *fence* the source is to stop its writes,
+//! so that the standby can take over. A *primary term* is the time during which one cluster is the
+//! primary.
 
 use std::{
     fmt,
@@ -182,18 +188,21 @@ impl Upstream {
 
     /// The ID of the cluster that is to be followed.
     pub(super) async fn cluster_id(&self) -> Result<u64, ReplicationError> {
+        let linearizable = true;
         match self {
             Upstream::Cluster(client, _) => Ok(client
-                .member_list(true)
+                .member_list(linearizable)
                 .await?
                 .header
                 .map_or(0, |header| header.cluster_id)),
             Upstream::Archive(archive) => {
                 let timelines = archive.timelines().await?;
+                // An upcoming timeline becomes the default as soon as it has a full backup.
                 // Prefer an upcoming timeline: a standby that followed its predecessor would be
                 // left behind.
                 let timeline = upcoming_timeline(&timelines).or(timelines.last());
                 let timeline = timeline.ok_or(ReplicationError::NoTimeline)?;
+                // Only an operator can choose between competing timelines.
                 match timeline.conflicts().first() {
                     Some(rival) => Err(ReplicationError::Rivals(
                         timeline.number.min(*rival),
@@ -275,6 +284,7 @@ impl Upstream {
     }
 
     /// Asks the source to stop its writes for a successor, if it is still in this primary term.
+    /// `token` identifies this attempt to take over.
     pub(super) async fn fence(
         &self,
         expected_source: ExpectedSource<'_>,
@@ -525,7 +535,8 @@ pub(super) async fn fence_cluster(
 }
 
 async fn fetch_history(client: &Client) -> Result<Option<SourceHistory>, ReplicationError> {
-    SourceHistory::parse(client.standby_and_history().await?.0.as_deref())
+    let history_header = client.standby_and_history().await?.0;
+    SourceHistory::parse(history_header.as_deref())
 }
 
 /// A backup does not name its history, so the source must have had the same one before and after

@@ -1,5 +1,7 @@
 //! Stops a member for good once it has found the successor of its cluster, see
 //! [`crate::cluster::fencing`].
+//!
+//! The successor is a cluster that `quorate recover` has created to replace this one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -62,6 +64,7 @@ pub(super) async fn watch_missing_members(
     };
 
     let error = fence(&local, successor);
+    // The node stops as it does when its cluster rejects it.
     node.inner
         .rejection
         .send_replace(Some(JoinRejection::Denied(error.to_string())));

@@ -4,6 +4,9 @@
 //! Such a member could vote twice in a term, or help to elect a leader that lacks acknowledged
 //! writes. So it never runs under its ID again: it joins as a new member if it found its cluster by
 //! itself, and otherwise exits.
+//!
+//! A member's *promise* is the highest term and log index that it has acknowledged. Its peers
+//! remember it, so a disk that ends before the promise has been rolled back.
 
 use futures::future::join_all;
 use kv_proto::peer::ReadIndexRequest;
@@ -52,6 +55,7 @@ pub(super) fn register_handler(
     cluster_id: u64,
     network: &Network,
 ) -> CallRegistry {
+    // Refuses callers whose log, as summarized in `RequestWithLog`, belongs to another history.
     calls.with_history_check(
         CALL_NAME,
         network.history(),
@@ -167,10 +171,11 @@ impl Running {
         }
     }
 
-    /// Gives up this member's ID and data if autopilot can replace it, so that the next start joins
-    /// as a new member. With a static list, that is up to the operator, as in etcd. Without a
+    /// Gives up this member's ID and data if the leader can replace it, so that the next start
+    /// joins as a new member. With a static list, that is up to the operator, as in etcd. Without a
     /// quorum of the others, even old data may be needed.
     pub(super) async fn give_up_membership(&self, env: &Env) -> Result<bool, RunError> {
+        // The directory may hold writes that the cluster lacks.
         if self.local.lock().identity().may_be_last_copy {
             return Ok(false);
         }
@@ -186,6 +191,8 @@ impl Running {
         {
             return Ok(false);
         }
+        // Whether a leader with a quorum has all committed entries of this member. `None` if the
+        // others may have another history.
         let Some(is_superseded) = self.is_superseded(env).await else {
             return Ok(false);
         };

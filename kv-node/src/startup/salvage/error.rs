@@ -1,4 +1,5 @@
-//! Errors of `quorate salvage`.
+//! Errors of `quorate salvage`, which creates a backup from the readable parts of a damaged data
+//! directory.
 
 use std::{io, path::PathBuf};
 

@@ -1,5 +1,8 @@
 //! One of the two servers. Translates requests and responses between the notation of a sequence and
 //! the protocol.
+//!
+//! The differential test sends the same *sequence* of requests (`Step`s) to etcd and to Quorate,
+//! and compares the responses.
 
 use std::{
     collections::HashMap,
@@ -170,7 +173,8 @@ impl ComparedServer {
         self.capture_variables(step, first_message);
 
         let mut response = normalize_response(step.method, response, self.base);
-        if quorate_oracle::is_at_least(7) {
+        let is_etcd_3_7_or_later = quorate_oracle::is_at_least(7);
+        if is_etcd_3_7_or_later {
             mask_changes_of_3_7(step, &mut response);
         }
         response

@@ -1,3 +1,7 @@
+//! Tests which service gets each path. An announcement is a key in the store whose JSON value tells
+//! balancers the address and paths of one instance of a service. A *reservation* is the key
+//! `services/NAME` itself, which has no address, and keeps other services from claiming its paths.
+
 use kv_proto::mvccpb::KeyValue;
 use proptest::prelude::*;
 
@@ -12,14 +16,17 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        let create_pool = |_| {
+        let in_flight_max = 1;
+        let create_pool = move |_| {
             (
-                Arc::new(Pool::for_service(1)),
+                Arc::new(Pool::for_service(in_flight_max)),
                 watch::Sender::new(Announcements::new()),
             )
         };
 
-        let routes = Arc::new(Routes::new(Vec::new(), None));
+        let static_files = Vec::new();
+        let default_pool = None;
+        let routes = Arc::new(Routes::new(static_files, default_pool));
         Fixture {
             list: AnnouncementList::new(Arc::clone(routes.rejections())),
             updater: RouteUpdater::new(routes, Box::new(create_pool)),

@@ -4,6 +4,9 @@
 //! One disagreement is excused: that between members with different memberships, each of which has
 //! a quorum of its own. `operator` checks that it ends if they belong to one cluster, and `forks`
 //! that it does not return.
+//!
+//! `World` is the whole simulation. Its `ledger` records which writes were acknowledged, and which
+//! of them reads must return.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +27,7 @@ use super::{
 };
 use crate::{
     net::{FIRST_CLIENT_HOST, Host},
-    wire::call,
+    wire,
 };
 
 /// The timeout of a write or a read. It is short, because a member without a leader would keep the
@@ -34,6 +37,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two rounds of reads.
 const READ_INTERVAL: Duration = Duration::from_millis(250);
+
+const WRITER_HOST: Host = FIRST_CLIENT_HOST;
+const READER_HOST: Host = FIRST_CLIENT_HOST + 1;
+const HTTP_CLIENT_HOST: Host = FIRST_CLIENT_HOST + 2;
 
 /// The answers to one round of reads.
 pub(super) type ReadResponses = BTreeMap<Host, ReadResponse>;
@@ -85,7 +92,7 @@ impl World {
             value: String::new(),
             lease: None,
         };
-        let response = Box::pin(call(self.net.client(FIRST_CLIENT_HOST, host), &put));
+        let response = Box::pin(wire::call(self.net.client(WRITER_HOST, host), &put));
         let Ok(Ok(reply)) = timeout(REQUEST_TIMEOUT, response).await else {
             return false;
         };
@@ -138,7 +145,7 @@ impl World {
             serializable: false,
             revision: None,
         };
-        let read = Box::pin(call(self.net.client(FIRST_CLIENT_HOST + 1, host), &request));
+        let read = Box::pin(wire::call(self.net.client(READER_HOST, host), &request));
         let Reply::Read(mut kvs) = timeout(REQUEST_TIMEOUT, read).await.ok()?.ok()?.reply else {
             return None;
         };
@@ -161,7 +168,7 @@ impl World {
             let request = http::Request::get(path).body(Body::empty()).ok()?;
             let response = self
                 .net
-                .client(FIRST_CLIENT_HOST + 2, host)
+                .client(HTTP_CLIENT_HOST, host)
                 .oneshot(request)
                 .await
                 .ok()?;

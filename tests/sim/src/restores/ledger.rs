@@ -3,6 +3,9 @@
 //!
 //! One loss is excused: that of a write which, after a fault, is only in the log of members that do
 //! not know it to be committed. They cannot tell it from a write that was never acknowledged.
+//!
+//! An *incident* lasts from a fault that replaces disks until the cluster continues with one
+//! history.
 
 use std::collections::BTreeSet;
 

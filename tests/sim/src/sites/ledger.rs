@@ -1,5 +1,8 @@
 //! Records the writes that production has acknowledged, and compares them with the contents of a
 //! cluster or a restore.
+//!
+//! Production is the cluster that clients write to. A *forced promotion* makes a standby cluster
+//! take over without it, and skips to the next `Epoch`, a later range of revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! Generates the requests of clients.
+//!
+//! Keys below `r/` are single registers. Those below `s/` belong to sets, below `t/` to
+//! transactions, and below `l/` to leases.
 
 use quorate_checkers::history::*;
 

@@ -91,6 +91,8 @@ struct MemoryIndex {
 
 impl MemoryIndex {
     /// Adds a pending write. Returns the previous location of the key, and the new one.
+    /// A `Slot` is an index entry: a small value itself, or its byte range (`Extent`) in a value
+    /// file. `digest` is a checksum over all index entries.
     fn set(
         &mut self,
         key: Bytes,
@@ -119,10 +121,11 @@ pub struct ValueLog {
     memory_index: RwLock<MemoryIndex>,
     index: RwLock<Arc<dyn Engine>>,
     is_index_damaged: AtomicBool,
-    /// See [`Engine::take_absorbed_error`].
+    /// An error from which the engine has recovered, see [`Engine::take_absorbed_error`].
     recovered_error: Mutex<Option<EngineError>>,
     /// Locked during writes, syncs and background work.
     writer: Mutex<WriterState>,
+    /// Rejects further writes after a failure.
     guard: FailureGuard,
     /// Size on disk of the index and the manifest, and how much of it is in use, as of the last
     /// commit.
