@@ -8,7 +8,7 @@ use std::{
 use clap::Command;
 use kv_node::RunError;
 use kv_process::words::with_causes;
-use kv_tls::secrets::hide;
+use kv_tls::secrets;
 
 /// Exit code for an invalid command line, the same as clap's.
 pub(crate) const EXIT_CODE: u8 = 2;
@@ -22,7 +22,7 @@ pub(crate) struct UsageError(pub(crate) anyhow::Error);
 pub(crate) fn print_and_exit(command: &Command, error: &clap::Error) -> ! {
     // clap repeats what it refuses, which may be a key or a URL with a password.
     let text = error.to_string();
-    let redacted = hide(&error.to_string());
+    let redacted = secrets::hide(&error.to_string());
     if error.use_stderr() && redacted != text {
         write_stderr(&format!("{}\n", redacted.trim_end()))
     } else {
@@ -37,8 +37,8 @@ pub(crate) fn print_and_exit(command: &Command, error: &clap::Error) -> ! {
 
 /// Prints why a server stopped, and returns the exit code.
 pub(crate) fn report_error(command: &Command, error: &anyhow::Error) -> ExitCode {
-    // Some errors list several problems, each on its own line.
-    let text = hide(&with_causes(error.as_ref()));
+    let text = secrets::hide(&with_causes(error.as_ref()));
+    // Escape control characters line by line, because some errors list one problem per line.
     let text = text
         .split('\n')
         .map(kv_process::plain::plain)

@@ -8,7 +8,7 @@
 //! | `startup` | puts a [`Node`] together, and stops it; [`recover`] |
 //! | [`cli`] | flags, and the settings that they result in |
 //! | `api` | what clients send: ports, etcd's services, REST, probes |
-//! | `overview` | cluster status and diagnosis |
+//! | `overview` | cluster status, and detection of the problems that it lists |
 //! | `node` | one running node, and its background work |
 //! | `cluster` | bootstrap, membership, leader transfer and leases |
 //! | `consensus` | one log that all members agree on: writes, reads, Raft, the peer protocol |
@@ -148,6 +148,7 @@ pub async fn run(
     args: cli::Args,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
+    // Files created from now on are accessible only to this user.
     kv_process::private::keep_all();
     let settings = args.into_settings()?;
     let env = settings.env();

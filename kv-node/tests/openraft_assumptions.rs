@@ -293,7 +293,9 @@ impl RaftNetworkV2<TypeConfig> for MockPeers {
         _: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.votes.lock().push(request.clone());
-        Ok(VoteResponse::new(request.vote, None, true))
+        let last_log_id = None;
+        let is_granted = true;
+        Ok(VoteResponse::new(request.vote, last_log_id, is_granted))
     }
 
     async fn full_snapshot(

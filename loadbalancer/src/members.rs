@@ -1,4 +1,7 @@
 //! The cluster's member list, and which of its addresses the balancer can use.
+//!
+//! The seeds are the node addresses that the balancer was started with. Their type `Seed`, a host
+//! and a port, also holds the URLs that members advertise.
 
 use std::net::SocketAddr;
 use std::time::Duration;

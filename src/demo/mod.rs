@@ -5,6 +5,9 @@
 //!
 //! Nodes are cut off and slowed down through their `Env`, the seam that the simulation uses as
 //! well, so a partition needs no privileges. The load runs only while the console is open.
+//!
+//! The console is the nodes' web UI. Through the demo's `ControlPort`, it injects faults and adds
+//! nodes.
 
 mod child;
 mod clock;
@@ -52,6 +55,8 @@ const STOP_GRACE: Duration = Duration::from_secs(15);
 /// An interrupt this soon after the first one is ignored, because some senders signal both process
 /// and process group.
 const SECOND_INTERRUPT_AFTER: Duration = Duration::from_millis(500);
+/// Without certificates, URLs use `http://`.
+const NO_CERTS: Option<&Certs> = None;
 /// Events waiting to be printed. If there are more, supervisors wait.
 const EVENTS_MAX: usize = 64;
 /// Commands from the console that a child has not carried out yet.
@@ -110,6 +115,7 @@ pub(crate) async fn run(
     args: Args,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> anyhow::Result<ExitCode> {
+    // Files created from now on are accessible only to this user.
     private::keep_all();
     let mut ports = Ports::new(args.nodes, args.base_port);
     if args.no_web_apps {
@@ -127,9 +133,11 @@ pub(crate) async fn run(
     } else {
         DataDir::open(&args.data_dir, layout)?
     });
+    let extra_hosts = &[];
+    let users = &[];
     let certs = args
         .tls
-        .then(|| Certs::generate(&data.path().join("certs"), &[], &[]));
+        .then(|| Certs::generate(&data.path().join("certs"), extra_hosts, users));
 
     let (add_node_sender, add_node_requests) = mpsc::channel(1);
     // The load and the faults of the console need a cluster without TLS and users.
@@ -138,7 +146,7 @@ pub(crate) async fn run(
         .user
         .as_deref()
         .is_some_and(|user| !user.is_empty());
-    let web_url = (!args.no_web_apps).then(|| plan::store_url(ports.http, None));
+    let web_url = (!args.no_web_apps).then(|| plan::store_url(ports.http, NO_CERTS));
     let control = if args.tls || has_user {
         None
     } else {
@@ -175,8 +183,11 @@ pub(crate) async fn run(
 }
 
 fn ensure_ports_are_free(ports: &Ports) -> anyhow::Result<()> {
-    let unavailable =
-        ports::find_unavailable(&plan::child_specs(ports, std::path::Path::new(""), None));
+    let unavailable = ports::find_unavailable(&plan::child_specs(
+        ports,
+        std::path::Path::new(""),
+        NO_CERTS,
+    ));
     if unavailable.is_empty() {
         return Ok(());
     }
@@ -460,7 +471,7 @@ impl Demo {
             .ports
             .nodes
             .iter()
-            .map(|node| plan::store_url(node.client, None))
+            .map(|node| plan::store_url(node.client, NO_CERTS))
             .collect();
         if let Err(error) =
             remove_leftover_guests(self.data.path(), &urls, self.launcher.login.clone()).await
@@ -588,7 +599,8 @@ impl Demo {
             if is_suspect {
                 let log = self.data.log_path(&child.spec.name);
                 errln!("last lines of {}:", log.display());
-                report::print_log_tail(&log, 0);
+                let start_offset = 0;
+                report::print_log_tail(&log, start_offset);
             }
         }
 
@@ -615,11 +627,12 @@ impl Demo {
         let printer = tokio::spawn(async move {
             while let Some(ChildEvent { child, kind }) = events.recv().await {
                 if matches!(kind, EventKind::Killed) {
+                    let is_startup_complete = true;
                     report::print_event(
                         &children[child].spec.name,
                         children[child].pid,
                         &kind,
-                        true,
+                        is_startup_complete,
                     );
                 }
             }

@@ -1,5 +1,9 @@
 //! A common form for KV operations: each request is a transaction, and each response is that of a
 //! transaction.
+//!
+//! The operations come from a recorded history, in which a `Record` is a request with its outcome,
+//! and a `Test` is the condition of a compare. A set consists of the keys under one prefix, one key
+//! for each element.
 
 use std::borrow::Cow;
 

@@ -170,8 +170,11 @@ mod tests {
 
     #[test]
     fn each_revision_must_be_explained_by_exactly_one_request() {
+        let prune = false;
+        let forced_undo = |revision| Rewrite::Undo(revision, true);
+        let unforced_undo = |revision| Rewrite::Undo(revision, false);
         let import =
-            |value: &str| Rewrite::Import([("a".to_owned(), value.to_owned())].into(), false);
+            |value: &str| Rewrite::Import([("a".to_owned(), value.to_owned())].into(), prune);
         let values = [(2, Some("1")), (3, Some("2")), (5, None)];
         let writes: Writes = values
             .map(|(revision, value)| (revision, vec![("a".to_owned(), value.map(str::to_owned))]))
@@ -186,16 +189,16 @@ mod tests {
 
         assert!(passes_with(&[(Rewrite::Revert(1), Ending::Wrote(5))]));
         assert!(passes_with(&[
-            (Rewrite::Undo(2, true), Ending::Unknown),
+            (forced_undo(2), Ending::Unknown),
             (Rewrite::Revert(3), Ending::Needless(4))
         ]));
 
         assert!(
-            !passes_with(&[(Rewrite::Undo(2, false), Ending::Wrote(5))]),
+            !passes_with(&[(unforced_undo(2), Ending::Wrote(5))]),
             "it has changed since"
         );
         assert!(
-            !passes_with(&[(Rewrite::Undo(3, false), Ending::Wrote(5))]),
+            !passes_with(&[(unforced_undo(3), Ending::Wrote(5))]),
             "another value"
         );
         assert!(!passes_with(&[(Rewrite::Revert(1), Ending::Refused)]));

@@ -3,6 +3,9 @@
 //! The node that receives a request logs its time and the client's address with the command, see
 //! [`Command::sent`]. An author depends on nothing but that entry and the state before it, so all
 //! nodes agree on it. The [`State`] does not keep authors: like values, they stay on disk.
+//!
+//! `Command::As` wraps a command with its caller. `Command::by` adds that wrapper, `bare` removes
+//! it, and `split` returns both parts.
 
 use std::collections::BTreeMap;
 

@@ -97,7 +97,7 @@ pub struct ValueLocation {
     pub bytes: usize,
 }
 
-/// The writes of one key, as far as they are not swept.
+/// The writes of one key, including compacted ones that have not been removed yet.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyWrites<'a>(Option<&'a KeyHistory>);
 

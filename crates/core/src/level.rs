@@ -92,6 +92,7 @@ impl State {
         let keys = KeyRange::new(from, &end);
         self.index.visit(keys, request.revision, |key, _, _| {
             found = Some(key.to_vec()).filter(|key| key.starts_with(request.prefix));
+            // Stop at the first key.
             false
         });
         found

@@ -1,5 +1,8 @@
 //! Standbys: clusters that copy another one, until they are promoted and take over.
 //! [`crate::State`] applies these changes in `copy.rs`.
+//!
+//! A cutover is one attempt of a standby to take over. A fenced cluster is a former primary that
+//! has stopped accepting writes for its successor.
 
 use std::collections::BTreeMap;
 

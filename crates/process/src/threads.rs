@@ -52,6 +52,7 @@ pub fn configured_threads() -> Result<Option<usize>, InvalidThreads> {
 
 fn parse(raw: &OsStr) -> Result<Option<usize>, InvalidThreads> {
     let raw = raw.to_string_lossy();
+    // Removes surrounding spaces and quotes.
     let value = settings::clean(&raw);
     if value.is_empty() {
         return Ok(None);

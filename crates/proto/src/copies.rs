@@ -1,4 +1,9 @@
 //! Archive and standby status: additional fields in the JSON of [`crate::cluster::Cluster`].
+//!
+//! Both are copies of a cluster's data. An archive holds full backups and the changes between them,
+//! in one timeline for each cluster that wrote to it. A standby is a cluster that replicates
+//! another one. A history is one continuous sequence of revisions: a restore or a forced promotion
+//! starts a new one.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,7 @@
 //! Released types that cannot grow, and their conversion into those that the store uses.
+//!
+//! The author of a revision is the user and the client address that wrote it. An `Origin` is the
+//! time and the client address of a request.
 
 use kv_core::{Authorship, Command, Origin, internals::LogCommand};
 

@@ -1,6 +1,9 @@
 //! Tracks the damaged engine values (*pieces*) of an open store until `repair` has fixed them.
 //!
 //! The list is not persisted: after a restart, reads and the scrub find the damage again.
+//!
+//! The scrub is a background scan that verifies checksums. A block is an engine value with the
+//! records of a range of revisions.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
 //! Reads past writes in their original order, for watches that fell behind.
+//!
+//! They come from the `LiveGeneration`, the copy of the store's data that is in use. Its engine
+//! holds records in blocks, and its queue holds those that are applied but not yet written. A sweep
+//! removes compacted records from the engine.
 
 use std::ops::{Bound, Range};
 
@@ -112,8 +116,8 @@ impl Store {
     ) -> Result<i64, HistoryError> {
         let core = live.core.read();
         let compacted = match role(&core.state) {
-            // A seeding standby has only what its source retained of compacted revisions, and keeps
-            // its own history as a fallback.
+            // A standby that still copies a full backup has only what its source retained of
+            // compacted revisions, and keeps its own history as a fallback.
             Role::Seeding { .. } => core.state.revision(),
             _ => core.oldest_revision(visibility),
         };
@@ -149,10 +153,11 @@ impl Store {
         };
 
         // These values have been replaced, so caching them would only evict current ones.
+        let should_cache = false;
         let values: Result<_, _> = revisions
             .into_iter()
             .map(|revision| match revision {
-                Some(revision) => live.read_value(revision, false),
+                Some(revision) => live.read_value(revision, should_cache),
                 None => Ok(None),
             })
             .collect();
@@ -166,7 +171,8 @@ impl Store {
     /// [`StoreFault`] if it cannot be read.
     pub fn put_at(&self, revision: Revision) -> Result<Option<KeyValue>, StoreFault> {
         let live = self.live();
-        live.read_value(revision, false)
+        let should_cache = false;
+        live.read_value(revision, should_cache)
             .map_err(|fault| live.record_damage(fault))
     }
 }

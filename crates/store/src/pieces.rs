@@ -13,7 +13,9 @@ use crate::{
 /// A range at one revision. It does not delay compactions: a compaction above its revision can end
 /// it early.
 pub struct RangePieces {
+    /// The copy of the store's data that was in use when the read began.
     live: Arc<LiveGeneration>,
+    /// The revisions of the values to return, and how far they have been fetched.
     plan: Plan,
 }
 

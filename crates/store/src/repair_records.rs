@@ -4,6 +4,9 @@
 //! ```text
 //! page = checksum, { revision, omitted value bytes varint, length varint, record }*
 //! ```
+//!
+//! A block is an engine value with the records of a range of revisions. `codec::seal` adds a
+//! checksum, and `codec::unseal` verifies and removes it.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,8 @@
 //!
 //! A request updates the log and is queued under the same lock, so that both happen in the same
 //! order. The writer takes batches from the front of the queue.
+//!
+//! A committed mark is a record that says how far Raft has committed the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

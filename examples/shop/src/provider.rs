@@ -88,12 +88,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let router = Router::new()
         .route("/charges", get(list_charges).post(charge))
+        // Traces and logs each request.
         .layer(middleware::from_fn(observe))
         .with_state(Arc::new(provider));
 
-    let stop = kv_process::lifeline::shutdown()?;
+    let shutdown_signal = kv_process::lifeline::shutdown()?;
     Ok(axum::serve(listener, router)
-        .with_graceful_shutdown(stop)
+        .with_graceful_shutdown(shutdown_signal)
         .await?)
 }
 

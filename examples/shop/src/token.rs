@@ -93,6 +93,7 @@ impl Issuer {
 /// Checks tokens.
 #[derive(Clone, Debug)]
 pub(crate) struct Verifier {
+    /// A copy of the public keys in memory, which a watch keeps up to date.
     keys: Mirror<Pem>,
     /// Tokens that were valid: to check a signature takes longer than most requests.
     verified_tokens: Arc<Mutex<HashMap<String, Claims>>>,

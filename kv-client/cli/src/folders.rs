@@ -28,6 +28,7 @@ enum ListingLine<'a> {
 
 impl Session {
     pub(super) async fn ls(&self, args: &LsArgs) -> CommandResult {
+        // `ls` is a `get` without any of the additional flags in `GetExtra`.
         let get = args.to_get_args();
         if self.write_out.is_some() || !std::io::stdout().is_terminal() {
             return self.get(&get, GetExtra::NONE).await;
@@ -37,6 +38,7 @@ impl Session {
         let keys: Vec<&[u8]> = response.kvs.iter().map(|kv| &kv.key[..]).collect();
         let lines = summarize(&keys);
 
+        // How the global flags ask for keys to be printed.
         let notation = self.global.notation();
         let text = lines.iter().map(|line| match line {
             ListingLine::Key(key) => format!("{}\n", notation.key(key)),

@@ -1,4 +1,8 @@
 //! Runs the command that the arguments select, and returns its exit code.
+//!
+//! `Global` holds the flags that all commands share. `Caller` says where a command was entered,
+//! such as in a shell or at the prompt of `repl`. A command's `extra` has the flags that its
+//! released `args` type lacks. `Action::Rewrite` covers commands such as undo, revert and import.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;

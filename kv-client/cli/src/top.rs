@@ -1,4 +1,6 @@
 //! `top`: the cluster in a terminal, updated every second.
+//!
+//! Texts from servers pass through `plain` or `escape_report`, which escape control characters.
 
 mod draw;
 mod screen;
@@ -70,9 +72,11 @@ impl Session {
     }
 
     async fn top_once(&self) -> CommandResult {
+        // This client only reads the state of the cluster, and can log in without a leader.
         let client = self.diagnosis_client()?;
         let mut cluster = client.cluster().await?;
-        // Only administrators may read the usage statistics.
+        // Only administrators may read the usage statistics. For other users, the report hides
+        // the busiest prefixes.
         let usage = if cluster.hides_busiest {
             None
         } else {

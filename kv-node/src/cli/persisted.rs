@@ -3,6 +3,10 @@
 //!
 //! This happens before there are `Settings`, because only the command line knows which values the
 //! operator gave. The rules are in [`crate::data_dir::last_start`].
+//!
+//! A `LastStart` is how a node describes itself: its name, zone and URLs. It is also used for the
+//! current flags. URLs are derived if the operator gave none. A `Founder` is an initial member of a
+//! cluster that starts from a backup.
 
 use std::{
     collections::BTreeSet,
@@ -159,6 +163,7 @@ pub(super) fn describe_restored_member(
 }
 
 /// How a member describes itself, if it is restarted with flags that alone would lead to `flags`.
+/// `is_dynamic` is whether members find each other with `--join`.
 pub(super) fn describe_restarted_member(
     identity: &Identity,
     flags: LastStart,
@@ -168,6 +173,7 @@ pub(super) fn describe_restarted_member(
     let situation = ClusterContext {
         is_dynamic,
         has_peers: identity.members.len() > 1,
+        // Whether `member update` has replaced its peer URLs.
         is_updated: stored_member.is_some_and(|member| !member.advertised_peer_urls.is_empty()),
     };
 

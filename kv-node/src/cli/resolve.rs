@@ -31,35 +31,19 @@ impl Args {
     /// The settings that these arguments describe. What they leave open about the member is taken
     /// from its data directory.
     pub(crate) fn into_settings(self) -> Result<Settings, ConfigError> {
+        // The archive and a standby are the copies of a cluster's data.
         let copies = self.copies.options()?;
         let formats = self.compatibility.formats(&copies)?;
         self.etcd.check()?;
 
-        if let Some(dir) = self.wal_dir()
-            && self.shared_data_dir
-        {
-            let why = "with --shared-data-dir, any node must be able to continue as any member";
-            return Err(unsupported_wal_dir(&dir, why));
-        }
-        if self.election_timeout < ELECTION_HEARTBEATS_MIN * self.heartbeat_interval {
-            return Err(ConfigError::ElectionTimeout(
-                self.election_timeout,
-                self.heartbeat_interval,
-            ));
-        }
+        self.reject_conflicting_flags()?;
         let retention = self.retention()?;
 
         let client_urls = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
         let listen_client = urls::listen(&client_urls, "--listen-client-urls")?;
         let listen_metrics = urls::listen(&self.listen_metrics_urls, "--listen-metrics-urls")?;
         let listen_peer = urls::listen(&self.listen_peer_urls, "--listen-peer-urls")?;
-        if self.demo
-            && !listen_peer
-                .iter()
-                .all(|listen| listen.address.starts_with("127.0.0.1:"))
-        {
-            return Err(ConfigError::DemoIsPublic);
-        }
+        self.check_demo_is_local(&listen_peer)?;
 
         let flags = self.describe_member(&listen_client, &listen_peer)?;
         let data_dir = self.resolve_data_dir(&flags)?;
@@ -109,12 +93,8 @@ impl Args {
             .config(&listen_client, &listen_peer, &local_urls, &dial_urls)?;
 
         let browsers = Browsers::new(&self.cors, &self.host_whitelist, &local_urls)?;
-        let auth = AuthOptions {
-            kind: TokenKind::parse(&self.auth_token)?,
-            simple_ttl: Duration::from_secs(self.auth_token_ttl.into()),
-            client_certificates: self.tls.client_cert_auth,
-            bcrypt_cost: self.bcrypt_cost,
-        };
+        let auth = self.auth_options()?;
+        let quota_bytes = self.quota_bytes();
 
         Ok(Settings {
             data_dir,
@@ -132,10 +112,7 @@ impl Args {
             bootstrap,
             leave_on_terminate: self.leave_on_terminate,
             max_learners: self.max_learners.into(),
-            quota_bytes: match self.quota_backend_bytes {
-                0 => DEFAULT_QUOTA_BYTES,
-                limit => u64::try_from(limit).unwrap_or(NO_QUOTA_BYTES),
-            },
+            quota_bytes,
             retention,
             backups: self.backup_dir.map(|dir| Schedule {
                 dir,
@@ -172,11 +149,57 @@ impl Args {
             names: crate::consensus::peer::resolver::SYSTEM_RESOLVER.clone(),
             resources: crate::runtime::resources::sample_process,
             free_inodes: crate::runtime::resources::free_inodes,
+            // Probe the links to other members, and log the problems found.
             diagnoses: true,
             flags_to_persist: Some(local),
         })
     }
 
+    fn reject_conflicting_flags(&self) -> Result<(), ConfigError> {
+        if let Some(dir) = self.wal_dir()
+            && self.shared_data_dir
+        {
+            let why = "with --shared-data-dir, any node must be able to continue as any member";
+            return Err(unsupported_wal_dir(&dir, why));
+        }
+        if self.election_timeout < ELECTION_HEARTBEATS_MIN * self.heartbeat_interval {
+            return Err(ConfigError::ElectionTimeout(
+                self.election_timeout,
+                self.heartbeat_interval,
+            ));
+        }
+        Ok(())
+    }
+
+    /// `--demo` enables fault injection, so other machines must not reach the peer port.
+    fn check_demo_is_local(&self, listen_peer: &[urls::Listen]) -> Result<(), ConfigError> {
+        if self.demo
+            && !listen_peer
+                .iter()
+                .all(|listen| listen.address.starts_with("127.0.0.1:"))
+        {
+            return Err(ConfigError::DemoIsPublic);
+        }
+        Ok(())
+    }
+
+    fn auth_options(&self) -> Result<AuthOptions, ConfigError> {
+        Ok(AuthOptions {
+            kind: TokenKind::parse(&self.auth_token)?,
+            simple_ttl: Duration::from_secs(self.auth_token_ttl.into()),
+            client_certificates: self.tls.client_cert_auth,
+            bcrypt_cost: self.bcrypt_cost,
+        })
+    }
+
+    fn quota_bytes(&self) -> u64 {
+        match self.quota_backend_bytes {
+            0 => DEFAULT_QUOTA_BYTES,
+            limit => u64::try_from(limit).unwrap_or(NO_QUOTA_BYTES),
+        }
+    }
+
+    /// The policy of the leader's task that promotes learners and replaces failed members.
     fn autopilot_policy(&self, is_static: bool) -> Policy {
         let reap_after = match self.reap_after {
             Some(Duration::ZERO) => None,

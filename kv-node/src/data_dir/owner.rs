@@ -6,7 +6,7 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 use kv_process::private;
 use kv_wal::internals::incidents;
 
-use super::log_dir::SUBDIRECTORY;
+use super::log_dir;
 
 /// Prefixes of the names that a node creates in its data directory, or in a shared one. Other files
 /// of root stay root's.
@@ -29,6 +29,7 @@ pub(crate) fn restore_ownership(data_dir: &Path, wal_dir: Option<&Path>) {
 
     match try_restore_ownership(data_dir, wal_dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            // Logs the error, and records it for the node's status.
             incidents::warn(
                 data_dir,
                 format!("cannot return the files to the owner of the data directory: {error}"),
@@ -46,13 +47,14 @@ fn try_restore_ownership(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<
         return Ok(());
     }
 
+    // Handing over changes the owner of root's files to the owner of their directory.
     private::hand_over_entries(data_dir, |name| {
         CREATED_PREFIXES
             .iter()
             .any(|prefix| name.starts_with(prefix))
     })?;
     if let Some(dir) = wal_dir {
-        private::hand_over(&dir.join(SUBDIRECTORY))?;
+        private::hand_over(&dir.join(log_dir::SUBDIRECTORY))?;
     }
     Ok(())
 }

@@ -1,4 +1,6 @@
 //! Votes and log IDs, which most other records contain.
+//!
+//! Each `WireForm` is one version of the encoding of a type, on disk and between nodes.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +31,7 @@ pub(super) struct VoteV1 {
     term: u64,
     /// Never `None`.
     candidate: Option<u64>,
+    /// Whether a quorum has granted the vote.
     granted: bool,
 }
 
@@ -52,4 +55,5 @@ impl WireForm<Vote> for VoteV1 {
     }
 }
 
+// Implements `Record` for `Vote`, with `VoteV1` as version 1 of its encoding.
 versions!(Vote { 1 => VoteV1 });

@@ -20,8 +20,8 @@ impl Node {
     pub(crate) fn may_use(&self, feature: Feature) -> bool {
         let releases = &self.inner.releases;
         match feature {
-            // An older member is only slow, which is no reason to refuse an undo because a member
-            // is down.
+            // Undo, revert and import. An older member applies them correctly, only slowly, so a
+            // member that is down is no reason to refuse them.
             Feature::Rewrites => releases.all_responding_support(feature),
             // A member that is down must not block a failover. An older store is upgraded to format
             // 4 only after all members had the feature.
@@ -30,10 +30,11 @@ impl Node {
                     && releases.all_responding_support(feature)
             }
             // An existing cluster configuration proves that all members had the feature, so a
-            // member that is down does not block amendments.
+            // member that is down does not block changes to it. `serial` counts those changes.
             Feature::ClusterConfig => {
                 self.inner.cluster_config.borrow().serial > 0 || releases.all_support(feature)
             }
+            // A restored cluster signs its auth tokens with a random salt.
             // A member that never starts must not leave the others unprotected. Once there is a
             // salt, only those that respond count, because nodes must agree, and a restarted one
             // does not remember the others.

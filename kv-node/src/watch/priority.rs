@@ -5,6 +5,9 @@
 //! yields to the other tasks, for as long as they use their turns to send late events. It never
 //! sleeps: a watch that waits for its client sends nothing, and the write goes on at once. Raft
 //! does not come here, and neither do writes that other nodes have accepted.
+//!
+//! Events are late if their watch lags behind the writes: they come from the history, or from a
+//! queue that is filling up.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},

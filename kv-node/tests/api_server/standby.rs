@@ -1,4 +1,7 @@
 //! The calls with which `quorate migrate` copies another cluster.
+//!
+//! The target is a standby, which rejects clients until it is promoted. A cutover is the last step
+//! of a migration: only the latest one can promote the standby.
 
 use kv_core::{Copied, KeyValue, Record, Revision, Source, StandbyChange};
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest};

@@ -1,4 +1,7 @@
 //! Value files are damaged, while their nodes run or are stopped.
+//!
+//! The saved index is a copy of the key index that lets a store open without reading all values.
+//! The scrub is a background scan of checksums, and a sweep removes compacted values.
 
 use std::{
     fs::{self, File},
@@ -61,6 +64,7 @@ fn corrupt_value(machine: &Machine, number: usize) {
 /// Leaves the store of a stopped node as a crash may: without a saved index.
 fn discard_saved_index(machine: &Machine) {
     let open = || kv_store::Store::open(&machine.dir.join("store"), Default::default()).unwrap();
+    // A distrusted store is verified in full when it is next opened.
     open().distrust();
     open();
 }

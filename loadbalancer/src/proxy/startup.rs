@@ -1,6 +1,9 @@
 //! Holds the first requests after a start until their backends are known. The ports open before
 //! discovery and the first health checks have finished, so every restart would otherwise show error
 //! pages.
+//!
+//! Services register their addresses and paths in announcements, which are leased keys in the
+//! store.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -62,8 +65,9 @@ impl StartupPeriod {
 /// Whether a backend is usable, or all have had their first health check.
 fn has_finished_first_checks(pool: &Pool) -> bool {
     let backends = pool.backends();
-    let are_checked = backends
-        .iter()
-        .all(|backend| backend.state().0 != State::Unchecked);
+    let are_checked = backends.iter().all(|backend| {
+        let (state, _since) = backend.state();
+        state != State::Unchecked
+    });
     pool.usable_count() > 0 || (are_checked && !backends.is_empty())
 }

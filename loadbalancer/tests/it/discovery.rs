@@ -1,4 +1,6 @@
 //! Discovery of backends by name and by member list.
+//!
+//! The seeds are the addresses to which the configured names, `nodes` and `apps`, resolve.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -9,6 +11,9 @@ use kv_proto::etcdserverpb::{Member, MemberListResponse, ResponseHeader};
 use loadbalancer::{Kind, State};
 
 use crate::support::*;
+
+const GRPC_OK: &str = "0";
+const GRPC_UNAVAILABLE: &str = "14";
 
 /// The ID and the client URLs of each member.
 type MemberList = Arc<Mutex<Vec<(u64, Vec<String>)>>>;
@@ -220,7 +225,10 @@ async fn node_with_two_addresses_counts_once_and_bad_urls_are_ignored() {
 
     let client = fixture.connect_http2().await;
     for _ in 0..10 {
-        assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
+        assert_eq!(
+            client.call("/etcdserverpb.KV/Put", "x").await.status,
+            GRPC_OK
+        );
     }
     assert_eq!(foreign.request_count(), 0);
 
@@ -266,7 +274,10 @@ async fn only_one_cluster_is_served() {
 
     let client = fixture.connect_http2().await;
     for _ in 0..20 {
-        assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
+        assert_eq!(
+            client.call("/etcdserverpb.KV/Put", "x").await.status,
+            GRPC_OK
+        );
     }
     assert_eq!(
         (foreign.request_count(), foreign_peer.request_count()),
@@ -299,12 +310,18 @@ async fn only_one_cluster_is_served() {
     fixture
         .wait_until(Kind::Node, "ours are down", |pool| pool.usable == 0)
         .await;
-    assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "14");
+    assert_eq!(
+        client.call("/etcdserverpb.KV/Put", "x").await.status,
+        GRPC_UNAVAILABLE
+    );
     assert_eq!(foreign.request_count(), 0);
 
     fixture.resolver.set("nodes", [foreign.addr]);
     fixture.wait_until_usable(Kind::Node, 2).await;
-    assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
+    assert_eq!(
+        client.call("/etcdserverpb.KV/Put", "x").await.status,
+        GRPC_OK
+    );
 }
 
 #[tokio::test]
@@ -369,7 +386,10 @@ async fn a_cluster_with_the_same_id_and_other_members_is_another_cluster() {
 
     let client = fixture.connect_http2().await;
     for _ in 0..4 {
-        assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
+        assert_eq!(
+            client.call("/etcdserverpb.KV/Put", "x").await.status,
+            GRPC_OK
+        );
     }
     assert_eq!(wiped.request_count(), 0);
 

@@ -1,4 +1,6 @@
 //! Startup and shutdown.
+//!
+//! `Balancer::shutdown` returns whether all requests have finished within the drain timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +12,8 @@ use loadbalancer::{Balancer, Kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::*;
+
+const GRPC_UNAVAILABLE: &str = "14";
 
 async fn start_streaming_echo() -> TestBackend {
     TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
@@ -170,7 +174,7 @@ async fn watches_and_queued_locks_end_as_unavailable_and_do_not_delay_shutdown()
         "the drain timeout is not needed"
     );
     for call in calls {
-        assert_eq!(call.await.unwrap().status, "14");
+        assert_eq!(call.await.unwrap().status, GRPC_UNAVAILABLE);
     }
 }
 

@@ -14,7 +14,8 @@ struct FaultRun {
 fn inject_fault(fault: &str) -> FaultRun {
     let dir = tempfile::tempdir().unwrap();
     let args = [fault, "--rounds=1", "--rate=200"];
-    let run = assert_chaos_passes(dir.path(), &args, 1);
+    let fault_count = 1;
+    let run = assert_chaos_passes(dir.path(), &args, fault_count);
     assert_eq!(run.faults[0]["fault"]["kind"], fault);
 
     let mut logs = String::new();

@@ -5,6 +5,7 @@ use std::process::Command;
 use quorate_harness::{Execute, quorate_path};
 use quorate_needs::Need;
 
+/// Whether this machine can run the script. If not, the test is reported as skipped.
 fn has_namespaces() -> bool {
     let need = Need {
         what: "root, network namespaces with a tun device, and Python",
@@ -34,6 +35,7 @@ fn leader_behind_a_faulty_link_is_replaced() {
         "/scripts/chaos/outages"
     ))
     .env("QUORATE_BINARY", quorate_path())
+    // The fault `mtu` drops large packets.
     // The simulation checks the timing. Here, other tests keep the machine busy.
     .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
     .arg(out.path())

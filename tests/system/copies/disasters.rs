@@ -1,10 +1,17 @@
 //! Disaster recovery through the command line. `tests/sim/src/sites` covers many more orders of
 //! events.
+//!
+//! A `Site` is one cluster with a client, and `copies` is the status of its archive and standby. A
+//! timeline is the part of an archive that one cluster wrote. Its `successor` file is the fence,
+//! which says that another cluster has taken over. A lineage is one continuous sequence of
+//! revisions, with a random ID.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_harness::{DEADLINE, Execute, eventually, put_request, quorate, quorate_path};
 
 use super::{Site, TestEnvironment};
+
+const NODES_PER_SITE: usize = 1;
 
 impl Site<'_> {
     pub(super) async fn stop(&mut self) {
@@ -89,7 +96,7 @@ impl TestEnvironment {
 async fn clean_stop_completes_the_archive_and_wiped_cluster_cannot_overwrite_it() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
     east.start(&format!("--archive={url}")).await;
     east.wait_until_archived(1).await;
     let last_revision = east.write_keys("real/", 20).await;
@@ -121,8 +128,8 @@ async fn a_standby_keeps_its_data_when_the_primary_continues_from_an_older_disk(
         (false, "xyzzz"),
     ] {
         let env = TestEnvironment::without_s3();
-        let mut east = env.prepare_site("east", 1);
-        let mut west = env.prepare_site("west", 1);
+        let mut east = env.prepare_site("east", NODES_PER_SITE);
+        let mut west = env.prepare_site("west", NODES_PER_SITE);
         east.start("").await;
         west.start(&format!("--standby-of={}", east.endpoints()))
             .await;
@@ -165,7 +172,7 @@ async fn a_standby_keeps_its_data_when_the_primary_continues_from_an_older_disk(
 async fn disk_rollback_branches_the_timeline_at_the_copied_revision() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
     east.start(&format!("--archive={url}")).await;
     east.wait_until_archived(east.write_keys("shared/", 1).await)
         .await;
@@ -191,8 +198,8 @@ async fn disk_rollback_branches_the_timeline_at_the_copied_revision() {
 async fn practice_restore_timeline_is_used_only_when_selected() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
-    let mut practice = env.prepare_site("practice", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
+    let mut practice = env.prepare_site("practice", NODES_PER_SITE);
     let flags = format!("--archive={url} --archive-retention=16s");
     east.start(&flags).await;
     east.run("put db production");
@@ -237,7 +244,7 @@ async fn practice_restore_timeline_is_used_only_when_selected() {
 async fn stale_archive_is_reported_as_behind() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
     east.start(&format!("--archive={url}")).await;
     east.wait_until_archived(east.write_keys("first/", 1).await)
         .await;
@@ -284,7 +291,7 @@ async fn stale_archive_is_reported_as_behind() {
 async fn writes_that_an_archive_is_known_to_lack_are_reported() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
     east.start(&format!("--archive={url}")).await;
     east.wait_until_archived(east.write_keys("first/", 1).await)
         .await;
@@ -338,7 +345,7 @@ fn empty_encryption_key_list_is_rejected() {
 async fn missing_archive_flags_are_reported_until_set_to_none() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
     let (_, key) = env.generate_key_pair("key");
     east.start(&format!("--archive={url} --encrypt-to={key}"))
         .await;
@@ -373,7 +380,7 @@ async fn missing_archive_flags_are_reported_until_set_to_none() {
 async fn lost_segment_triggers_a_full_backup_and_unreadable_fence_is_an_error() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
     east.start(&format!("--archive={url}")).await;
     for _ in 0..3 {
         east.wait_until_archived(east.write_keys("k/", 1).await)
@@ -405,8 +412,8 @@ async fn lost_segment_triggers_a_full_backup_and_unreadable_fence_is_an_error() 
 async fn a_standby_copies_a_deletion_that_is_larger_than_an_entry_of_the_log() {
     const KEY_BYTES: usize = 8_000;
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
+    let mut west = env.prepare_site("west", NODES_PER_SITE);
     east.start("").await;
 
     // About 34 MiB of keys, in transactions of 128.
@@ -454,8 +461,8 @@ async fn a_standby_copies_a_deletion_that_is_larger_than_an_entry_of_the_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_keeps_its_data_when_the_primary_is_wiped() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", NODES_PER_SITE);
+    let mut west = env.prepare_site("west", NODES_PER_SITE);
     east.start("").await;
     let last_revision = east.write_keys("real/", 20).await;
     let expected_keys = east.keys_at(last_revision).await;
@@ -480,7 +487,8 @@ async fn standby_keeps_its_data_when_the_primary_is_wiped() {
         "{promoted:?}"
     );
     assert_eq!(west.keys_at(0).await, expected_keys);
-    east.wait_for_standby_state("diverged", 0).await;
+    let min_revision = 0;
+    east.wait_for_standby_state("diverged", min_revision).await;
 }
 
 /// The short form of `scripts/chaos/failover`.

@@ -1,4 +1,7 @@
 //! The demo's checker blames the store for lost writes, but not for what the visitor does.
+//!
+//! The checker writes and verifies keys in rounds, each under its own prefix. Its report says in
+//! `disturbed` why it last skipped a round. The visitor is the person who tries out the demo.
 
 use kv_client::{Client, Config, Rewrite};
 use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
@@ -141,8 +144,14 @@ async fn external_changes_are_reported_but_are_not_violations() {
     let revoked = fixture.client.lease_revoke(leased.lease).await.unwrap();
 
     let element = fixture.wait_for_key_of_new_round("/set/").await;
-    let undo = Rewrite::undo(element.mod_revision, false);
-    let undone = fixture.client.rewrite(&undo, None).await.unwrap();
+    let force = false;
+    let previewed_revision = None;
+    let undo = Rewrite::undo(element.mod_revision, force);
+    let undone = fixture
+        .client
+        .rewrite(&undo, previewed_revision)
+        .await
+        .unwrap();
 
     for revision in [revoked.header.unwrap().revision, undone.revision] {
         let expected = format!("another client changed its keys at revision {revision}.");
@@ -165,7 +174,8 @@ async fn compaction_invalidates_one_round_and_later_loss_is_still_detected() {
 
     // With the checker's own address as its author, a deletion is a loss that no other client
     // accounts for.
-    let as_checker = client_at(fixture.demo.base_port + 10);
+    let first_node_port = fixture.demo.base_port + 10;
+    let as_checker = client_at(first_node_port);
     kv_client::internals::set_forwarded_for(&as_checker, "127.0.0.99");
     let element = fixture.wait_for_key_of_new_round("/set/").await;
     delete(&as_checker, &element.key).await;

@@ -24,7 +24,8 @@ impl DemoFixture {
         let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), args);
         demo.wait_until_ready().await;
 
-        let mut config = Config::new([format!("127.0.0.1:{}", demo.base_port + 10)]);
+        let first_node_port = demo.base_port + 10;
+        let mut config = Config::new([format!("127.0.0.1:{first_node_port}")]);
         config.request_timeout = DEADLINE;
         let client = Client::new(config).unwrap();
         DemoFixture { demo, client, dir }
@@ -52,7 +53,8 @@ impl DemoFixture {
 
     /// The ID of each member, and whether it is a learner.
     async fn members(&self) -> Vec<(u64, bool)> {
-        let members = self.client.member_list(true).await.unwrap().members;
+        let linearizable = true;
+        let members = self.client.member_list(linearizable).await.unwrap().members;
         members
             .iter()
             .map(|member| (member.id, member.is_learner))

@@ -6,6 +6,8 @@ use quorate_harness::{DEADLINE, Execute};
 
 use super::Fixture;
 
+const NO_FLAGS: &str = "";
+
 impl Fixture {
     /// Writes a key, compacts all earlier revisions, and saves a backup.
     fn write_and_save(&self, name: &str) {
@@ -30,7 +32,7 @@ impl Fixture {
 #[tokio::test]
 async fn prune_keeps_the_last_backup_before_a_rollback_or_a_wipe() {
     let fixture = Fixture::new();
-    let mut node = fixture.start("data", "").await;
+    let mut node = fixture.start("data", NO_FLAGS).await;
     fixture.write_and_save("1");
     node.terminate(DEADLINE).await;
     let mut copy = Command::new("cp");
@@ -39,20 +41,20 @@ async fn prune_keeps_the_last_backup_before_a_rollback_or_a_wipe() {
         .run()
         .assert_success();
 
-    let mut node = fixture.start("data", "").await;
+    let mut node = fixture.start("data", NO_FLAGS).await;
     fixture.write_and_save("2");
     assert_eq!(fixture.prune(), ["2.db"], "a restart loses nothing");
     node.kill();
 
-    // The same lineage passes the revision of the backup, and compacts it.
-    let mut node = fixture.start("image", "").await;
+    // The rolled-back node passes the revision of the backup, and compacts it.
+    let mut node = fixture.start("image", NO_FLAGS).await;
     fixture.run("put a 2");
     fixture.write_and_save("3");
     fixture.write_and_save("4");
     assert_eq!(fixture.prune(), ["2.db", "2.db.keep", "4.db"]);
     node.kill();
 
-    let _node = fixture.start("empty", "").await;
+    let _node = fixture.start("empty", NO_FLAGS).await;
     fixture.write_and_save("5");
     fixture.write_and_save("6");
     assert_eq!(
@@ -64,7 +66,7 @@ async fn prune_keeps_the_last_backup_before_a_rollback_or_a_wipe() {
 #[tokio::test]
 async fn prune_counts_only_distinct_intact_backups() {
     let fixture = Fixture::new();
-    let _node = fixture.start("data", "").await;
+    let _node = fixture.start("data", NO_FLAGS).await;
     fixture.write_and_save("1");
     fixture.write_and_save("2");
     let mut corrupt = fs::read(fixture.path("backups/2.db")).unwrap();

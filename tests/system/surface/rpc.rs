@@ -19,6 +19,7 @@ const HEALTH_METHODS: [&str; 2] = [
 const INVALID_FRAME: &[u8] = &[0, 0, 0, 0, 1, 0xff];
 const STATUS_UNIMPLEMENTED: &str = "12";
 
+/// One line of text for each gRPC method that the node serves.
 pub(super) async fn served_methods(node: &Server) -> Entries {
     let mut entries = Entries::new();
     for path in Method::ALL
@@ -45,10 +46,12 @@ async fn is_method_served(node: &Server, path: &str) -> bool {
 
     let request = Request::post(node.url(path)).header("content-type", "application/grpc");
     let mut client = client.ready().await.unwrap();
+    let end_of_stream = false;
     let (response, mut body) = client
-        .send_request(request.body(()).unwrap(), false)
+        .send_request(request.body(()).unwrap(), end_of_stream)
         .unwrap();
-    body.send_data(Bytes::from_static(INVALID_FRAME), true)
+    let end_of_stream = true;
+    body.send_data(Bytes::from_static(INVALID_FRAME), end_of_stream)
         .unwrap();
 
     let response = response.await.unwrap();

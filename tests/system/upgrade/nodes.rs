@@ -1,4 +1,6 @@
 //! Replays the commands that were recorded with an earlier build, and compares the responses.
+//!
+//! Each recorded line has the arguments of a command in `ask`, and its JSON output in `answer`.
 
 use std::net::TcpListener;
 
@@ -18,7 +20,8 @@ const STANDBY_ERROR: &str = "is a standby";
 /// reserves them until it is dropped.
 pub(super) async fn reserve_peer_urls(network: &str) -> ([String; 3], TcpListener) {
     let address = |n: u8| format!("{network}.{n}:14380");
-    let address_lock = fixtures::lock_addresses(&address(9), [1, 2, 3].map(address)).await;
+    let lock_address = address(9);
+    let address_lock = fixtures::lock_addresses(&lock_address, [1, 2, 3].map(address)).await;
     (
         [1, 2, 3].map(|n| format!("http://{}", address(n))),
         address_lock,
@@ -68,6 +71,7 @@ impl UpgradedCluster {
 
         for index in indexes {
             eventually("a ready node", || {
+                // Panics if the process has exited.
                 self.cluster.nodes[index].check();
                 let response = match self.run_on(index, &["get", "greeting"]) {
                     // A standby returns this error once it has applied its whole log.

@@ -117,7 +117,9 @@ impl Cluster {
     /// Undoes the effects of an interrupted fault on networks, disks, clocks and processes.
     pub(crate) fn undo_all_faults(&mut self) -> anyhow::Result<()> {
         if let Deployment::Temporary(launcher) = &self.deployment {
-            launcher.set_drop_rules(&BTreeSet::new(), 0)?;
+            let cut_links = BTreeSet::new();
+            let loss_percent = 0;
+            launcher.set_drop_rules(&cut_links, loss_percent)?;
         }
 
         for name in self.node_names() {
@@ -232,7 +234,8 @@ impl Cluster {
                 return Ok("it rejected its files and was replaced by an empty node".to_owned());
             }
 
-            match node.check_serving(started.elapsed(), false).await {
+            let serializable = false;
+            match node.check_serving(started.elapsed(), serializable).await {
                 Ok(()) => break,
                 Err(error) if started.elapsed() > SERVING_TIMEOUT => {
                     bail!("it neither rejected its files nor served requests: {error}")

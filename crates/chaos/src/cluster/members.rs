@@ -1,4 +1,7 @@
 //! Membership changes.
+//!
+//! A temporary cluster is one that this process has started, unlike the user's demo or Docker
+//! Compose cluster.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +61,8 @@ impl Cluster {
             self.is_temporary(),
             "only temporary nodes can be removed from the user's cluster"
         );
-        remove_member(&self.client()?, name, &[]).await?;
+        let protected_ids = &[];
+        remove_member(&self.client()?, name, protected_ids).await?;
         self.clean_up_removed_node(name).await
     }
 
@@ -154,6 +158,7 @@ impl Cluster {
 
     /// The members according to a linearizable read.
     pub(crate) async fn members(&self) -> anyhow::Result<Vec<Member>> {
-        Ok(self.client()?.member_list(true).await?.members)
+        let linearizable = true;
+        Ok(self.client()?.member_list(linearizable).await?.members)
     }
 }

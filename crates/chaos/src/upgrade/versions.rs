@@ -1,4 +1,7 @@
 //! Checks that `quorate status` tells an operator how far an upgrade is.
+//!
+//! `Build::Initial` is the program that the nodes ran before the upgrade, and `Build::Current` is
+//! this one.
 
 use anyhow::{Context, ensure};
 use kv_proto::cluster::Cluster as Report;

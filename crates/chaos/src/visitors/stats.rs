@@ -1,4 +1,6 @@
 //! The statistics that sum up what visitors experienced, in a whole run and for each fault.
+//!
+//! Visitors are simulated users who register names in the web app's form.
 
 use std::fmt;
 use std::ops::Range;

@@ -9,6 +9,7 @@ const HISTORY: &str = include_str!("overwritten_write.jsonl");
 fn check_history(lines: &str) -> Report {
     let settings = Settings {
         operations_min: 0,
+        // Clients outside the history also write, to other keys.
         strangers: true,
         ..Settings::default()
     };

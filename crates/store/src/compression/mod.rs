@@ -11,6 +11,8 @@
 //!
 //! Every node compresses on its own. Hashes, backups and the quota deal with the plain records;
 //! only snapshots carry compressed ones.
+//!
+//! A sweep is the pass that removes compacted records from the disk.
 
 mod compressor;
 mod dictionaries;

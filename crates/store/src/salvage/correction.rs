@@ -2,6 +2,9 @@
 //!
 //! In a value of n bits, other damage is mistaken for one flipped bit with probability n / 2³². A
 //! corrected value is therefore reported as doubtful.
+//!
+//! A stored value is an envelope, which has a layout byte and a checksum, followed by the payload.
+//! To seal a payload is to put that envelope in front of it.
 
 use bytes::{Buf, Bytes};
 use kv_wal::internals::bit_flip::{self, CRC32C};

@@ -1,4 +1,8 @@
 //! Reads the values of an engine one by one, so that a damaged one does not hide the next.
+//!
+//! A salvage creates a backup from the readable parts of a damaged store. A block is a value with
+//! the records of a range of revisions. Each value is sealed: wrapped in an envelope with a
+//! checksum.
 
 use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
@@ -33,10 +37,12 @@ pub(super) struct SalvageReader {
     pub(super) dictionaries: MaybeCorrected<Dictionaries>,
     /// The first revision of each block, in order.
     pub(super) block_starts: Vec<Revision>,
+    /// A sum over the keys and lengths of all blocks, which detects missing and outdated ones.
     pub(super) block_tally: BlockTally,
     pub(super) metadata_keys: Vec<Bytes>,
+    /// The numbers of the values that record who wrote each revision, and when.
     pub(super) author_groups: Vec<u64>,
-    /// Swept records that are still in a damaged block, and must be skipped.
+    /// Compacted records that are still in a damaged block, and must be skipped.
     leftovers: BTreeSet<Revision>,
 }
 
@@ -127,8 +133,9 @@ impl SalvageReader {
             content,
             is_corrected,
         } = self.read_sealed(&key)?;
+        let mut last_revision = Revision::default();
         let unpacked = Block::decode(&key, &content)?
-            .verify(&mut Revision::default(), &self.dictionaries.content)?;
+            .verify(&mut last_revision, &self.dictionaries.content)?;
 
         let mut content = Vec::new();
         for entry in unpacked.records() {

@@ -1,3 +1,10 @@
+//! Tests of the saved index: a copy of the key index in the engine, which lets a store open without
+//! reading every block of records.
+//!
+//! A sweep removes compacted records, and `Key::Dropped` lists those swept since the index was
+//! saved. With `Drive::Caller`, there is no background writer: `Store::drive` writes one batch of
+//! applied entries to the engine.
+
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
@@ -31,10 +38,12 @@ fn open(dir: &SimDir) -> Store {
 
 fn apply(store: &Store, commands: impl IntoIterator<Item = Command>) {
     let first = store.applied().map_or(1, |point| point.index + 1);
-    // The keys of authors lie next to those of the index.
+    let unix_ms = 1;
+    // With a time and a client address, each revision gets an author. The keys of authors lie next
+    // to those of the index.
     let commands = commands
         .into_iter()
-        .map(|command| Some(command.sent(Caller::Anonymous, 1, "10.0.0.1".to_owned())));
+        .map(|command| Some(command.sent(Caller::Anonymous, unix_ms, "10.0.0.1".to_owned())));
     let entries: Vec<_> = (first..).zip(commands).collect();
     store.apply(&entries, Bytes::new()).unwrap();
 }
@@ -168,14 +177,15 @@ fn run_step(step: &Step, store: &Store) {
 
 fn assert_load_modes_agree(dir: &SimDir) {
     let copy = dir.fork();
-    let quick = load(&*engine(&copy), 0, LoadMode::Quick).unwrap();
+    let durable_index = 0;
+    let quick = load(&*engine(&copy), durable_index, LoadMode::Quick).unwrap();
     assert_eq!(
         quick.meta.saved_index.is_some(),
         has_saved_index(dir),
         "the saved index was not rejected"
     );
 
-    let full = load(&*engine(&copy), 0, LoadMode::Full).unwrap();
+    let full = load(&*engine(&copy), durable_index, LoadMode::Full).unwrap();
     assert!(quick.state == full.state, "the states differ");
 }
 
@@ -236,7 +246,8 @@ fn saving_the_index_deletes_earlier_copies() {
         !store.save_index_step().unwrap(),
         "a quiet store saves nothing"
     );
-    assert_eq!(store.authors(0..=i64::MAX, 9).unwrap().len(), 1);
+    let limit = 9;
+    assert_eq!(store.authors(0..=i64::MAX, limit).unwrap().len(), 1);
 }
 
 #[test]
@@ -312,13 +323,15 @@ fn a_damaged_saved_index_is_discarded() {
 
 #[test]
 fn missing_block_fails_the_open() {
-    let dir = damaged_store(|key| matches!(key, Key::Block(_)), true);
+    let is_missing = true;
+    let dir = damaged_store(|key| matches!(key, Key::Block(_)), is_missing);
     assert!(matches!(try_open(&dir), Err(OpenError::Damaged { .. })));
 }
 
 #[test]
 fn a_damaged_block_is_not_served_and_a_distrusted_store_does_not_open_with_it() {
-    let dir = damaged_store(|key| matches!(key, Key::Block(_)), false);
+    let is_missing = false;
+    let dir = damaged_store(|key| matches!(key, Key::Block(_)), is_missing);
     let store = open(&dir);
     let read = |number| {
         store.range(&Range {
@@ -330,6 +343,7 @@ fn a_damaged_block_is_not_served_and_a_distrusted_store_does_not_open_with_it() 
     assert!(matches!(read(0), Err(ReadError::StoreFault(_))));
     assert_eq!(read(KEYS - 1).unwrap().result.count, 1);
 
+    // Makes the next open verify everything.
     store.distrust();
     drop(store);
     for _ in 0..2 {

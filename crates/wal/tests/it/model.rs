@@ -57,7 +57,8 @@ impl Fixture {
     }
 
     fn open(disk: &SimDisk) -> Wal {
-        Wal::open(disk.mount(), small_options(12 << 10))
+        let segment_bytes = 12 << 10;
+        Wal::open(disk.mount(), small_options(segment_bytes))
             .expect("it opens")
             .0
     }
@@ -145,6 +146,7 @@ impl Fixture {
     /// Waits until all requests are durable.
     fn sync(&self) {
         let (done, result) = callback_channel();
+        // This removes nothing, and is acknowledged after all earlier requests.
         self.wal.truncate_after(Some(u64::MAX), done);
         result.recv().expect("an answer").expect("durable");
     }

@@ -91,6 +91,7 @@ fn verify(path: &Path) -> Result<VerifiedBackup<'_>, BackupError> {
 
 fn ok_or_warn<T>(path: &Path, result: Result<T, BackupError>) -> Option<T> {
     if let Err(error) = &result {
+        // `Plain` escapes control characters.
         errln!("warning: skipping {}: {error}", Plain(path.display()));
     }
     result.ok()

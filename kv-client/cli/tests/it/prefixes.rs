@@ -1,4 +1,6 @@
 //! An empty prefix selects all keys, although servers reject an empty key.
+//!
+//! `Documents` reads JSON values under a prefix, and `follow` reads and then watches a prefix.
 
 use kv_client::Documents;
 use tonic::Code;
@@ -10,10 +12,12 @@ async fn documents_with_an_empty_prefix_request_all_keys() {
     let server = ScriptedServer::start([]).await;
     let documents: Documents<String> = Documents::new(&client([server.endpoint()]), "");
 
-    documents.list(None, 1).await.unwrap();
+    let after = None;
+    let limit = 1;
+    documents.list(after, limit).await.unwrap();
     assert_last_range_covers_all_keys(&server);
 
-    documents.newest(1).await.unwrap();
+    documents.newest(limit).await.unwrap();
     assert_last_range_covers_all_keys(&server);
 }
 

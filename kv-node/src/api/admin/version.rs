@@ -74,16 +74,17 @@ mod tests {
 
     #[test]
     fn versions_are_plain_numbers_that_kubeadm_accepts() {
+        let ignore_case = false;
         for version in EtcdVersion::value_variants() {
             let parts = version.server_version().split('.');
             let parts: Vec<u32> = parts.map(|part| part.parse().unwrap()).collect();
             assert!(parts.len() == 3 && parts >= vec![3, 5, 24], "{parts:?}");
             assert_eq!(
-                EtcdVersion::from_str(version.major_minor(), false),
+                EtcdVersion::from_str(version.major_minor(), ignore_case),
                 Ok(*version)
             );
             assert_eq!(
-                EtcdVersion::from_str(version.server_version(), false),
+                EtcdVersion::from_str(version.server_version(), ignore_case),
                 Ok(*version)
             );
         }

@@ -1,4 +1,7 @@
 //! The metrics of watches.
+//!
+//! They come from the hub, which distributes events to feeds. A feed is a client's watch stream or
+//! a subscription inside the node.
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 

@@ -44,6 +44,7 @@ pub(in crate::api) async fn evaluate_compares_early(
     };
     let (_, response) = session
         .read_txn(
+            // No client receives this result, so it does not wait for response memory.
             &mut MemoryClaim::exempt(),
             compares,
             Consistency::Serializable,

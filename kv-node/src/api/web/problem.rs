@@ -118,6 +118,7 @@ impl From<BodyError> for Problem {
 
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
+        // The table of errors has one row for each `ApiError`, with what clients see of it.
         let Row {
             http,
             name,

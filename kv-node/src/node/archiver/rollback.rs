@@ -3,6 +3,11 @@
 //! The primary normally begins a new lineage, so that the lost writes stay in the archive. But it
 //! may also have forgotten that another cluster has taken over, and must then stop its writes
 //! again.
+//!
+//! A lineage is one continuous sequence of revisions, with a random ID. A timeline is the part of
+//! an archive that one cluster wrote. Its `head` is the header of its newest segment. A fenced
+//! cluster rejects writes because another one takes over. It has diverged if it may have writes
+//! that its successor lacks.
 
 use kv_archive::{ArchiveError, Header, Timeline};
 use kv_core::{
@@ -56,10 +61,15 @@ impl Archiver<'_> {
             "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {common_revision}"
         ));
 
-        let amendment = current_config.prepare_amendment(None, |cluster_config| {
+        let attached_command = None;
+        let is_forced = false;
+        let amendment = current_config.prepare_amendment(attached_command, |cluster_config| {
             let lineage = Lineage::new(rand::random(), self.node.store().revision());
-            cluster_config.history =
-                Some(lineage.forked_from(current_config.history.as_ref(), common_revision, false));
+            cluster_config.history = Some(lineage.forked_from(
+                current_config.history.as_ref(),
+                common_revision,
+                is_forced,
+            ));
         });
         self.node
             .apply_in_term(self.term, &LogCommand::Amend(amendment))

@@ -132,8 +132,8 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
             saved_at = Some(now);
         }
 
-        // A standby compacts when its source does, and the successor of a fenced cluster may still
-        // need its history.
+        // A standby compacts when its source does, and the cluster that has taken over from a
+        // former primary may still need its history. `has_upstream` stands for `--standby-of`.
         let must_keep_history =
             node.is_superseded() || (node.inner.has_upstream && node.is_standby());
         let Some(target) = target else {
@@ -163,6 +163,7 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
 /// The recorded revisions; none if there is no file, or if it cannot be read.
 async fn load_samples(file: &Path) -> RecordedRevisions {
     let path = file.to_owned();
+    // A read error is also recorded for the node's status.
     let read =
         spawn_blocking(
             move || match record_if_failed(&path, "read", std::fs::read(&path)) {
@@ -180,6 +181,7 @@ async fn load_samples(file: &Path) -> RecordedRevisions {
     })
 }
 
+/// Replaces the file atomically with one that only this user can access.
 async fn save_samples(file: &Path, samples: RecordedRevisions) {
     let path = file.to_owned();
     let saved =

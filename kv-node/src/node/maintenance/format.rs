@@ -32,6 +32,7 @@ pub(crate) async fn upgrade(node: Node) {
 async fn are_all_members_upgraded(node: &Node) -> bool {
     let deadline = Instant::now() + node.limits().request_timeout;
     let is_format_supported = || node.may_use(Feature::StoreFormat4);
-    // A node that is behind may not know all members.
+    // A node that is behind may not know all members, so check again once its member list is
+    // up to date.
     is_format_supported() && node.members_barrier(deadline).await.is_ok() && is_format_supported()
 }

@@ -7,6 +7,11 @@
 //! Members answer after a read barrier, so lag cannot explain a missing entry. A source that is a
 //! standby describes no log, because it recovers from a rollback by copying again. Neither do
 //! releases up to 0.1.4.
+//!
+//! A lineage is one continuous sequence of revisions, with a random ID. A standby shares it with
+//! its source. An incarnation is a random number that tells one cluster's Raft log from another's.
+//! Both are in the replicated cluster configuration, which log entries called amendments change.
+//! Its field `disputed` names a lineage in which the standby and its source have different writes.
 
 use kv_backup::internals::{LogTerms, Term};
 use kv_core::{
@@ -139,7 +144,8 @@ impl StandbyLeader<'_> {
         };
 
         if is_lost != was_lost {
-            let amendment = current_config.prepare_amendment(None, |cluster_config| {
+            let attached_command = None;
+            let amendment = current_config.prepare_amendment(attached_command, |cluster_config| {
                 cluster_config.copied_position = Some(CopiedPosition {
                     is_lost,
                     ..position
@@ -175,7 +181,8 @@ impl StandbyLeader<'_> {
             return Ok(());
         }
 
-        let amendment = current_config.prepare_amendment(None, |cluster_config| {
+        let attached_command = None;
+        let amendment = current_config.prepare_amendment(attached_command, |cluster_config| {
             cluster_config.copied_position = position
         });
         Ok(self
@@ -190,8 +197,12 @@ mod tests {
     use super::*;
 
     fn source(incarnation: u64, terms: &[(u64, u64, Option<u64>)]) -> SourceHistory {
+        let lineage_id = u64::MAX;
+        let revision = 9;
+        let parent = None;
+        let is_forced = false;
         SourceHistory {
-            lineage: Lineage::new(u64::MAX, 9).forked_from(None, 9, false),
+            lineage: Lineage::new(lineage_id, revision).forked_from(parent, revision, is_forced),
             log: Some(SourceLog {
                 incarnation,
                 terms: terms.to_vec(),

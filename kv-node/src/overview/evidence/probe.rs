@@ -3,6 +3,10 @@
 //! The probes use a new connection, because open ones survive a new firewall rule or the expiry of
 //! a certificate. A ping of one packet comes first, then a small probe, and a large one if the
 //! small one was slow.
+//!
+//! The diagnosis is the list of problems in the cluster's status. `limits::ROUND_TRIP` and
+//! `limits::PROBE` are in ticks, the interval at which health is measured. `ProbeFault::Foreign`
+//! means that something other than the member's peer port answers.
 
 use std::{error::Error, io, sync::Arc, time::Duration};
 
@@ -42,7 +46,7 @@ pub(super) const PING_RPC: &str = "look";
 /// The round trips that TCP needs until it sends a large probe and its echo at full speed.
 const SLOW_START_ROUND_TRIPS: u32 = 14;
 
-/// The round trips of a probe without its large message, with TLS and a reserve.
+/// The round trips of a probe without its large message, with TLS and a margin.
 const ROUND_TRIPS: u32 = 8;
 
 /// The kind of fault, and its description.
@@ -61,8 +65,10 @@ pub(super) struct ProbeTarget {
     /// Empty if the member has never started.
     pub name: String,
     pub url: String,
+    /// Whether this is the one of the member's URLs at which it is called.
     pub is_used: bool,
     pub usual_round_trip: Option<Duration>,
+    /// Whether to count TCP retransmissions during the probe.
     pub may_lose_packets: bool,
 }
 
@@ -71,6 +77,7 @@ pub(super) struct LinkProber {
     pub network: Network,
     pub client: ControlClient,
     pub names: Arc<CachingResolver>,
+    /// Samples resource usage, including the numbers of sent and resent TCP segments.
     pub resources: fn() -> Resources,
 }
 
@@ -240,6 +247,7 @@ impl LinkProber {
             _ => {}
         }
 
+        // Ask the node at that address for its name, ID and cluster.
         let Ok(hello) = self.client.hello(&target.url).await else {
             return wrong_endpoint(status.message().to_owned());
         };

@@ -58,6 +58,7 @@ async fn run_with_restarts(
             }
             Ok(StopReason::StoreDamaged(fault)) => {
                 if last_repair_at.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
+                    // The hint points to `quorate salvage`, which saves what is still readable.
                     return Err(RunError::Failed(format!("{fault}. {SALVAGE_HINT}")));
                 }
                 tracing::error!(
@@ -165,6 +166,7 @@ async fn run_until_stopped(
         failure = failure_task => Some(failure?),
     };
 
+    // Ends the process unless it is dropped in time.
     let deadline = Deadline::new(STOP_TIMEOUT);
     if failure.is_none() && running.settings.leave_on_terminate {
         running.leave(&node).await;
@@ -182,8 +184,10 @@ async fn run_until_stopped(
         block_in_place(|| running.last_error.save(error, (env.unix_time)()));
     }
     if damage.is_some() {
+        // Makes the next start verify the whole store.
         block_in_place(|| node.store().distrust());
     }
+    // Whether the data directory has turned out to be an older copy.
     let is_rolled_back = running.local.lock().identity().rolled_back;
     let needs_other_directory = has_inherited_removed_member(&running, &node);
 
@@ -249,7 +253,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_shutdown_during_the_start_unlocks_the_directory_although_a_request_is_in_progress() {
         let dir = tempfile::tempdir().unwrap();
-        // The node waits for two more founders, so it never finishes its start.
+        // The node waits for two more members, so it never finishes its start.
         let flags = [
             "node",
             "--bootstrap-expect",

@@ -1,4 +1,8 @@
 //! Watch streams: large responses, slow clients, progress, limits, and how streams end.
+//!
+//! `assert_transcript` runs a scenario on a node, and on etcd if it is available. In a transcript,
+//! `>` marks a request, and `1 at +2` is a response for watch 1, two revisions after the session's
+//! `base_revision`. The node's hub distributes events to feeds, one for each stream.
 
 use super::*;
 

@@ -2,6 +2,10 @@
 //!
 //! An incident may lose writes if the restored members do not know the address of the intact one,
 //! or if an image is from before an incident that may have lost writes.
+//!
+//! An image is a copy of a machine's disks, and foreign disks come from another cluster. In a fork,
+//! members have committed different histories. The epoch increases whenever the cluster may have
+//! given up a history. The ledger tracks which acknowledged writes must still exist.
 
 use std::time::Duration;
 
@@ -111,6 +115,7 @@ impl World {
         };
 
         self.check_majority_status().await?;
+        // Images from the middle of an incident belong to no epoch.
         self.take_images(None);
         let Some(serving) = serving else {
             return Ok(false);

@@ -1,4 +1,8 @@
 //! The machines of a run: their images, their faults, and a supervisor that restarts their nodes.
+//!
+//! The ledger tracks which acknowledged writes must still exist. The `Verdict` collects violations,
+//! and `weather` is the delay and packet loss of the network. A founder is an initial member of the
+//! cluster.
 
 use std::{fs, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
 
@@ -252,6 +256,7 @@ impl World {
         Ok(())
     }
 
+    /// Checks that no node has destroyed the last copy of an acknowledged write.
     pub(super) fn check_copies(&self) -> CheckResult {
         self.ledger.borrow_mut().check_copies(&self.all_contents()?)
     }
@@ -357,6 +362,7 @@ impl World {
     /// Runs another cluster on a network of its own, if the seed needs one. Returns a host, and the
     /// volume that it had in that cluster.
     pub(super) async fn create_foreign_volume(&self) -> Option<(Host, Disks)> {
+        // The stranger is the machine that gets the other cluster's volume in the first incident.
         let host = self.setup.stranger?;
         let cluster = ClusterSettings {
             first_host: host,

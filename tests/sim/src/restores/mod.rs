@@ -16,6 +16,9 @@
 //! | an outvoted side does not serve when it loses contact with the other side | `forks` |
 //! | an intact majority serves, and is never called forked | `majority` |
 //! | members that a recovery gave up stop for good, and keep their data | `situations::recovery` |
+//!
+//! In a fork, members have committed different histories. A founder is an initial member of the
+//! cluster, and a foreign volume holds the data of another cluster.
 
 mod clients;
 mod contents;
@@ -66,6 +69,7 @@ struct World {
     seed: u64,
     setup: Setup,
     trace: Arc<Trace>,
+    /// Collects the violations.
     verdict: Arc<Verdict>,
     net: Arc<Net>,
     temp_dir: Box<Path>,
@@ -74,6 +78,7 @@ struct World {
     servers: Vec<RefCell<Server>>,
     /// The number of hosts in use.
     host_count: Cell<usize>,
+    /// Tracks which acknowledged writes must still exist.
     ledger: RefCell<Ledger>,
     /// The answers to the latest round of reads.
     read_responses: RefCell<ReadResponses>,
@@ -122,6 +127,7 @@ impl World {
         let net = Net::new(
             trace.clone(),
             Random::for_purpose(seed, "network"),
+            // The delay and packet loss of the network.
             setup.cluster.weather.clone(),
         );
         let storage = ExternalStorage::new(temp_dir.to_owned());
@@ -159,6 +165,7 @@ impl World {
             Situation::MissedTerms => Box::pin(self.run_missed_terms()).await?,
             Situation::SecondProcess => Box::pin(self.run_second_process()).await?,
         }
+        // No node may have destroyed the last copy of an acknowledged write.
         self.check_copies()
     }
 

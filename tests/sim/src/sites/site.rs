@@ -1,4 +1,6 @@
 //! The machines of one cluster.
+//!
+//! The founders are its initial members. `Weather` is the delay and packet loss of the network.
 
 use std::{
     cell::{Cell, RefCell},
@@ -31,6 +33,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct SiteEnv<'a> {
     pub net: &'a Arc<Net>,
     pub trace: &'a Arc<Trace>,
+    /// Collects the violations.
     pub verdict: &'a Arc<Verdict>,
     pub storage: &'a ExternalStorage,
     pub seed: u64,
@@ -67,8 +70,10 @@ impl Site {
             weather: weather.clone(),
             flags: String::new(),
             standby_flags: None,
+            // Peer URLs have no host names.
             has_names: false,
             has_large_values: false,
+            // The nodes do not probe their links.
             diagnoses: false,
         };
 
@@ -215,7 +220,7 @@ impl Site {
         }
     }
 
-    /// What its status says.
+    /// The archive and standby status that its leader reports.
     pub(super) fn status(&self) -> Copies {
         self.leader().map(|node| node.copies()).unwrap_or_default()
     }

@@ -45,8 +45,9 @@ impl TestNode {
         config.request_timeout = DEADLINE;
         let client = Client::new(config).unwrap();
         eventually("a node that responds", || async {
+            let linearizable = true;
             client
-                .member_list(true)
+                .member_list(linearizable)
                 .await
                 .map_err(|error| error.to_string())
         })

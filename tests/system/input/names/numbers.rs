@@ -4,6 +4,9 @@ use quorate_harness::put;
 
 use super::TestNode;
 
+const NO_LEASE: i64 = 0;
+const LEASE_TTL_S: i64 = 600;
+
 #[tokio::test]
 async fn revisions_can_be_copied_from_the_console() {
     let node = TestNode::start("n1", &[]).await;
@@ -16,8 +19,8 @@ async fn revisions_can_be_copied_from_the_console() {
         }
     }
     writes.join_all().await;
-    node.put(b"k", "old", 0).await;
-    node.put(b"k", "new", 0).await;
+    node.put(b"k", "old", NO_LEASE).await;
+    node.put(b"k", "new", NO_LEASE).await;
 
     assert_eq!(
         node.output(&["get", "k", "--rev", "1,002", "--limit", "1,000"]),
@@ -53,7 +56,7 @@ async fn revisions_can_be_copied_from_the_console() {
 async fn ids_can_be_copied_from_json() {
     let node = TestNode::start("n1", &[]).await;
     for id in [7_587_883_297_451_550_223, -7_587_883_297_451_550_223] {
-        node.client.lease_grant(600, id).await.unwrap();
+        node.client.lease_grant(LEASE_TTL_S, id).await.unwrap();
         let listed = node.output(&["lease", "list"]);
         let printed = listed.lines().nth(1).unwrap();
         node.output(&["put", "k", "v", "--lease", printed]);
@@ -61,9 +64,10 @@ async fn ids_can_be_copied_from_json() {
         assert_eq!(revoked, format!("lease {printed} revoked\n"));
     }
 
+    let linearizable = true;
     let member = node
         .client
-        .member_list(true)
+        .member_list(linearizable)
         .await
         .unwrap()
         .members
@@ -89,7 +93,7 @@ async fn ids_can_be_copied_from_json() {
 async fn a_short_id_stays_hexadecimal() {
     let node = TestNode::start("n1", &[]).await;
     for id in [1234, 0x1234] {
-        node.client.lease_grant(600, id).await.unwrap();
+        node.client.lease_grant(LEASE_TTL_S, id).await.unwrap();
     }
 
     assert_eq!(
@@ -120,7 +124,7 @@ async fn ids_of_the_command_line_can_be_sent_over_http() {
         (-5, "fffffffffffffffb"),
         (1234, "1234"),
     ] {
-        node.client.lease_grant(600, id).await.unwrap();
+        node.client.lease_grant(LEASE_TTL_S, id).await.unwrap();
 
         let revoke = http.post(format!("{}/v3/lease/revoke", node.url));
         let response = revoke

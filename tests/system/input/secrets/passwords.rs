@@ -19,7 +19,8 @@ struct Fixture {
 impl Fixture {
     async fn start() -> Fixture {
         let shell = Shell::new();
-        let (node, port) = shell.start_member("quorate node", "http", "");
+        let extra_flags = "";
+        let (node, port) = shell.start_member("quorate node", "http", extra_flags);
         let fixture = Fixture {
             shell,
             endpoint: format!("127.0.0.1:{port}"),
@@ -188,27 +189,29 @@ async fn client_survives_password_rotation_in_either_order() {
     set_password_file(&client, Some(PasswordFile::new(&file)));
 
     fixture.shell.write("file", "second\n");
-    client.member_list(true).await.unwrap();
+    let linearizable = true;
+    client.member_list(linearizable).await.unwrap();
     fixture
         .run_as_root("user passwd app --interactive=false < file")
         .unwrap();
-    client.member_list(true).await.unwrap();
+    client.member_list(linearizable).await.unwrap();
 
     fixture
         .run_as_root("user passwd app --interactive=false <<< third")
         .unwrap();
     for change in ["true", ": > file", "rm file", "mkfifo file"] {
         fixture.shell.run(change).unwrap();
-        let error = client.member_list(true).await.unwrap_err();
+        let error = client.member_list(linearizable).await.unwrap_err();
         assert!(
             error.to_string().contains("authentication failed"),
             "{change}: {error}"
         );
+        // A refusal would tell the caller that retrying is pointless.
         assert!(!error.is_refusal(), "{change}: {error}");
     }
 
     fixture.shell.run("rm file; echo third > file").unwrap();
-    client.member_list(true).await.unwrap();
+    client.member_list(linearizable).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,4 +1,6 @@
 //! The servers in front of a cluster's nodes: the balancer and the web apps.
+//!
+//! The web apps serve a form for registering names. Visitors are simulated users of that form.
 
 mod faults;
 mod launcher;

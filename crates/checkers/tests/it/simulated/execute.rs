@@ -1,4 +1,7 @@
 //! Executes requests on the simulated store.
+//!
+//! The store can have one deliberate `Bug`, which the checkers must detect. A set consists of the
+//! keys under one prefix, one key for each element.
 
 use quorate_checkers::history::*;
 
@@ -11,6 +14,10 @@ const BUG_RATE_PER_MILLE: u64 = 30;
 const RARE_BUG_RATE_PER_MILLE: u64 = 500;
 /// How far a node that answers a serializable read can lag behind.
 const LAG_REVISIONS: u64 = 20;
+/// No bug occurs up to this revision.
+const LAST_BUG_FREE_REVISION: u64 = 20;
+/// How far apart the two states are that `Bug::MixedRead` combines in one response.
+const MIXED_READ_LAG_REVISIONS: u64 = 15;
 
 impl Store {
     /// Whether the bug occurs now.
@@ -21,7 +28,8 @@ impl Store {
             BUG_RATE_PER_MILLE
         };
 
-        let is_injected = self.bug == bug && self.revision > 20 && random.chance(per_mille);
+        let is_injected =
+            self.bug == bug && self.revision > LAST_BUG_FREE_REVISION && random.chance(per_mille);
         if is_injected {
             self.bug_occurrences += 1;
         }
@@ -182,7 +190,10 @@ impl Store {
         };
 
         if request.is_serializable() && kvs.len() > 1 {
-            let older = Store::read(&self.state_at(revision.saturating_sub(15).max(1)), &keys);
+            let older = Store::read(
+                &self.state_at(revision.saturating_sub(MIXED_READ_LAG_REVISIONS).max(1)),
+                &keys,
+            );
             let differs = older
                 .iter()
                 .any(|older| older.key == kvs[0].key && *older != kvs[0]);

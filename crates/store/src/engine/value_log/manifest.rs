@@ -9,6 +9,9 @@
 //! A record has a digest if the records up to it describe a whole index. The first ones, a
 //! checkpoint, do not. Nothing is ever appended behind a record that is torn or damaged: the file
 //! is replaced instead, see `checkpoint`.
+//!
+//! A slot is a key's entry in the index: its value, or the location of its value. A digest is a sum
+//! over all entries, which tells whether the index and the manifest agree.
 
 use std::{io, sync::Arc};
 

@@ -1,5 +1,8 @@
 //! Reads: the location of a value comes from memory, and the value from its file with one system
 //! call. Only an inline value that has been committed comes from the index.
+//!
+//! The index is on disk, and has a `Slot` for each key: either the value itself (inline), or an
+//! `Extent`, a byte range in a value file. Pending writes have not reached the index yet.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -45,6 +48,7 @@ impl ValueLog {
         &self,
         choose: impl Fn(&LocationMap) -> Option<(&[u8], Location)>,
     ) -> Result<Option<(Bytes, Bytes)>, EngineError> {
+        // Runs once more if a fault of the index may have caused a failure.
         self.with_index_fallback(|| {
             let memory_index = self.memory_index.read();
             let Some((key, location)) = choose(&memory_index.locations) else {
