@@ -16,8 +16,9 @@ use kv_proto::etcdserverpb::{
 
 use crate::{Client, Error};
 
+/// Defines a method for each line. The line ends with the `Client` method that sends the request.
 macro_rules! calls {
-    ($($(#[$doc:meta])* $method:ident($request:ty) -> $response:ty, $send:ident $(($needs_leader:literal))?;)*) => {
+    ($($(#[$doc:meta])* $method:ident($request:ty) -> $response:ty, $send:ident $((needs_leader = $needs_leader:literal))?;)*) => {
         /// Users and roles. Errors are those of [`Client::range`] for reads and those of
         /// [`Client::put`] for changes.
         impl Client {
@@ -36,9 +37,9 @@ calls! {
     /// Adds a user, with or without a password.
     user_add(AuthUserAddRequest) -> AuthUserAddResponse, write;
     /// Returns the roles of a user.
-    user_get(AuthUserGetRequest) -> AuthUserGetResponse, read(true);
+    user_get(AuthUserGetRequest) -> AuthUserGetResponse, read(needs_leader = true);
     /// Lists the users.
-    user_list(AuthUserListRequest) -> AuthUserListResponse, read(true);
+    user_list(AuthUserListRequest) -> AuthUserListResponse, read(needs_leader = true);
     /// Deletes a user.
     user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse, write;
     /// Changes the password of a user.
@@ -50,9 +51,9 @@ calls! {
     /// Adds a role.
     role_add(AuthRoleAddRequest) -> AuthRoleAddResponse, write;
     /// Returns the permissions of a role.
-    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse, read(true);
+    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse, read(needs_leader = true);
     /// Lists the roles.
-    role_list(AuthRoleListRequest) -> AuthRoleListResponse, read(true);
+    role_list(AuthRoleListRequest) -> AuthRoleListResponse, read(needs_leader = true);
     /// Deletes a role.
     role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse, write;
     /// Revokes a permission from a role.
@@ -81,7 +82,8 @@ impl Client {
     /// # Errors
     /// Those of [`Client::range`].
     pub async fn auth_status(&self) -> Result<AuthStatusResponse, Error> {
-        self.read(&AuthStatusRequest {}, true).await
+        let needs_leader = true;
+        self.read(&AuthStatusRequest {}, needs_leader).await
     }
 
     /// Enables authentication.

@@ -22,9 +22,10 @@ async fn collect_range_stream(
     channel: Channel,
     request: RangeRequest,
 ) -> Result<RangeResponse, Status> {
-    let origin = channel.origin.clone();
+    let server_uri = channel.origin.clone();
     let bytes_max = channel.options.range_bytes_max;
-    let mut service = KvClient::with_origin(channel, origin).max_decoding_message_size(bytes_max);
+    let mut service =
+        KvClient::with_origin(channel, server_uri).max_decoding_message_size(bytes_max);
     let needs_leader = !request.serializable;
     let response = service
         .range_stream(request_with_leader_check(request, needs_leader))

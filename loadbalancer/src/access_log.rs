@@ -51,7 +51,8 @@ impl AccessLog {
     /// # Errors
     /// If the file cannot be opened.
     pub fn open(path: &Path, format: Format) -> io::Result<AccessLog> {
-        let lines = LineLog::open(path, "access log", |_| {})?;
+        let ignore_lost_lines = |_count: u64| {};
+        let lines = LineLog::open(path, "access log", ignore_lost_lines)?;
         Ok(AccessLog { format, lines })
     }
 

@@ -26,6 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(crate) struct ProxyListener {
     proxy: Arc<Proxy>,
+    /// The backends of this port: storage nodes (`Kind::Node`) or web apps.
     pool: Arc<Pool>,
     stop: CancellationToken,
     /// Returns whether all requests finished.
@@ -38,6 +39,7 @@ impl ProxyListener {
         let stop = port.stop.clone();
 
         let shared_proxy = Arc::clone(&proxy);
+        // The outer closure runs for each connection; `Sender` describes its client.
         let task = tokio::spawn(port.serve(listener, move |sender: Sender| {
             let visitor = ClientInfo::new(sender.address.ip(), sender.is_secure);
             let connection = Arc::new((Arc::clone(&shared_proxy), visitor));

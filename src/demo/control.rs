@@ -11,6 +11,9 @@
 //! | `POST /nodes` | adds a node |
 //! | `POST /names` | registers a name: `POST /api/names` of the web apps, through the balancer |
 //! | `POST /reads` | writes the time, and reads it on each node: linearizable and serializable |
+//!
+//! The checker is `prove`: in rounds, it puts load on the cluster and verifies what its clients
+//! observe. It publishes its results as a `Proof`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -148,7 +151,7 @@ impl ControlPort {
         let control = ControlPort(Arc::new(ControlState {
             port: server.local_addr()?.port(),
             token: format!("{:032x}", rand::random::<u128>()),
-            origin: HeaderValue::try_from(store_url(console_port, None))?,
+            origin: HeaderValue::try_from(plain_http_url(console_port))?,
             web_url,
             nodes: Mutex::default(),
             client_urls: watch::Sender::new(Vec::new()),
@@ -198,7 +201,7 @@ impl ControlPort {
         };
         self.0.nodes.lock().insert(name.to_owned(), node);
 
-        let client = (name.to_owned(), store_url(ports.client, None));
+        let client = (name.to_owned(), plain_http_url(ports.client));
         self.0
             .client_urls
             .send_modify(|clients| clients.push(client));
@@ -217,7 +220,7 @@ impl ControlPort {
     async fn apply_faults(&self) {
         let settings = fault_settings(&self.0.nodes.lock());
         let requests = settings.into_iter().map(|(port, settings)| async move {
-            let url = format!("{}/quorate/faults", store_url(port, None));
+            let url = format!("{}/quorate/faults", plain_http_url(port));
             // The node may be down.
             let _ = put_json(&url, &settings, SET_FAULTS_TIMEOUT).await;
         });
@@ -243,6 +246,7 @@ impl ControlPort {
             }
 
             let nodes = self.0.client_urls.borrow().clone();
+            // Deletes the keys of unfinished rounds.
             clean_up(&nodes).await;
         }
     }
@@ -299,6 +303,11 @@ impl ControlPort {
             proof: self.0.checker_results.borrow().clone(),
         }
     }
+}
+
+fn plain_http_url(port: u16) -> String {
+    let certs = None;
+    store_url(port, certs)
 }
 
 /// The faults of each node, by its peer port. If a node is cut off, it and the others cannot reach

@@ -110,6 +110,7 @@ pub(crate) fn print_still_waiting(names: &[&str], data: &DataDir) {
 /// Prints the addresses and a few commands to try.
 pub(crate) async fn print_ready(demo: &Demo, elapsed: Duration) {
     outln!("\nReady after {}.\n", format_seconds(elapsed));
+    // An example that runs the demo can pass a text of its own, in `QUORATE_DEMO_NOTE`.
     if let Some(note) = &demo.note {
         outln!("{note}\n");
     }

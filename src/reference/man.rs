@@ -24,6 +24,7 @@ pub(super) fn render_page(command: &Command) -> io::Result<String> {
     man.render(&mut page)?;
 
     let mut footer = Roff::new();
+    // The notes are the text at the end of `--help`.
     let notes = notes(command);
     if !notes.is_empty() {
         footer.control("SH", ["NOTES"]);

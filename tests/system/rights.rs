@@ -62,8 +62,10 @@ async fn usable_backends(stats: &str) -> Result<(u64, u64), String> {
     Ok((usable_in_pool(0)?, usable_in_pool(1)?))
 }
 
+/// `expected` is the number of nodes, and that of web apps.
 async fn wait_for_usable_backends(process: &mut Process, stats: &str, expected: (u64, u64)) {
     eventually(&format!("{} uses {expected:?}", process.name), || {
+        // Panics if the process has exited.
         process.check();
         async {
             match usable_backends(stats).await? {

@@ -97,6 +97,7 @@ impl Names {
         self.update_state(|state| state.is_closed = true);
     }
 
+    /// Watches the prefix `BY_NAME`, which has one key per name, until the watch ends or fails.
     async fn watch_once(&self, client: &Client) -> Result<(), Error> {
         let mut watch = client
             .watch(WatchCreateRequest {
@@ -225,7 +226,8 @@ mod tests {
 
     fn put_event(revision: i64, name: &str) -> Event {
         let name = Name::parse(name).expect("a name");
-        let stored = StoredEntry::new(&name, DateTime::UNIX_EPOCH, "web", 1);
+        let (host, id) = ("web", 1);
+        let stored = StoredEntry::new(&name, DateTime::UNIX_EPOCH, host, id);
         let kv = KeyValue {
             key: name_key(name.display_name()).into(),
             value: stored.encode().into(),

@@ -40,8 +40,8 @@ const ETCD_BUCKETS: [&str; 10] = [
     "members_removed",
     "meta",
 ];
-/// Our own bucket, for the authors of revisions. etcd keeps it without looking at it. Its name
-/// sorts after those of etcd.
+/// Our own bucket, for the author of each revision: the user and client address that made it. etcd
+/// keeps the bucket without looking at it. Its name sorts after those of etcd.
 const AUTHORS_BUCKET: &str = "quorate_authors";
 /// Later releases of etcd may have more buckets.
 const BUCKETS_MAX: usize = 64;
@@ -607,7 +607,8 @@ mod tests {
     proptest! {
         #[test]
         fn records_and_metadata_round_trip(records in arbitrary_records(), compacted in -1..4_i64) {
-            let state = State { compacted, applied: (9, 2), metadata: sample_metadata() };
+            let (index, term) = (9, 2);
+            let state = State { compacted, applied: (index, term), metadata: sample_metadata() };
             let file = write_backup(&state, &records);
 
             let database = Database::open(&file[..]).unwrap();

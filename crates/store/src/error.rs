@@ -13,6 +13,7 @@ pub enum StoreFault {
     NoSpace {
         /// Bytes that were free.
         free_bytes: u64,
+        // The reserve is the space that the store always leaves free on its file system.
         /// Bytes that must be free, including the reserve.
         needed_bytes: u64,
     },

@@ -9,6 +9,11 @@
 //!
 //! A damaged block is skipped, or replaced by records from peers. The tally of records then shows
 //! whether the state is complete.
+//!
+//! A tally is a count and a checksum of a set of items. The tallies are in the `MetaRecord`, with
+//! the applied index; *metadata* is something else, such as leases and users. A block is a run of
+//! records that the engine stores as one value, and the saved index is a stored copy of the
+//! in-memory key index. A sweep deletes the records that a compaction has made obsolete.
 
 use std::{
     collections::BTreeSet,
@@ -47,7 +52,10 @@ pub(crate) const SCHEMA: EngineSchema = EngineSchema {
 
 /// The last log index that an engine claims to have; 0 if it does not say.
 pub(crate) fn applied_index(engine: &dyn Engine) -> u64 {
-    let applied = load_meta(engine, 0).ok().and_then(|meta| meta.applied);
+    let durable_index = 0;
+    let applied = load_meta(engine, durable_index)
+        .ok()
+        .and_then(|meta| meta.applied);
     applied.map_or(0, |point| point.index)
 }
 
@@ -87,7 +95,7 @@ impl StoreContents {
 
         batch.put(Key::Meta.to_bytes(), self.meta.encode());
         match engine.batch(&batch) {
-            // The next batch writes `meta`, and the next copy removes the parts.
+            // The next batch writes `meta`, and the next save of the index removes the old one.
             Ok(()) | Err(EngineError::NoSpace { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -200,7 +208,10 @@ pub(crate) fn read_with_peer_records(
 pub(crate) fn load_meta(engine: &dyn Engine, durable_index: u64) -> Result<MetaRecord, StoreFault> {
     let meta = match engine.get(&Key::Meta.to_bytes())? {
         Some(value) => MetaRecord::decode(&value)?,
-        None => MetaRecord::empty(None),
+        None => {
+            let cluster_id = None;
+            MetaRecord::empty(cluster_id)
+        }
     };
 
     let applied = meta.applied.as_ref().map_or(0, |point| point.index);
@@ -338,7 +349,8 @@ impl StateLoader<'_> {
                 &mut partial.restorer,
                 &mut partial.tally,
             )?;
-            partial.replay_ns = estimate_replay_ns(0, 0, swept_count);
+            let (record_count, bytes) = (0, 0);
+            partial.replay_ns = estimate_replay_ns(record_count, bytes, swept_count);
         }
 
         let start = revision_after(saved_index.map_or(-1, |saved_index| saved_index.last_revision));
@@ -390,7 +402,9 @@ impl StateLoader<'_> {
             for entry in block.records() {
                 let (revision, encoded) = entry?;
                 if revision >= start {
-                    partial.replay_ns += estimate_replay_ns(1, encoded.len(), 0);
+                    let (record_count, swept_count) = (1, 0);
+                    partial.replay_ns +=
+                        estimate_replay_ns(record_count, encoded.len(), swept_count);
                     self.push_record(revision, RecordView::decode(encoded)?.head(), partial)?;
                 }
             }

@@ -7,6 +7,9 @@
 //!
 //! Callers define the flags, and decide what the owner of a certificate ([`PeerCertificate`]) may
 //! do.
+//!
+//! Two wrappers for streams help clients: `Corked` sends the headers of an HTTP/2 request in one
+//! packet with its body, and `Heard` reports when the first byte from the server has arrived.
 
 pub mod address;
 mod client;
@@ -25,6 +28,7 @@ mod reload;
 mod revocation;
 pub mod secrets;
 mod server;
+// Rewrites certificates that Go accepts into a form that rustls can verify.
 mod stand_in;
 mod stream;
 #[cfg(feature = "testing")]

@@ -79,6 +79,7 @@ impl ServerFiles {
                 protocols: Protocols::default(),
                 flags,
             })),
+            // `Half` is the error for one of two flags that need each other.
             None if client_auth || trusted_ca.is_some() => Err(TlsError::Half {
                 given: if client_auth {
                     flags.client_auth
@@ -144,6 +145,7 @@ impl ServerFiles {
 
 struct LoadedConfig {
     config: Arc<ServerConfig>,
+    /// The periods in which the certificate and the trusted CAs are valid.
     validities: Vec<Validity>,
 }
 

@@ -1,5 +1,9 @@
 //! Handshakes over real sockets: which clients and servers are accepted, and which errors the
 //! others get.
+//!
+//! An `Authority` is a test CA. It issues a `Pair`, the files of a certificate and its key, with
+//! the contents that `Wanted` describes: by default valid for localhost, and for servers and
+//! clients.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -90,6 +94,8 @@ async fn fetch_greeting(address: &str, files: ClientFiles) -> Result<String, Str
         .await
         .map_err(|error| error.to_string())?;
 
+    // With TLS 1.3, a client learns that it was rejected only at its first read. `heard` reports
+    // the result of that read.
     let (mut stream, first_read) = heard(stream);
     let mut text = String::new();
     let read = stream.read_to_string(&mut text).await;
@@ -795,7 +801,8 @@ fn errors_name_the_flag_and_the_file() {
     let missing = dir.path().join("missing");
 
     let load_error = |cert: &PathBuf, key: &PathBuf, ca: Option<&PathBuf>| {
-        let files = ServerFiles::of_flags(SERVER_FLAGS, Some(cert), Some(key), ca, false)
+        let client_auth = false;
+        let files = ServerFiles::of_flags(SERVER_FLAGS, Some(cert), Some(key), ca, client_auth)
             .unwrap()
             .unwrap();
         ServerTls::load(files).err().unwrap().to_string()

@@ -112,6 +112,7 @@ impl SparePool {
         // Otherwise a crash could bring back the old name with the new header.
         disk.sync_dir()?;
 
+        // Drops the whole file from the page cache before it is overwritten.
         segment.file.evict_from(0);
         self.ready.push(SpareFile {
             file: Arc::clone(&segment.file),
@@ -149,6 +150,8 @@ impl SparePool {
 
         let mut header_bytes = header.encode();
         if header.is_recycled {
+            // Zeros must follow the header, so that the old records do not seem to continue the
+            // log.
             header_bytes.resize(zeros_end(HEADER_BLOCK_BYTES) as usize, 0);
         }
         file.write_all_at(&header_bytes, 0)

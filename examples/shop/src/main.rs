@@ -97,6 +97,7 @@ async fn main() -> ExitCode {
         after_setup,
     } = example_service::parse();
     log.start(&args.host);
+    // Flushes the telemetry, logs an error, and returns the exit code.
     log.finish(run(command, args, after_setup).await)
 }
 
@@ -147,7 +148,7 @@ mod tests {
     use clap::CommandFactory;
     use quorate_surface::{CommandLine, Kind, check};
 
-    /// See tests/surface/README.md.
+    /// Compares the commands and flags with those of all releases, see tests/surface/README.md.
     #[test]
     fn released_command_line_is_still_accepted() {
         let line = CommandLine::new("shop", super::Cli::command());

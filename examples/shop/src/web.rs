@@ -213,30 +213,31 @@ pub(crate) async fn page_middleware(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let mut response =
-        if !request.method().is_safe() && origin::is_another(request.uri(), request.headers()) {
-            let message = "this form was sent by another site";
-            web.problem_page(
-                &Visitor::default(),
-                Problem::new(StatusCode::FORBIDDEN, message),
-            )
-        } else {
-            let (visitor, cookies) = web.identify_visitor(request.headers()).await;
-            request.extensions_mut().insert(visitor.clone());
-            let mut response = next.run(request).await;
-            if let Some(problem) = take_problem(&mut response) {
-                response = web.problem_page(&visitor, problem);
-            }
+    let is_cross_site_form =
+        !request.method().is_safe() && origin::is_another(request.uri(), request.headers());
+    let mut response = if is_cross_site_form {
+        let message = "this form was sent by another site";
+        web.problem_page(
+            &Visitor::default(),
+            Problem::new(StatusCode::FORBIDDEN, message),
+        )
+    } else {
+        let (visitor, cookies) = web.identify_visitor(request.headers()).await;
+        request.extensions_mut().insert(visitor.clone());
+        let mut response = next.run(request).await;
+        if let Some(problem) = take_problem(&mut response) {
+            response = web.problem_page(&visitor, problem);
+        }
 
-            let mut set_cookies = response.headers().get_all(SET_COOKIE).iter();
-            // Unless the visitor has just logged in or out.
-            let is_login = set_cookies.any(|cookie| cookie.as_bytes().starts_with(b"access="));
-            if is_login {
-                response
-            } else {
-                with_cookies(response, cookies)
-            }
-        };
+        let mut set_cookies = response.headers().get_all(SET_COOKIE).iter();
+        // Unless the visitor has just logged in or out.
+        let is_login = set_cookies.any(|cookie| cookie.as_bytes().starts_with(b"access="));
+        if is_login {
+            response
+        } else {
+            with_cookies(response, cookies)
+        }
+    };
 
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));

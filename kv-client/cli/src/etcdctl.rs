@@ -23,6 +23,7 @@ impl Cli {
             | Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Status { .. })),
         ) = self.action
         {
+            // `released` has the global flags whose struct is part of the published Rust API.
             self.global
                 .released
                 .write_out

@@ -1,4 +1,9 @@
 //! `status`: the whole cluster in one table, and what to do about its problems.
+//!
+//! One node supplies the report, with a `Finding` for each problem. Its `Copies` describe the
+//! archive (the continuous backup) and the standby (replication between clusters). Meanwhile, an
+//! `EndpointSurvey` asks every endpoint, to find those that are unusable or belong to another
+//! cluster. The `plain` functions escape control characters for the terminal.
 
 mod identity;
 mod survey;
@@ -54,6 +59,7 @@ impl Session {
     }
 
     async fn diagnose(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
+        // This client can log in without a leader.
         let client = self.diagnosis_client()?;
         let (report, survey) = tokio::join!(cluster_report(&client), EndpointSurvey::start(self));
 
@@ -83,7 +89,8 @@ impl Session {
             self.status(args, WriteOut::Table).await
         };
 
-        let Some(finding) = survey.finish(false).await.multiple_clusters else {
+        let looks_healthy = false;
+        let Some(finding) = survey.finish(looks_healthy).await.multiple_clusters else {
             return outcome;
         };
         errln!("{}", format_finding(&finding).trim());
@@ -102,12 +109,12 @@ impl Session {
             copies,
             mut findings,
         } = report;
+        // In a fork, groups of members have conflicting committed logs.
         let is_forked = findings
             .iter()
             .any(|finding| finding.code == "history-forked");
-        let faults = survey
-            .finish(check_exit_code(&cluster, findings.iter()) == Exit::Ok)
-            .await;
+        let looks_healthy = check_exit_code(&cluster, findings.iter()) == Exit::Ok;
+        let faults = survey.finish(looks_healthy).await;
 
         // The finding about a fork names both sides already, and has the exact steps.
         if let Some(finding) = faults.multiple_clusters
@@ -130,6 +137,8 @@ impl Session {
             WriteOut::Simple => print(format_member_lines(&escape_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
                 findings.extend(unusable);
+                // Suggested commands get this client's connection flags, which the node cannot
+                // know.
                 let pasteable = self.hint_builder();
                 for command in findings
                     .iter_mut()

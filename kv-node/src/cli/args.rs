@@ -228,6 +228,7 @@ pub struct Args {
         requires = "backup_dir"
     )]
     pub backup_command: Option<String>,
+    // The flags for the archive, its encryption, and replication from another cluster.
     #[command(flatten)]
     pub(crate) copies: CopyFlags,
     #[command(flatten)]
@@ -354,7 +355,8 @@ impl Args {
     /// `--log-level` as a tracing filter. Accepts etcd's level names. With `info`, openraft only
     /// logs errors, because it is verbose at that level.
     pub fn log_filter(&self) -> String {
-        let filter = log_level::normalize(&self.log_level, LevelFilter::INFO, &mut drop);
+        let mut ignore_warning = drop::<String>;
+        let filter = log_level::normalize(&self.log_level, LevelFilter::INFO, &mut ignore_warning);
         if filter.split(',').any(|level| level == "info") && !filter.contains('=') {
             // openraft's `management` logs an error for each membership change that it rejects,
             // also if a new leader only has to try again. The node gets the same errors, and

@@ -11,6 +11,11 @@
 //! A cluster ID does not prove membership: wiped machines derive the old IDs from their flags. A
 //! node with a conflicting log is therefore ignored as an outsider, unless it is a stored member,
 //! or has joined a cluster in which this node has run.
+//!
+//! A summary lists the terms of a log. Histories have forked if the committed logs of members
+//! conflict, for example after old disks were restored. A node is outvoted if the cluster has
+//! continued with the other history. Its `Identity` is what its data directory records about it and
+//! its cluster, including the `rival_urls` of non-members with another history.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -85,8 +90,8 @@ pub(crate) fn register_calls(
 }
 
 /// Stores the URL of a node with another history, so that this node asks it too, also after a
-/// restart. A founder that has lost its disk may have no other way to learn that the cluster has
-/// grown.
+/// restart. An initial member that has lost its disk may have no other way to learn that the
+/// cluster has grown.
 fn remember_forked_peer(local: &mut LocalNode, url: String) {
     let identity = local.identity();
     let is_member = identity

@@ -1,4 +1,7 @@
 //! Members and memberships.
+//!
+//! A `WireForm` is one version of the encoding of a value. `versions!` lists the forms of a type by
+//! version number, and a value is written in the oldest one that can represent it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +24,8 @@ pub(super) struct MemberV1 {
     peer_urls: Vec<String>,
     client_urls: Vec<String>,
     role: MemberRole,
+    /// For a member that a client has added: the random ID of the data directory whose node took
+    /// its place. Otherwise 0.
     claim: u64,
 }
 
@@ -37,6 +42,7 @@ impl WireForm<Member> for MemberV1 {
             zone,
             advertised_peer_urls,
             former_peer_urls,
+            // Whether the member's log conflicts with the cluster's history.
             is_forked,
             later: unknown_fields,
         } = member;
@@ -175,7 +181,8 @@ mod tests {
 
     #[test]
     fn unknown_version_is_rejected_with_its_number() {
-        let newer = frame::seal(3, "whatever").unwrap();
+        let version = 3;
+        let newer = frame::seal(version, "whatever").unwrap();
         let error = decode::<Members>(&newer).unwrap_err().to_string();
         assert!(
             error.contains("a newer release wrote this, in version 3"),

@@ -1,4 +1,7 @@
 //! Request rates of the last hour, summed over all members.
+//!
+//! `Overview` is the part of a node that watches the whole cluster for the web console. The
+//! `RequestRates` of a member are its writes and reads per second in each period, the latest first.
 
 use std::time::Duration;
 
@@ -47,9 +50,11 @@ impl Overview {
         let mut periods = Vec::new();
         for bucket in (0..local_rates.len()).rev() {
             let member_rates = responses.iter().flatten().chain([&local_rates]);
-            let total = member_rates
-                .filter_map(|rates| *rates.get(bucket)?)
-                .reduce(|sum, rate| (sum.0 + rate.0, sum.1 + rate.1));
+            let total = member_rates.filter_map(|rates| *rates.get(bucket)?).reduce(
+                |(total_writes, total_reads), (writes, reads)| {
+                    (total_writes + writes, total_reads + reads)
+                },
+            );
             if let Some((writes_per_s, reads_per_s)) = total {
                 periods.push(LoadPeriod {
                     age_ms: millis(BUCKET_DURATION) * bucket as u64,

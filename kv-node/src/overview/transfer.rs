@@ -1,4 +1,6 @@
 //! Transfers leadership. etcd's own call only works on the leader, which a browser cannot choose.
+//!
+//! `Overview` is the part of a node that watches the whole cluster for the web console.
 
 use std::time::Duration;
 
@@ -42,6 +44,7 @@ impl Overview {
 /// over, and then nothing can be written for a while, so the member is checked first.
 pub(super) async fn transfer_local_leadership(node: &Node, member: u64) -> bool {
     let id = format!("{member:x}");
+    // The autopilot, the leader's task that manages the members, knows the health of each.
     let report = node.membership().autopilot_report();
     let mut members = report.iter().flat_map(|report| &report.members);
 

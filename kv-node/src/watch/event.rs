@@ -1,4 +1,7 @@
 //! The events that watches receive.
+//!
+//! The watches of one client stream form a feed. Events wait in the feed's inbox until it takes
+//! them.
 
 use std::sync::{
     OnceLock,

@@ -7,6 +7,7 @@ use kv_node::internals::{ControlClient, MemberRequest, MemberResponse, ProtocolR
 
 use super::{formats::serve_legacy_peer, *};
 
+/// Joins the cluster of these hosts, as with `--join` and without `--bootstrap-expect`.
 fn join(hosts: &[&Machine]) -> Bootstrap {
     Bootstrap::Dynamic {
         join: hosts
@@ -73,7 +74,7 @@ async fn initial_member_without_log_remembers_its_cluster() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 3);
 
-    // The second founder only responds, so the first one finds a majority but no leader.
+    // The second member only responds, so the first one finds a majority but no leader.
     let second = Running::open(machines[1].config("n1", static_bootstrap(&machines)));
     let mut second = second.await.unwrap();
     let first = start(machines[0].config("n0", static_bootstrap(&machines))).await;
@@ -143,7 +144,10 @@ async fn incompatible_protocol_versions_reject_each_other() {
     };
 
     // The leader rejects a node of a much later release …
-    let client = ControlClient::new(Arc::new(dial), None);
+    let tls = None;
+    let client = ControlClient::new(Arc::new(dial), tls);
+    // A node describes itself in a hello: `speaks` has its protocol versions, and `seen` its name,
+    // addresses and cluster.
     let hello = client
         .hello(&format!("http://{}", machines[0].peer_address))
         .await

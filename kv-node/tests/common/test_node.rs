@@ -20,6 +20,7 @@ const CONCURRENT_PUTS: usize = 25;
 
 /// A running node.
 pub(crate) struct TestNode {
+    /// Owns the node's tasks and ports, and stops them.
     pub(crate) running: Box<Running>,
     pub(crate) node: Node,
 }
@@ -179,7 +180,11 @@ fn revisions_and_hashes(nodes: &[TestNode]) -> Vec<(i64, u32)> {
         .iter()
         .map(|test_node| {
             let store = test_node.node.store();
-            (store.revision(), store.hash_kv(0).unwrap().hash)
+            let current_revision = 0;
+            (
+                store.revision(),
+                store.hash_kv(current_revision).unwrap().hash,
+            )
         })
         .collect()
 }

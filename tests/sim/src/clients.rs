@@ -39,6 +39,7 @@ pub(crate) struct Client {
     /// Cancelled when the client must send no further requests. Requests in flight are completed,
     /// because the history must contain them.
     pub shutdown: CancellationToken,
+    /// How many keys the client uses, and how long it pauses.
     load: Load,
     nodes: Arc<Mutex<Vec<Host>>>,
     value_count: u64,

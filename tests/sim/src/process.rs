@@ -1,4 +1,7 @@
 //! Starts runs in separate processes.
+//!
+//! A run is one simulation. It follows a plan: everything that is chosen in advance, such as the
+//! faults. The plan is derived from a seed, or read from a file.
 
 use std::{
     ffi::OsStr,
@@ -43,7 +46,8 @@ impl ChildRun {
     /// # Errors
     /// If the process cannot be started.
     pub(crate) fn spawn_plan(path: &Path) -> anyhow::Result<ChildRun> {
-        ChildRun::spawn_seed(0, &[OsStr::new("--plan"), path.as_os_str()])
+        let ignored_seed = 0;
+        ChildRun::spawn_seed(ignored_seed, &[OsStr::new("--plan"), path.as_os_str()])
     }
 
     /// Waits for the outcome, for up to [`TIMEOUT`].

@@ -1,4 +1,7 @@
 //! Undo in the console: with a request that times out, and after later changes.
+//!
+//! The console is the web UI of a node, and an undo reverses one revision. `Browser::finds` waits
+//! for an element by XPath, and `act` also sends it a WebDriver command with JSON parameters.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_harness::put;
@@ -26,10 +29,12 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let with_tour = false;
+    let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
     let client = console.client();
     let key = "many/0000000/x";
+    // Writes a single folder, which contains `key`.
     write_folders(&client, 1).await;
 
     for (meanwhile, expected_element, value) in [
@@ -83,7 +88,8 @@ async fn undo_keeps_later_changes_and_shows_kubernetes_fields() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let with_tour = false;
+    let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
     let client = console.client();
     let pod = include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-ready.bin");

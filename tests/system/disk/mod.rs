@@ -6,6 +6,8 @@
 //! starts from copies of prepared directories (`image`), and compare its responses with the
 //! expected state (`ledger`). `short` runs a few fixed cases and `long` runs all. `summary` decides
 //! whether enough of them were conclusive.
+//!
+//! `salvage` covers the command that makes a backup from the readable parts of a damaged directory.
 
 mod damage;
 mod harm;
@@ -41,7 +43,7 @@ enum Outcome {
     MemberRefuses,
 }
 
-/// The error says which promise was broken.
+/// The error says which guarantee was violated.
 type CaseResult<T = ()> = Result<T, String>;
 
 /// The variable `QUORATE_SWEEP_NAME`.

@@ -1,5 +1,9 @@
 //! The data directories from which cases start. They contain the ports of their cluster, so each
 //! cluster makes its own.
+//!
+//! The disk sweep tries one disk fault after another on a `SweepCluster`. A `DirImage` is a copy of
+//! a data directory, and the `Ledger` has the contents that the store must have after the writes so
+//! far. `random_value` takes a seed and a length, and `SweepCluster::write` a number of writes.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -23,6 +27,7 @@ pub(super) enum BaseState {
     Stopped,
     /// The last writes are only in the log.
     Killed,
+    /// The store has the older format of release 0.1.1.
     Format3,
     /// The last member needs entries that the others have purged.
     Behind,
@@ -70,7 +75,8 @@ impl SweepFixture {
         sweep_cluster.ledger = prepared.ledger.clone();
         sweep_cluster.compares_hashes = base != BaseState::Large;
         sweep_cluster.set_flag("--initial-corrupt-check=false", base == BaseState::Large);
-        sweep_cluster.set_flag(FORMAT_3_FLAG, false);
+        let uses_format_3 = false;
+        sweep_cluster.set_flag(FORMAT_3_FLAG, uses_format_3);
         Ok(())
     }
 
@@ -180,12 +186,13 @@ async fn purge_logs(sweep_cluster: &mut SweepCluster) -> CaseResult {
 
 async fn write_compressible_values(sweep_cluster: &mut SweepCluster) -> CaseResult {
     let client = sweep_cluster.long_timeout_client();
+    let no_lease = 0;
     let key = |number| format!("key-text-{number}");
     for number in 0..400 {
         let value = [random_value(-2, 3000), random_value(1000 + number, 50)].concat();
         sweep_cluster
             .ledger
-            .put(&client, key(number), value.into(), 0)
+            .put(&client, key(number), value.into(), no_lease)
             .await
             .map_err(error_text)?;
     }

@@ -1,4 +1,10 @@
 //! The short disk sweep: cases whose fault occurs in every run, however busy the machine is.
+//!
+//! A sweep tries one disk fault after another on real nodes. A `Phase` is what the nodes do
+//! meanwhile, such as installing a snapshot, and a `Point` is the file operation that fails.
+//!
+//! `Corruption::Bit` and `Truncated` take a position in thousandths of the file. `Value` flips a
+//! bit in the stored value with that number, and `Older` replaces the file with an earlier copy.
 
 use quorate_harness::{Fault, Point};
 
@@ -18,7 +24,9 @@ const CURRENT: &str = "store/CURRENT";
 async fn assert_survives_faults(cluster_size: usize, cases: &[(Phase, Fault, &str, &str)]) {
     let mut fixture = SweepFixture::new(cluster_size);
     for &(phase, fault, operation, file) in cases {
-        let point = Point::new(fault, operation, file, 1);
+        let occurrence = 1;
+        let point = Point::new(fault, operation, file, occurrence);
+        // The tenth operation of the next start, of any kind and on any file.
         let second_fault = Point::new(fault, "*", "*", 10);
         let result = Box::pin(operations::run(
             &mut fixture,
@@ -28,6 +36,7 @@ async fn assert_survives_faults(cluster_size: usize, cases: &[(Phase, Fault, &st
             Some(step_timeout()),
         ))
         .await;
+        // All nodes serve all data after both faults.
         assert_eq!(result, Ok(Outcome::WholeAfterTwo), "{phase:?} {point}");
     }
 }

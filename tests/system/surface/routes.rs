@@ -1,4 +1,7 @@
 //! HTTP routes with the status of their responses, and the fields of these responses.
+//!
+//! Both are collected from running servers as `Entries`, one line of text each. `check` compares
+//! them with the listings in tests/surface, so that nothing that a release has offered disappears.
 
 use quorate_harness::eventually;
 use quorate_surface::{Entries, Kind, check};
@@ -307,7 +310,8 @@ async fn read_json_body(response: Response) -> Value {
 
 #[tokio::test]
 async fn routes_and_their_fields_match_the_listing() {
-    let node = Node::start("").await;
+    let extra_flags = "";
+    let node = Node::start(extra_flags).await;
     let mut collector = RouteCollector::default();
     for requests in [REST, GATEWAY, PROBES, CONSOLE] {
         collector.send_all(&node.server, requests).await;

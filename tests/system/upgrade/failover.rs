@@ -1,6 +1,14 @@
 //! The clusters east and west before and after a failover by an earlier build, and their archive.
+//!
+//! `unpacked` extracts the data directories that each earlier build has left as a fixture, and
+//! `recorded` reads the responses that it gave.
+//!
+//! A standby replicates a primary cluster. In a failover, the primary is fenced (it stops accepting
+//! writes) and the standby is promoted. An archive is a continuous backup, with a timeline for each
+//! cluster that wrote to it. A lineage ID identifies one continuous sequence of revisions.
 
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use quorate_harness::fixtures::{difference, recorded, unpacked};
@@ -11,6 +19,9 @@ use super::nodes::{DATA_AND_HISTORY_COMMANDS, UpgradedCluster, reserve_peer_urls
 
 /// The beginning of the peer addresses in the archives.
 const NETWORK: &str = "127.77.3";
+/// The index of the only node of each cluster.
+const NODE: usize = 0;
+const ALL_NODES: Range<usize> = 0..1;
 
 fn prepare_cluster(name: &str, dir: &Path, peer_url: &str) -> UpgradedCluster {
     UpgradedCluster::prepare(
@@ -28,7 +39,7 @@ fn configure_standby(standby: &mut UpgradedCluster, primary: &UpgradedCluster) {
 /// Waits until `quorate status` has these fields.
 async fn wait_for_status(nodes: &UpgradedCluster, fields: Value) {
     eventually(&format!("the status {fields}"), || async {
-        let status = nodes.run_on(0, &["status", "-w", "json"])?;
+        let status = nodes.run_on(NODE, &["status", "-w", "json"])?;
         match difference(&fields, &serde_json::from_str(&status).unwrap()) {
             Some(mismatch) => Err(mismatch),
             None => Ok(()),
@@ -40,12 +51,12 @@ async fn wait_for_status(nodes: &UpgradedCluster, fields: Value) {
 /// Starts a cluster that must accept no writes, and checks that it has its keys.
 async fn start_read_only(nodes: &mut UpgradedCluster, state: &str) {
     nodes.is_standby = true;
-    nodes.start(0..1).await;
+    nodes.start(ALL_NODES).await;
     wait_for_status(nodes, json!({"standby": {"state": state}})).await;
 
-    nodes.assert_rejects_clients(0);
+    nodes.assert_rejects_clients(NODE);
     nodes.assert_recorded_responses(
-        0,
+        NODE,
         &recorded(&nodes.cluster.dir().join("answers.jsonl")),
         &["get"],
     );
@@ -54,7 +65,7 @@ async fn start_read_only(nodes: &mut UpgradedCluster, state: &str) {
 /// Waits until the standby has caught up, and promotes it. It must then give the recorded answers
 /// of the primary.
 async fn fail_over(primary: &UpgradedCluster, standby: &UpgradedCluster, responses: &[Value]) {
-    primary.assert_recorded_responses(0, responses, &DATA_AND_HISTORY_COMMANDS);
+    primary.assert_recorded_responses(NODE, responses, &DATA_AND_HISTORY_COMMANDS);
     let revision = &responses[0]["answer"]["header"]["revision"];
     wait_for_status(
         standby,
@@ -62,10 +73,12 @@ async fn fail_over(primary: &UpgradedCluster, standby: &UpgradedCluster, respons
     )
     .await;
 
-    standby.run_on(0, &["standby", "promote"]).unwrap();
-    standby.assert_recorded_responses(0, responses, &DATA_AND_HISTORY_COMMANDS);
-    standby.run_on(0, &["put", "greeting", "promoted"]).unwrap();
-    primary.assert_rejects_clients(0);
+    standby.run_on(NODE, &["standby", "promote"]).unwrap();
+    standby.assert_recorded_responses(NODE, responses, &DATA_AND_HISTORY_COMMANDS);
+    standby
+        .run_on(NODE, &["put", "greeting", "promoted"])
+        .unwrap();
+    primary.assert_rejects_clients(NODE);
 }
 
 /// Unpacks each archive twice. The second time, a node has lost its store, and rebuilds it from its
@@ -87,7 +100,7 @@ async fn a_standby_of_an_earlier_build_follows_and_is_promoted() {
         let mut west = prepare_cluster("west", dir.path(), &peer_urls[1]);
         configure_standby(&mut west, &east);
         start_read_only(&mut west, "following").await;
-        east.start(0..1).await;
+        east.start(ALL_NODES).await;
         fail_over(&east, &west, &recorded(&dir.path().join("east.jsonl"))).await;
     }
 }
@@ -105,8 +118,8 @@ async fn primary_fenced_by_an_earlier_build_stays_fenced_until_failback() {
         east.cluster.kill_all();
         configure_standby(&mut east, &west);
         configure_standby(&mut west, &east);
-        west.start(0..1).await;
-        east.start(0..1).await;
+        west.start(ALL_NODES).await;
+        east.start(ALL_NODES).await;
         fail_over(&west, &east, &recorded(&dir.path().join("west.jsonl"))).await;
     }
 }
@@ -126,8 +139,8 @@ async fn restore_timeline(url: &str, identity: &str, timeline: &str) -> Upgraded
         data_dir,
     ];
 
-    nodes.run_on(0, &restore).unwrap();
-    nodes.start(0..1).await;
+    nodes.run_on(NODE, &restore).unwrap();
+    nodes.start(ALL_NODES).await;
     nodes
 }
 
@@ -141,7 +154,7 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         for (timeline, responses) in [("1", "east.jsonl"), ("2", "west.jsonl")] {
             let nodes = restore_timeline(&url, &identity, timeline).await;
             nodes.assert_recorded_responses(
-                0,
+                NODE,
                 &recorded(&dir.join(responses)),
                 &DATA_AND_HISTORY_COMMANDS,
             );
@@ -150,10 +163,10 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         let mut west = prepare_cluster("west", dir, &peer_urls[1]);
         let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
         west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
-        west.start(0..1).await;
+        west.start(ALL_NODES).await;
 
         let revision =
-            west.run_json(0, &["put", "greeting", "continued"])["header"]["revision"].take();
+            west.run_json(NODE, &["put", "greeting", "continued"])["header"]["revision"].take();
         wait_for_status(
             &west,
             json!({"archive": {"timeline": 2, "revision": revision, "gap": null}}),
@@ -161,7 +174,7 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         .await;
 
         west.run_on(
-            0,
+            NODE,
             &[
                 "archive",
                 "verify",
@@ -172,13 +185,16 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
             ],
         )
         .unwrap();
-        let error = west.run_on(0, &["archive", "verify", &url]).unwrap_err();
+        let error = west.run_on(NODE, &["archive", "verify", &url]).unwrap_err();
         assert!(error.contains("encrypted"), "{error}");
 
         let history = ["history", "", "--prefix"];
         let nodes = restore_timeline(&url, &identity, "2").await;
         assert_eq!(
-            difference(&west.run_json(0, &history), &nodes.run_json(0, &history)),
+            difference(
+                &west.run_json(NODE, &history),
+                &nodes.run_json(NODE, &history)
+            ),
             None
         );
     }
@@ -208,12 +224,12 @@ async fn a_cluster_of_an_earlier_build_keeps_its_lineage_id() {
         let mut west = prepare_cluster("west", dir, &peer_urls[1]);
         let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
         west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
-        west.start(0..1).await;
+        west.start(ALL_NODES).await;
 
         let revision =
-            west.run_json(0, &["put", "greeting", "continued"])["header"]["revision"].take();
+            west.run_json(NODE, &["put", "greeting", "continued"])["header"]["revision"].take();
         wait_for_status(&west, json!({"archive": {"revision": revision}})).await;
-        let listing = west.run_json(0, &["archive", "list", &url]);
+        let listing = west.run_json(NODE, &["archive", "list", &url]);
         assert_eq!(lineage_ids(&listing), std::slice::from_ref(expected_id));
     }
 }

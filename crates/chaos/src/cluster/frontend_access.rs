@@ -1,4 +1,7 @@
 //! Adds the balancer and the web apps to a cluster, and gives access to them.
+//!
+//! Together they are the frontend. `Frontend` has the addresses for clients, and `FrontendServers`
+//! controls the servers themselves.
 
 use std::path::Path;
 

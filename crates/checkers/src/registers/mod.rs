@@ -22,6 +22,8 @@ const POSITIONS_MIN: u64 = 1_000_000;
 /// Operations without a valid position that are shown in an explanation, at most.
 const SHOWN_MAX: usize = 10;
 
+/// The result for the report: how many keys were checked, and the worst verdict. `None` if no key
+/// is used as a register.
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
     let registers = collect_registers(history);
     if registers.is_empty() {

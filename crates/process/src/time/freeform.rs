@@ -190,6 +190,7 @@ fn parse_absolute(
         None => Time::midnight(),
     };
 
+    // `parts.shift` is an adjustment that the text asks for, such as `-1 day` or `+5 mins`.
     let timestamp_on = |day: DaySpec| {
         let date = day
             .resolve(today)
@@ -364,6 +365,7 @@ mod tests {
 
     #[test]
     fn regions_come_from_the_time_zone_database() {
+        // The test is skipped without the database; `cure` says how to get it.
         let need = quorate_needs::Need {
             what: "the time zone database",
             cure: "install the Debian package tzdata",

@@ -1,5 +1,8 @@
 //! Checks the rewriting of `:authority`, for the fuzz target and its ordinary test. h2, which
 //! decodes what the rewriting only skims, is the judge.
+//!
+//! Some clients send an invalid `:authority`, such as a whole URL, which the server replaces before
+//! h2 sees it. `pieces` splits a fuzz input into parts, and `join` builds an input from parts.
 
 use std::collections::BTreeMap;
 

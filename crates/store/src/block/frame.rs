@@ -7,6 +7,9 @@
 //! ```
 //!
 //! The frame's main revision is relative to that of the block, and an entry's to that of the frame.
+//!
+//! A block is a run of records that the engine stores as one value. `Coding` says how a frame is
+//! compressed, if at all. A sweep deletes the records that a compaction has made obsolete.
 
 use bytes::Bytes;
 use kv_core::Revision;
@@ -84,7 +87,7 @@ impl<'a> FrameView<'a> {
 }
 
 impl Frame {
-    /// A frame of entries; without a compressor, one that format 3 can hold.
+    /// A frame of entries; without a compressor, one that the older store format 3 can hold.
     pub(super) fn new(
         first_revision: Revision,
         entries: &[u8],

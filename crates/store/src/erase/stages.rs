@@ -1,5 +1,12 @@
 //! The stages of an erasure pass. After a restart, the pass begins again at the first stage;
 //! completed stages have little left to do.
+//!
+//! A pass removes every trace of compacted values from the disk. It sweeps (deletes their records),
+//! replaces the compression dictionaries that were trained on them, saves the key index again, and
+//! rewrites the engine's files. `EraseLedger` is the stored record of what has been erased.
+//!
+//! A generation is one complete copy of the store's data; installing a snapshot starts a new one.
+//! `run_job` has the generation's writer prepare a batch, and waits until that is in the engine.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -94,6 +101,7 @@ impl EraseWorker<'_> {
 
         Ok(match self.store.sweep_step()? {
             SweepStep::Removed => Some(EraseStage::Sweep),
+            // An open snapshot may contain the remaining garbage.
             SweepStep::Pinned => None,
             SweepStep::Clean => Some(EraseStage::TrainDictionary),
         })
@@ -120,6 +128,7 @@ impl EraseWorker<'_> {
             .dir
             .free_bytes()
             .map_err(EngineError::from)?;
+        // The engine rejects writes that would leave less than this free.
         let reserve_bytes = self.store.inner.options.sled.reserve_bytes;
         let needed_bytes = self
             .live
@@ -139,6 +148,7 @@ impl EraseWorker<'_> {
 
     /// A new copy replaces the saved index, and the remains of interrupted ones.
     fn begin_index_save(&self) -> Result<Option<EraseStage>, StoreFault> {
+        // The engine keys in this range hold the parts of all saved indexes.
         let from = Key::IndexPart { copy: 0, part: 0 }.to_bytes();
         let to = Key::FIRST_AUTHORS.to_bytes();
         let mut has_parts = false;

@@ -1,4 +1,7 @@
 //! A store of format 3 stays one until it is upgraded, and has the same contents either way.
+//!
+//! Format 4 adds compression and a saved key index. `apply_log` applies a fixed sequence of
+//! commands up to a log index, and `sweep` deletes the records that compactions have made obsolete.
 
 use std::{fs, path::Path};
 
@@ -8,6 +11,9 @@ use kv_store::{Drive, Options, SnapshotEncoding, Store};
 use crate::common::{all_keys, apply_log, sweep, transfer_snapshot, transfer_view};
 
 const ENTRIES: u64 = 1_000;
+const BATCH_ENTRIES: u64 = 64;
+const CHUNK_BYTES: usize = 10_000;
+const CURRENT_REVISION: i64 = 0;
 
 /// Options without a background thread, whose timing would decide where batches end, and with that
 /// what a dictionary is learned from.
@@ -35,7 +41,10 @@ fn assert_equal(a: &Store, b: &Store) {
         a.range(&all_keys()).expect("reads"),
         b.range(&all_keys()).expect("reads")
     );
-    assert_eq!(a.hash_kv(0).expect("hashes"), b.hash_kv(0).expect("hashes"));
+    assert_eq!(
+        a.hash_kv(CURRENT_REVISION).expect("hashes"),
+        b.hash_kv(CURRENT_REVISION).expect("hashes")
+    );
 }
 
 /// Bytes of the value files in use, once everything is written.
@@ -50,10 +59,10 @@ fn format_3_has_no_compression_or_saved_index_until_upgraded() {
     let reference = Store::in_memory(options()).expect("opens");
     let store = empty_store_of_format_3(dir.path());
 
-    apply_log(&reference, ENTRIES, 64);
-    transfer_snapshot(&reference, &store, 10_000);
+    apply_log(&reference, ENTRIES, BATCH_ENTRIES);
+    transfer_snapshot(&reference, &store, CHUNK_BYTES);
     for store in [&store, &reference] {
-        apply_log(store, 2 * ENTRIES, 64);
+        apply_log(store, 2 * ENTRIES, BATCH_ENTRIES);
         sweep(store);
     }
 
@@ -71,7 +80,7 @@ fn format_3_has_no_compression_or_saved_index_until_upgraded() {
     assert!(store.save_index().expect("saves"));
 
     for store in [&store, &reference] {
-        apply_log(store, 3 * ENTRIES, 64);
+        apply_log(store, 3 * ENTRIES, BATCH_ENTRIES);
         sweep(store);
     }
     drop(store);
@@ -143,14 +152,14 @@ fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
 
     let reference = Store::in_memory(options()).expect("opens");
     let view = source.snapshot().expect("a view");
-    let plain_bytes = transfer_view(SnapshotEncoding::Plain, &view, &reference, 10_000);
+    let plain_bytes = transfer_view(SnapshotEncoding::Plain, &view, &reference, CHUNK_BYTES);
     let stored_bytes = used_bytes(&source);
     assert!(compresses_new_objects(&source));
 
     let current = Store::open(dirs[1].path(), options()).expect("opens");
     let old = empty_store_of_format_3(dirs[2].path());
     for target in [&current, &old] {
-        let packed_bytes = transfer_view(SnapshotEncoding::Packed, &view, target, 10_000);
+        let packed_bytes = transfer_view(SnapshotEncoding::Packed, &view, target, CHUNK_BYTES);
         assert!(
             packed_bytes < plain_bytes / 2
                 && (packed_bytes as u64) < stored_bytes + stored_bytes / 10,

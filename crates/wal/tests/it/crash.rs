@@ -1,5 +1,8 @@
 //! Cuts the power at every disk operation, with every kind of data loss. Acknowledged requests must
 //! survive in order, and the log must remain usable, even if the power fails again during recovery.
+//!
+//! A `Workload` sends the same random requests to a log and to a `Model` of its expected contents.
+//! `SimDisk::fork` makes an independent copy of the simulated disk.
 
 use std::sync::atomic::Ordering;
 
@@ -140,7 +143,8 @@ fn leftovers_of_a_torn_batch_never_come_back() {
 #[test]
 fn a_killed_process_loses_nothing_that_was_written() {
     let disk = SimDisk::new();
-    let mut workload = Workload::new(open(&disk), Model::default(), 5);
+    let seed = 5;
+    let mut workload = Workload::new(open(&disk), Model::default(), seed);
     workload.run_requests(200);
 
     disk.crash(Crash::KeepAll);

@@ -18,6 +18,7 @@ pub(crate) struct Cart {
     /// The ID of the order that this cart becomes. It stays the same until the order is confirmed,
     /// so that buying again after an error makes no second order.
     pub(crate) order_id: String,
+    /// The lines of the cart. A `Wish` is a product and the quantity that the visitor wants.
     pub(crate) items: Vec<Wish>,
 }
 

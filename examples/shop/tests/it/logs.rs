@@ -61,6 +61,7 @@ fn strip_instance_numbers(output: &str) -> BTreeSet<String> {
 
 async fn check_readme_example(shop: &Shop) {
     let is_installed = |program| Command::new(program).arg("--version").output().is_ok();
+    // The check is skipped without these programs; `cure` says how to get them.
     let need = Need {
         what: "curl and jq",
         cure: "install the Debian packages curl and jq",

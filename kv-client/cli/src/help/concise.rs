@@ -79,6 +79,7 @@ fn render_global_options(program: &Command) -> String {
         .args(rows)
         .disable_help_flag(true)
         .help_template("{all-args}");
+    // The aliases of `--write-out` get a row of their own.
     output_alias::split_into_flag(section)
         .render_help()
         .ansi()

@@ -18,9 +18,10 @@ use crate::support::ScriptedServer;
 async fn start_full_server() -> (String, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+    let (connections_max, requests_max) = (1, 100);
     let port = Port {
         security: Security::Plain,
-        clients: Clients::new(1, 100),
+        clients: Clients::new(connections_max, requests_max),
         timing: Timing::default(),
         window_bytes: 1 << 16,
         stop: CancellationToken::new(),

@@ -60,8 +60,9 @@ const KNOWN_PATHS: [&str; 19] = [
 /// The name of etcd's check that a member is a voter.
 const NON_LEARNER_CHECK: &str = "non_learner";
 
-/// The header of `/readyz` by which balancers tell a cluster from its copies. They rely on the ID
-/// being read after the linearizable read.
+/// The header of `/readyz` with the random ID of the current Raft term. Balancers use it to tell a
+/// cluster from one that runs on copies of its disks. They rely on the ID being read after the
+/// linearizable read.
 const TERM_ID_HEADER: &str = "quorate-term-id";
 
 /// The operational endpoints.
@@ -190,6 +191,7 @@ async fn unhealthy_reason(api: &Api, serializable: bool, excluded: &[String]) ->
         api.internal_range(&Caller::Node, &probe_range()).await
     };
     let error = read.await.err()?;
+    // `row` is the entry in the error table: the error as clients see it.
     Some(format!("RANGE ERROR:{}", error.row().message))
 }
 
@@ -250,7 +252,7 @@ async fn readiness_checks(api: &Api) -> Vec<Check> {
     let deadline = api.deadline().min(Instant::now() + timeout);
     let failure = match node.read_barrier(deadline).await {
         Err(error) => Some(error.to_string()),
-        // A client's read may have to wait for the round before its own.
+        // A client's read may have to wait for the ReadIndex round before its own.
         Ok(()) if 2 * node.inner.read_index.round_time() >= node.limits().request_timeout => {
             Some("the leader takes so long to respond that reads time out".to_owned())
         }

@@ -1,4 +1,8 @@
 //! Errors of membership changes and of the Maintenance service.
+//!
+//! A `Row` of the error table is an error as clients see it: gRPC code, HTTP status, name and
+//! message. `row` builds one for a request that was certainly not executed, and `unknown` for one
+//! whose outcome is unknown.
 
 use http::StatusCode as Http;
 use kv_proto::internals::messages;

@@ -1,5 +1,8 @@
 //! etcd's Lease service. `kv_core` implements leases, and `crate::cluster::lease` their renewals
 //! and expiry.
+//!
+//! `require_primary` fails on a standby, a cluster that only replicates another one. It also fails
+//! on a fenced cluster, which has stopped its writes so that its standby can take over.
 
 use std::{pin::Pin, time::Duration};
 
@@ -49,6 +52,7 @@ pub(in crate::api) async fn grant_lease(
         let grant = LeaseGrant {
             id: lease_id,
             ttl_s: ttl_s.max(session.node().lease_ttl_s_min()),
+            // Set by the leader.
             now_ms: 0,
         };
 
@@ -166,10 +170,11 @@ async fn keep_alive(
 /// Resolves to the reason why streams must end: the node stops or, if `needs_leader` is set, is cut
 /// off.
 async fn wait_for_stream_end(api: Api, needs_leader: bool) -> ApiError {
+    let grace_period = Duration::ZERO;
     let stopping = api.node().shutdown_token();
     tokio::select! {
         () = stopping.cancelled() => ProposeError::Stopped.into(),
-        error = api.wait_until_cut_off(Duration::ZERO), if needs_leader => error,
+        error = api.wait_until_cut_off(grace_period), if needs_leader => error,
     }
 }
 

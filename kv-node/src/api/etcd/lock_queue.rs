@@ -108,7 +108,9 @@ impl LockQueue {
             return self.add_entry(session, lease, value).await;
         }
 
-        let (_, lease, _) = lease::grant_lease(session, 0, IMPLICIT_LEASE_TTL_S).await?;
+        let any_id = 0;
+        let (_revision, lease, _ttl_s) =
+            lease::grant_lease(session, any_id, IMPLICIT_LEASE_TTL_S).await?;
         let mut joined = self
             .add_entry(session, lease, value)
             .await
@@ -187,6 +189,7 @@ impl LockQueue {
             result = self.wait_for_predecessors(session, entry) => result,
             // The participant will return through another node.
             () = stop.cancelled() => Err(ProposeError::Stopped.into()),
+            // Another cluster has taken over from this one, which no longer accepts writes.
             () = session.node().wait_until_superseded() => Err(ApiError::not_promoted()),
         };
 
@@ -194,7 +197,10 @@ impl LockQueue {
             Ok(()) | Err(ApiError::SessionExpired) => true,
             // Nobody else can remove the entry of a client that has given up, and it would soon
             // hold the lock.
-            Err(error) => error.row().code == Code::Unavailable && !entry.has_implicit_lease,
+            Err(error) => {
+                let grpc_code = error.row().code;
+                grpc_code == Code::Unavailable && !entry.has_implicit_lease
+            }
         };
         if should_keep_entry {
             cleanup.entry = None;
@@ -272,10 +278,8 @@ fn subscribe_after(
     range_end: Bytes,
     revision: i64,
 ) -> Result<Subscription, ApiError> {
-    let subscription = session
-        .node()
-        .hub()
-        .subscribe(Interest { key, range_end }, revision + 1);
+    let watch_hub = session.node().hub();
+    let subscription = watch_hub.subscribe(Interest { key, range_end }, revision + 1);
     subscription.map_err(|AddError::TooMany| ProposeError::TooManyRequests.into())
 }
 

@@ -7,6 +7,11 @@
 //! such as for a login or the revision in a header; after [`Session::authorize`] or `guard.rs` has
 //! checked the caller, such as for users, leases and backups; and for what the node does itself,
 //! such as removing a client that has gone away from the queue for a lock.
+//!
+//! While there is no leader, a call is *held*: it waits instead of failing. Its `HoldPolicy` says
+//! for how long, depending on the kind of client. A *diagnosis* token can be obtained without a
+//! leader, and only permits reading the state of the cluster. A *standby* is a cluster that
+//! replicates another one, and rejects writes until it is promoted.
 
 use std::{
     ops::Deref,
@@ -53,7 +58,8 @@ const TOKEN_HEADER: HeaderName = HeaderName::from_static("token");
 
 /// Whether the client prefers an error to waiting for a leader.
 pub(in crate::api) fn needs_leader(headers: &HeaderMap) -> bool {
-    HoldPolicy::new(None, headers).requires_leader
+    let method = None;
+    HoldPolicy::new(method, headers).requires_leader
 }
 
 /// Whether a login accepts a token that only shows the state of the cluster, if there is no leader.
@@ -99,7 +105,7 @@ impl PresentedToken {
     }
 }
 
-/// Measures a request while the cluster overview has a subscriber.
+/// Measures a request while somebody follows the cluster's live status, as the console does.
 struct RequestTimer<'a> {
     meter: &'a LatencyHistogram,
     started_at: Option<Instant>,
@@ -173,7 +179,8 @@ impl Api {
 
         // The gateway and the guard know more about the call than its metadata tells.
         let policy = extensions.get::<HoldPolicy>().copied();
-        let policy = policy.unwrap_or_else(|| HoldPolicy::new(None, headers));
+        let unknown_method = None;
+        let policy = policy.unwrap_or_else(|| HoldPolicy::new(unknown_method, headers));
 
         Session {
             api: self.clone(),
@@ -252,6 +259,7 @@ impl Session {
         let Credentials::Token(token) = &self.credentials else {
             return false;
         };
+        // An idle token has expired, unless it was used on another member.
         matches!(self.client(), Client::Quorate | Client::Rest)
             && token.caller.get().is_none()
             && self.node().no_leader_reason().is_some()
@@ -314,6 +322,8 @@ impl Session {
     /// etcd never ends a watch at a member that has fallen behind, and most of its clients would
     /// not resume one. Their watches are held like calls, unless they require a leader.
     pub(in crate::api) fn watch_termination(&self) -> BoxFuture<'static, ApiError> {
+        // A cluster is retired if another one has taken over from it, and it does not follow that
+        // one.
         let (cut_off, grace) = match (self.policy.requires_leader, self.client()) {
             (true, Client::EtcdGo) => (self.wait_until_cut_off(self.watch_grace()), Duration::ZERO),
             (true, _) => return self.wait_until_missing_changes(self.watch_grace()),
@@ -598,6 +608,7 @@ impl Session {
     ) -> Result<(i64, Response), ApiError> {
         let address =
             self.source.to_address() + purpose.map_or("", |purpose| purpose.address_suffix);
+        // The origin is the caller, its address and the time. `bare` gives the command without it.
         let command = self.node().attach_origin(command, caller, address);
         let pending = self.audit_context().begin_write(purpose, &command);
 
@@ -645,7 +656,9 @@ impl Session {
         result
     }
 
-    /// Proposes a fence that fails if the cluster configuration has changed.
+    /// Proposes a fence: the command that stops the writes of this cluster, so that its standby can
+    /// take over. It is sent as an amendment, a log entry that fails if the cluster configuration
+    /// has changed.
     pub(in crate::api) async fn propose_fence(
         &self,
         expected_config: &AppliedClusterConfig,

@@ -1,4 +1,8 @@
 //! Decides whether a token is valid, with the help of the other members if necessary.
+//!
+//! A node cannot judge two kinds of token alone. An `Idle` one has expired, unless a use on another
+//! member has extended it. A `TooNew` one was issued after a change of the users that this node has
+//! not applied yet.
 
 use kv_core::{AuthError, Caller};
 
@@ -21,6 +25,8 @@ impl Api {
         if !matches!(status, TokenStatus::Valid(..) | TokenStatus::Ignored) {
             status = Box::pin(self.recheck_token(token)).await?;
         }
+        // Less than half of the token's lifetime was left, so the other members must learn of the
+        // extension before the client's next call.
         if let TokenStatus::Valid(_, LifetimeChange::ExtendedLate) = status {
             Box::pin(self.node().wait_until_tokens_shared()).await;
         }

@@ -3,6 +3,10 @@
 //! openraft opens a stream for each heartbeat and each confirmation of a read, and responds in its
 //! main task, which may be waiting for the disk. Here, they share one gRPC stream per peer, and a
 //! follower responds immediately if the response does not depend on its disk.
+//!
+//! When it opens a stream, the leader sends a `LogSummary`, the terms of its log, so that a
+//! follower can refuse a leader whose log conflicts with its own. `TermHistory` keeps a node's own
+//! summary.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

@@ -66,9 +66,10 @@ pub struct LogStore {
     instruments: Instruments,
     /// Receives how far the log reaches.
     extent: Arc<watch::Sender<LogExtent>>,
+    /// The terms of this log, with which a leader's log must agree for this node to follow it.
     history: TermHistory,
-    /// The last committed entry, until the next append stores it. A mark that waited in the queue
-    /// would look like a stalled disk.
+    /// The last committed entry, until the next append stores it as the log's commit mark. A mark
+    /// that waited in the queue would look like a stalled disk.
     unsaved_commit: Option<LogId>,
     /// The entries that change the membership, by index, from when they are appended until they are
     /// to be applied.
@@ -352,7 +353,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// A planted mistake: appends entries, and reports them as flushed before they are.
+/// A deliberate bug that the simulation must detect: reports entries as flushed before they are.
 #[cfg(feature = "planted")]
 fn append_with_early_ack(
     wal: &Wal,

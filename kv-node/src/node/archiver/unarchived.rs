@@ -3,6 +3,11 @@
 //! Compactions succeed as usual, and only their sweep waits. Every member does this, because any of
 //! them may be the leader when the object store returns. The revisions are given up before they
 //! could cause a write to be rejected.
+//!
+//! The archive is the continuous backup that the leader uploads. A sweep deletes compacted records
+//! from the disk, and `limit_sweeps` sets the revision up to which it may. A `Checkpoint` describes
+//! the retained revisions, so that the store recognizes them after a restart. `CopyOptions` and
+//! `Node::copies` are the flags and the status of archiving and of replication between clusters.
 
 use std::{
     fs, io,
@@ -117,6 +122,7 @@ fn has_archive(node: &Node, options: &CopyOptions) -> bool {
 fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
     node.inner.leadership.leading_term()?;
     match node.copies().archive {
+        // The archive belongs to another cluster.
         Some(_)
             if node
                 .inner
@@ -242,6 +248,7 @@ fn write_checkpoint(store: &Store, checkpoint_path: &Path) -> io::Result<()> {
 
     // After a crash, the store must have all records that were counted.
     store.sync().map_err(io::Error::other)?;
+    // Replaces the file atomically, with access only for this user.
     private::replace(
         checkpoint_path,
         &serde_json::to_vec(&(revisions, records, first_author))?,

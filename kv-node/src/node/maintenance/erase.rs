@@ -23,7 +23,8 @@ const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until the node stops.
 pub(crate) async fn run(store: Store, unix_time: UnixClock) {
     loop {
-        // Erasing begins with a sweep, which would remove what the archive still needs.
+        // Compacted revisions are retained until the archive (the continuous backup) has them.
+        // Erasing would delete them.
         while retained::retained_range(&store).is_some() {
             tokio::time::sleep(BLOCKED_POLL_INTERVAL).await;
         }
@@ -31,6 +32,7 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
         let store = store.clone();
         let now = unix_time();
         let started_at = Instant::now();
+        // Each step does a short slice of the work, so that clients are not held up.
         let pause = match spawn_blocking(move || erase_step(&store, now, ERASE_DELAY)).await {
             Ok(Ok(EraseStep::Worked)) => pause_after_slice(started_at.elapsed()),
             Ok(Ok(EraseStep::Waiting)) => BLOCKED_POLL_INTERVAL,

@@ -125,13 +125,13 @@ fn match_indexes(raft: &Raft) -> Vec<(u64, u64)> {
 /// entries, so it is recomputed only when a size has changed by a step.
 #[derive(Default)]
 struct PurgeBoundary {
-    /// The bytes written to the log and those to keep, in steps, when `last` was found.
+    /// The bytes written to the log and those to keep, in steps, when `index` was found.
     cache_key: Option<(u64, u64)>,
     index: Option<u64>,
 }
 
 impl PurgeBoundary {
-    /// Index of the last entry that can be purged.
+    /// Index of the last entry that can be purged: at least `kept_bytes` of entries follow it.
     fn last_purgeable_index(&mut self, wal: &Wal, kept_bytes: u64) -> Option<u64> {
         let step = (kept_bytes / 16)
             .clamp(1, PURGE_STEP_BYTES)

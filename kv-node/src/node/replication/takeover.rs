@@ -1,4 +1,12 @@
 //! The last steps of a promotion.
+//!
+//! A standby is a cluster that replicates another one, the primary. Promotion makes it accept
+//! writes. `StandbyLeader` is the standby's Raft leader, and a copy (`Copied`) is a batch of
+//! revisions that it applies through its log.
+//!
+//! A forced promotion proceeds without the primary, whose last writes may be lost. So that no
+//! revision number is used twice, it skips to a later epoch (or era), a large block of revision
+//! numbers. It also starts a new `Lineage`: a continuous sequence of revisions with a random ID.
 
 use bytes::Bytes;
 use kv_core::{
@@ -11,6 +19,8 @@ use crate::runtime::blocking::block_in_place;
 
 /// Keys that are compared at a time. Their values may be large.
 const PAGE_KEYS: i64 = 256;
+/// In a range request: the latest revision.
+const CURRENT_REVISION: i64 = 0;
 
 impl StandbyLeader<'_> {
     /// Waits for a copy that was cancelled and is still on its way through the log. Returns the ID
@@ -23,6 +33,7 @@ impl StandbyLeader<'_> {
         let id = Promotion::from_source(source)
             .unwrap_or(Promotion::Forced)
             .id();
+        // `Cutover` marks the promotion as begun, and is applied after all earlier entries.
         self.apply_change(StandbyChange::Cutover { id }).await?;
         Ok(id)
     }
@@ -50,13 +61,16 @@ impl StandbyLeader<'_> {
         self.wait_for_pending_copies().await?;
         let role = self.node.role();
         let revision = self.node.store().revision();
+        // A seeding standby has copied only part of a full backup. The fallback is the revision of
+        // its last complete state.
         let fallback = self
             .node
             .cluster_config()
             .fallback
             .filter(|_| matches!(role, Role::Seeding { .. }));
 
-        // The cluster that has replaced a diverged one is in the next epoch.
+        // A diverged cluster is a former primary that was replaced by force. Its successor is
+        // already in the next epoch.
         let epoch_step = if matches!(role, Role::Diverged { .. }) {
             2
         } else {
@@ -65,17 +79,19 @@ impl StandbyLeader<'_> {
         let epoch = Epoch::from_revision(revision).0 + epoch_step;
         let mut epoch_jump = Copied::era(epoch);
         if fallback.is_some() {
+            // The history is still needed to revert to the fallback.
             epoch_jump.compacted = 0;
         }
 
         let lineage = Lineage::new(rand::random(), epoch_jump.revision);
+        let is_forced = true;
         let change = StandbyChange::Copy(epoch_jump);
         self.node
             .change_role(self.term, change, |cluster_config| {
                 cluster_config.history = Some(lineage.forked_from(
                     cluster_config.history.as_ref(),
                     fallback.unwrap_or(revision),
-                    true,
+                    is_forced,
                 ));
                 cluster_config.fallback = fallback;
                 cluster_config.is_forcing = true;
@@ -120,21 +136,23 @@ impl StandbyLeader<'_> {
     /// Makes every key what it was at a revision, in new revisions.
     async fn revert_to_revision(self, revision: i64) -> Result<(), ReplicationError> {
         // The keys that exist now, and then those that existed then.
-        for list_revision in [0, revision] {
+        for list_revision in [CURRENT_REVISION, revision] {
             let mut from = Bytes::from_static(&[0]);
             loop {
                 let RevertPage { records, next_key } =
                     block_in_place(|| self.plan_revert_page(from, list_revision, revision))?;
                 if let Some((last, _)) = records.last() {
                     let revision = last.main;
+                    let authors = &[];
+                    let compacted_revision = 0;
                     self.apply_copy(
                         Copied {
                             records,
                             revision,
                             ..Copied::default()
                         },
-                        &[],
-                        0,
+                        authors,
+                        compacted_revision,
                     )
                     .await?;
                 }
@@ -188,7 +206,7 @@ impl StandbyLeader<'_> {
             }
 
             let target = read_at(key, target_revision)?;
-            let current = read_at(key, 0)?;
+            let current = read_at(key, CURRENT_REVISION)?;
             if target.as_ref().map(compared_fields) == current.as_ref().map(compared_fields) {
                 continue;
             }

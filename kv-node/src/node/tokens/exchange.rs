@@ -1,4 +1,8 @@
 //! The call with which two members tell each other of extended tokens, and the task that sends it.
+//!
+//! Using an authentication token extends its lifetime, and each member keeps the new expiry times
+//! in a table. In a round, a member exchanges the changes of its table with all others. Rounds are
+//! numbered, and other tasks request one by raising `tokens.round`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,6 +48,7 @@ struct ExchangeResponse {
 /// A version of a member's table.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct TableVersion {
+    /// A random number that changes when the member restarts, and its versions begin again.
     epoch: u64,
     version: u64,
 }
@@ -51,6 +56,7 @@ struct TableVersion {
 /// What has been exchanged with one member.
 #[derive(Clone, Copy, Default)]
 struct PeerState {
+    /// The last round that was completed with the member.
     round: u64,
     /// A member that loses these entries in a restart fetches them itself.
     sent_version: u64,

@@ -1,3 +1,7 @@
+//! Tests which problems `quorate status` reports (findings), given what each member has observed
+//! (evidence). A finding names culprits if the evidence points to certain members, and suspects if
+//! it fits several causes. In a fork, groups of members (sides) have conflicting committed logs.
+
 use std::collections::BTreeMap;
 
 use kv_proto::cluster::{Alarm, Cluster, Member, Node};
@@ -125,9 +129,10 @@ impl TestCluster {
     }
 
     fn findings(&self) -> Vec<Finding> {
+        let no_archive_or_standby = Copies::default();
         diagnose(
             &self.diagnosis_input(),
-            &Copies::default(),
+            &no_archive_or_standby,
             &BTreeMap::new(),
         )
     }
@@ -506,6 +511,7 @@ fn standby_is_not_advised_to_compact() {
     };
     assert!(has_command(&fixture));
 
+    // `failing` lists the readiness checks that fail. A standby only replicates another cluster.
     fixture.node_mut(1).failing = vec!["standby: it rejects writes".to_owned()];
     assert!(!has_command(&fixture));
 }
@@ -536,8 +542,9 @@ fn history_is_uncompacted_if_no_member_compacts_it() {
 
 #[test]
 fn broken_follower_links_and_stalled_disks_reduce_tolerance() {
+    let leader_tolerance = 1;
     let tolerated_failures =
-        |fixture: TestCluster| failure_tolerance(&fixture.diagnosis_input(), 1);
+        |fixture: TestCluster| failure_tolerance(&fixture.diagnosis_input(), leader_tolerance);
     assert_eq!(tolerated_failures(TestCluster::new(3)), 1);
     assert_eq!(
         tolerated_failures(TestCluster::new(3).with_faulty_links(&[(1, 2)], ProbeFault::Tls)),
@@ -565,6 +572,8 @@ fn forked_cluster(term_ids: &[u64]) -> TestCluster {
         fixture.node_mut(id).keys = 5;
         fixture.evidence_mut(id).log = Some(LogReport {
             member_id: id as u64,
+            // The term and the term's random ID for each entry, and the committed index. The
+            // revision before an entry is 100 plus its index.
             log: Some(log_summary(&[(0, 0), (1, 7), (2, *term_id)], 2)),
             voters: (0..term_ids.len() as u64).collect(),
             has_quorum: id == 0,

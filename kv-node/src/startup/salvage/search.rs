@@ -1,5 +1,10 @@
 //! Tries the states of all stores, and the log alone, until one is complete. If none is, selects
 //! the one that lacks the fewest writes.
+//!
+//! `quorate salvage` makes a backup from the readable parts of a damaged data directory. A store
+//! keeps several copies of the index that locates its values, and each readable copy gives a
+//! `Candidate` state. A `SalvageAttempt` replays the Raft log onto a candidate, and records the
+//! losses.
 
 use std::{cmp::Reverse, path::Path};
 
@@ -45,7 +50,7 @@ fn try_candidates(
     scratch_dir: &Path,
     progress: &mut Progress,
 ) -> Result<SalvageAttempt, Error> {
-    let mut remains = CandidateSearch::default();
+    let mut found = CandidateSearch::default();
     let mut search = AttemptSearch {
         context: AttemptContext {
             log,
@@ -66,13 +71,13 @@ fn try_candidates(
             break;
         }
 
-        let known_count = remains.candidates.len();
+        let known_count = found.candidates.len();
         for store in &source.stores {
             progress.print_line(format_args!("Looking for indexes in {}", store.display()));
-            search.add_candidates(store, copies_max, &mut remains)?;
+            search.add_candidates(store, copies_max, &mut found)?;
         }
 
-        let mut new_candidates: Vec<_> = remains.candidates[known_count..]
+        let mut new_candidates: Vec<_> = found.candidates[known_count..]
             .iter()
             .filter(|candidate| !candidate.is_empty())
             .collect();
@@ -84,7 +89,7 @@ fn try_candidates(
 
     // An operator who names a store does not want another cluster's log in its place.
     let is_foreign_store = source.is_store
-        && remains
+        && found
             .candidates
             .iter()
             .any(|candidate| search.is_from_other_cluster(candidate));
@@ -92,13 +97,13 @@ fn try_candidates(
         search.try_candidate(None, progress)?;
     }
 
-    let mut failures = [remains.failures, search.failures].concat();
+    let mut failures = [found.failures, search.failures].concat();
     let Some(mut best) = search.best else {
         return Err(Error::NoSalvageableKeys(failures));
     };
 
     if !best.losses.is_lossless() {
-        if remains.candidates.iter().all(Candidate::is_empty) {
+        if found.candidates.iter().all(Candidate::is_empty) {
             failures.push(
                 "no store has an index with keys that can be read, and value files cannot be used without one"
                     .into(),
@@ -132,11 +137,11 @@ impl AttemptSearch<'_> {
         &mut self,
         store: &Path,
         copies_max: usize,
-        remains: &mut CandidateSearch,
+        found: &mut CandidateSearch,
     ) -> Result<(), SalvageError> {
-        let durable_index = remains.search(store, copies_max, self.context.scratch)?;
+        let durable_index = found.search(store, copies_max, self.context.scratch)?;
         let store_candidates = || {
-            remains
+            found
                 .candidates
                 .iter()
                 .filter(|candidate| candidate.path.starts_with(store))
@@ -155,6 +160,7 @@ impl AttemptSearch<'_> {
         Ok(())
     }
 
+    /// Keeps the result if it is the best so far. Without a candidate, tries the log alone.
     fn try_candidate(
         &mut self,
         candidate: Option<&Candidate>,

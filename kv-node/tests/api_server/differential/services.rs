@@ -1,4 +1,8 @@
 //! Requests to other services than KV: locks and elections, members, users and roles.
+//!
+//! The same random requests go to etcd and to a node. `object` generates JSON from triples: the
+//! name of a field, the probability that it is present, and its values. `ADDED_MEMBER` and
+//! `ELECTED_LEADER` are placeholders for the ID and the key that each server has returned earlier.
 
 use kv_proto::Method;
 use proptest::{prelude::*, sample::select};
@@ -162,7 +166,8 @@ pub(super) fn auth_request() -> BoxedStrategy<MethodCall> {
         });
 
     // Earlier releases give the status only to root, as they do the list.
-    let status = if quorate_oracle::is_at_least(7) {
+    let is_etcd_3_7_or_later = quorate_oracle::is_at_least(7);
+    let status = if is_etcd_3_7_or_later {
         Method::AuthStatus
     } else {
         Method::UserList
@@ -209,7 +214,8 @@ pub(super) fn auth_request() -> BoxedStrategy<MethodCall> {
 /// A transaction whose operations are all checked by etcd. It does not check nested transactions
 /// and `prev_kv`, and accepts every transaction without operations.
 fn permission_checked_txn() -> BoxedStrategy<Value> {
-    let txn = txn(0).prop_map(|mut txn| {
+    let nesting_depth = 0;
+    let txn = txn(nesting_depth).prop_map(|mut txn| {
         for branch in ["success", "failure"] {
             let Some(Value::Array(ops)) = txn.get_mut(branch) else {
                 continue;

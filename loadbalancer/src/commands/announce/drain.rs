@@ -5,6 +5,9 @@
 //! connections of a port.
 //!
 //! A fixed pause would be too short for slow requests, or delay every restart.
+//!
+//! An instance is a server whose address this process announces to the balancers, with a key in the
+//! store. Deleting that key withdraws it.
 
 use std::time::Duration;
 

@@ -21,6 +21,7 @@ impl fmt::Display for Escaped<'_> {
                 '>' => f.write_str("&gt;")?,
                 '"' => f.write_str("&quot;")?,
                 '\'' => f.write_str("&#39;")?,
+                // `Plain` shows a control character as a visible escape.
                 c if is_control(c) => write!(f, "{}", Plain(c))?,
                 c => f.write_char(c)?,
             }

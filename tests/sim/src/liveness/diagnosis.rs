@@ -1,4 +1,11 @@
 //! Checks what `quorate status` would say at each member against the faults that were injected.
+//!
+//! An `Outage` is the set of faults in a run. It either spares a `healthy` majority, or is
+//! *shared*: all members have the same fault. A `Flawed` link has a `LinkFault` in one direction,
+//! such as added latency (`Far`) or a firewall that drops new connections (`Closed`). `Lookups` is
+//! a fault of DNS.
+//!
+//! A `Finding` is a problem in the status, and its culprits are the members that it blames.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,13 @@
 //! The operator: creates and grows the cluster, waits for the outcome of an incident, and replaces
 //! the members that do not serve.
+//!
+//! In an incident, members lose their disks or get earlier images of them. That can cause a fork:
+//! groups of members (sides) whose committed logs conflict. A side is outvoted if the cluster has
+//! continued with the other side's history. `quorate status` reports a fork as a finding.
+//!
+//! `World` is the state of the simulated run, and the founders are the initial members. Disk images
+//! are tagged with the world's `epoch`, which increases whenever the cluster may have given up a
+//! history. A member is intact if it still has everything that it has stored.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -227,6 +235,7 @@ impl World {
         self.trace
             .log(format_args!("the operator replaces the nodes {others:?}"));
         self.stop(&others).await?;
+        // Data that is lost within `inject` is not blamed on the nodes.
         self.inject(|| {
             others
                 .iter()

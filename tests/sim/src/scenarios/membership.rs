@@ -1,4 +1,7 @@
 //! Adding, promoting and removing members, and members that return.
+//!
+//! Machines are numbered from 0. The first ones are the founders, which create the cluster; the
+//! others can join it later.
 
 use kv_node::{Change, ChangeError, MemberInfo, Refusal};
 
@@ -9,6 +12,9 @@ use super::{
 
 /// Lets a founder start as a node that joins the existing cluster.
 const JOIN_EXISTING_FLAG: &str = "--initial-cluster-state=existing";
+/// The values for `is_learner` of `add_member`.
+const AS_VOTER: bool = false;
+const AS_LEARNER: bool = true;
 
 impl RunningNode {
     fn member(&self, id: u64) -> Option<MemberInfo> {
@@ -31,11 +37,12 @@ impl RunningNode {
 #[test]
 fn a_member_that_was_added_as_a_voter_votes_once_it_serves() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 2);
+        let (machines, founders) = (3, 2);
+        let cluster = TestCluster::new(world, machines, founders);
         let mut nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
 
-        nodes[0].add_member(2, false).await.unwrap();
+        nodes[0].add_member(2, AS_VOTER).await.unwrap();
         nodes.push(cluster.start(2).await);
         cluster.wait_until_ready(2).await;
         assert_eq!(nodes[2].node.voters(), 3);
@@ -49,12 +56,13 @@ fn a_member_that_was_added_as_a_voter_votes_once_it_serves() {
 #[test]
 fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
     simulate(async |world| {
-        let mut cluster = TestCluster::new(world, 4, 3);
+        let (machines, founders) = (4, 3);
+        let mut cluster = TestCluster::new(world, machines, founders);
         let mut nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
         let follower = nodes.iter().find(|server| !server.is_leader()).unwrap();
 
-        let added = follower.add_member(3, false).await.unwrap();
+        let added = follower.add_member(3, AS_VOTER).await.unwrap();
         let member = added
             .members
             .iter()
@@ -63,7 +71,7 @@ fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
         assert_eq!((member.name.as_str(), member.is_learner), ("", false));
         // The new member has no vote yet, so the quorum has not changed and nothing waits for it.
         assert_eq!(follower.node.voters(), 3);
-        let duplicate_error = follower.add_member(3, false).await.unwrap_err();
+        let duplicate_error = follower.add_member(3, AS_VOTER).await.unwrap_err();
         assert_eq!(
             duplicate_error,
             ChangeError::Refused(Refusal::PeerUrlsExist)
@@ -121,10 +129,12 @@ fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
 #[test]
 fn a_learner_that_is_behind_is_not_promoted() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 2, 1).with_flags("--election-timeout=2000");
+        let (machines, founders) = (2, 1);
+        let cluster =
+            TestCluster::new(world, machines, founders).with_flags("--election-timeout=2000");
         let leader = cluster.start(0).await;
         leader.put("a", "1").await;
-        let added = leader.add_member(1, true).await.unwrap();
+        let added = leader.add_member(1, AS_LEARNER).await.unwrap();
         let learner = cluster.start(1).await;
         wait_until("the learner has caught up", || {
             learner.node.store().revision() == 2
@@ -146,7 +156,8 @@ fn a_learner_that_is_behind_is_not_promoted() {
 #[test]
 fn wiped_member_is_removed_and_rejoins_with_new_id() {
     simulate(async |world| {
-        let mut cluster = TestCluster::new(world, 4, 3);
+        let (machines, founders) = (4, 3);
+        let mut cluster = TestCluster::new(world, machines, founders);
         let mut nodes = cluster.bootstrap().await;
         nodes[0].put("a", "1").await;
 
@@ -160,7 +171,7 @@ fn wiped_member_is_removed_and_rejoins_with_new_id() {
             .wait_for_report("a silent member", find_silent_member)
             .await;
         let unhealthy = Err(ChangeError::Refused(Refusal::Unhealthy));
-        assert_eq!(nodes[0].add_member(3, false).await, unhealthy);
+        assert_eq!(nodes[0].add_member(3, AS_VOTER).await, unhealthy);
         let survivor = nodes[1].id();
         assert_eq!(
             nodes[0]
@@ -180,7 +191,7 @@ fn wiped_member_is_removed_and_rejoins_with_new_id() {
         );
 
         cluster.machine(2).wipe();
-        let added = nodes[0].add_member(2, false).await.unwrap();
+        let added = nodes[0].add_member(2, AS_VOTER).await.unwrap();
         assert_ne!(added.id, lost_id);
         cluster.add_flags(2, JOIN_EXISTING_FLAG);
         let rejoined = cluster.start(2).await;

@@ -1,10 +1,14 @@
 //! Short runs of the simulation of several sites, and the planted mistakes that it must find.
+//!
+//! A `Drill` is an incident and the operator's response to it, such as a restore or a failover to
+//! another site. A planted mistake is a deliberate bug, which `--plant` enables.
 
 use quorate_sim::{Drill, Outcome};
 
 /// Maximum number of seeds to try for a mistake.
 const SEEDS_MAX: u64 = 12;
 
+/// A seed selects its drill modulo the number of drills, so each `round` is another seed for it.
 fn run_drill(drill: Drill, round: u64, extra_flags: &[&str]) -> Outcome {
     let first_seed = Drill::ALL
         .iter()
@@ -33,6 +37,7 @@ fn every_drill_runs_without_violations() {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
+    // `trace` is the hash of all events of a run, and `notes` is their number.
     let [first, second] = [(); 2].map(|()| run_drill(Drill::Restore, 1, &[]));
     assert_eq!(
         (first.trace, first.notes, first.acknowledged),

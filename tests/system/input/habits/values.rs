@@ -1,4 +1,8 @@
 //! `put --file`, `get --raw` and conditional puts.
+//!
+//! `Shell` runs command lines in a temporary directory, where `./kv` is the client for the servers
+//! of a `Target`. The number that starts a target is its count of nodes, and the one that
+//! `assert_failure` takes is the exit code.
 
 use std::fs;
 
@@ -54,7 +58,8 @@ async fn a_false_condition_changes_nothing() {
 
 #[tokio::test]
 async fn conditions_work_with_etcd() {
-    if quorate_oracle::is_installed() {
+    let is_etcd_installed = quorate_oracle::is_installed();
+    if is_etcd_installed {
         check_conditional_puts(&Shell::new(Target::start_etcd(1).await));
     }
 }

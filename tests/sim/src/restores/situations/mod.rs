@@ -1,5 +1,9 @@
 //! Situations in which a second cluster or a false fork could arise. This file has the steps that
 //! they share.
+//!
+//! A fork is a conflict between the committed logs of members; a false one is reported although
+//! there is none. `World` is the state of the simulated run. Its supervisor keeps the nodes of
+//! enabled machines running.
 
 mod empty_founder;
 mod missed_terms;
@@ -45,6 +49,7 @@ impl World {
         if self.chance_percent(50) {
             self.stop(&[host]).await
         } else {
+            // Data that is lost within `inject` is not blamed on the nodes.
             self.inject(|| self.crash(host))
         }
     }
@@ -82,7 +87,8 @@ impl World {
     /// that machine.
     fn configure_as_copy(&self, host: Host, original: Host) {
         let peers = if self.chance_percent(50) {
-            self.setup.flags(false)
+            let is_founder = false;
+            self.setup.flags(is_founder)
         } else {
             format!("--initial-cluster=n{original}={}", Net::peer_url(host))
         };

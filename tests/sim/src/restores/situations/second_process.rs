@@ -1,5 +1,9 @@
 //! A second process starts at another address, on a copy of a member's disk. The member still
 //! responds, so it must keep its place.
+//!
+//! `World` is the state of the simulated run. Its `probe` sends one linearizable read to a machine,
+//! and `check_majority` verifies that the members with intact disks serve, and report a correct
+//! status.
 
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +26,7 @@ impl World {
 
         let copy = self.add_machine(Role::Outsider);
         self.configure_as_copy(copy, original);
+        // Data that is lost within `inject` is not blamed on the nodes.
         self.inject(|| self.replace_disks(copy, disks))?;
         self.start(copy);
         self.check_not_displaced(original, copy).await?;
