@@ -206,9 +206,11 @@ fn parse_client_command(program: &str, arguments: &[OsString]) -> Cli {
         && let Err(full_error) = full_parser().try_get_matches_from(arguments)
         && full_error.kind() == ErrorKind::InvalidSubcommand
     {
+        // Unlike clap's suggestions, these avoid destructive commands and flags.
         error = with_safe_suggestions(full_error, &full_parser(), &arguments[1..]);
     }
 
+    // If the invalid command is a restore, keep nodes from starting on its empty directory.
     Cli::mark_rejected_restore(arguments);
     usage::print_and_exit(&current_command(), &error)
 }

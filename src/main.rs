@@ -27,7 +27,8 @@ use anyhow::Context;
 use kv_cli::internals::BUILD_WARNING;
 use kv_node::cli::LogArgs;
 use kv_process::{
-    child::EXIT_WITH_PARENT, errln, internals::configured_threads, lifeline, log, log_level,
+    child::EXIT_WITH_PARENT, errln, internals::configured_threads, lifeline,
+    log as start_client_log, log_level,
 };
 use tracing_subscriber::filter::LevelFilter;
 
@@ -91,7 +92,7 @@ fn worker_threads(command: &MainCommand, warnings: &mut Vec<String>) -> Option<u
 async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation {
         Invocation::Client(client) => {
-            log(kv_process::log_filter_of_env(client.log_level()));
+            start_client_log(kv_process::log_filter_of_env(client.log_level()));
             Ok(if cli::is_etcdctl() {
                 client.run_as_etcdctl().await
             } else {
@@ -106,6 +107,7 @@ async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
 async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Result<ExitCode> {
     // Catch signals first, so that none is lost.
     let signal = if should_catch_signals(&command) {
+        // Completes once this process is asked to stop.
         Some(lifeline::shutdown()?)
     } else {
         None
@@ -127,6 +129,7 @@ async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Res
     match command {
         #[cfg(feature = "demo")]
         MainCommand::Demo(args) => {
+            // Only an unoptimized build has this warning.
             if let Some(warning) = BUILD_WARNING {
                 errln!("note: {warning}");
             }
@@ -175,7 +178,7 @@ fn should_catch_signals(command: &MainCommand) -> bool {
     match command {
         // These can prompt for a confirmation or a password, and Ctrl-C must end the prompt.
         MainCommand::Recover(_) | MainCommand::Announce(_) | MainCommand::Services(_) => false,
-        // Salvage never yields, and is safe to interrupt at any point.
+        // Salvage, which backs up a damaged data directory, never yields, and is safe to interrupt.
         MainCommand::Salvage(_) => false,
         _ => true,
     }

@@ -3,6 +3,8 @@
 //! The key is `services/<service>/<instance>`, attached to a lease that is kept alive. A program
 //! that stops deletes its key; if it crashes, the key expires with the lease. If someone else
 //! changes or deletes the key, it is written again.
+//!
+//! A refusal is an error that retrying cannot resolve, such as a missing permission.
 
 use std::future::Future;
 use std::time::Duration;
@@ -137,10 +139,11 @@ impl Announcement {
     /// Keeps the announcement in the store until `stop` resolves, then withdraws it. Replaces a
     /// lost lease, and retries after every error.
     pub async fn keep(&self, client: Client, stop: impl Future<Output = ()> + Send) {
+        let initial_lease = None;
         // Whatever an interrupted attempt leaves behind expires with its lease.
         tokio::select! {
             () = stop => {}
-            () = self.maintain(&client, None) => {}
+            () = self.maintain(&client, initial_lease) => {}
         }
         self.withdraw(&client).await;
     }

@@ -184,6 +184,7 @@ impl Connection {
     }
 
     async fn dial_unboxed(&self) -> Result<Channel, DialError> {
+        // `heard` wraps a stream, so that `first_byte` resolves once the server has sent something.
         if let Some(connect) = self.dialer.connector.get() {
             let (stream, first_byte) = heard(connect(&self.endpoint.host));
             return self.start_http2(Box::new(stream), first_byte).await;
@@ -257,6 +258,7 @@ impl Connection {
             // reads, over the life of a connection. At the limit it closes the connection, and the
             // outcome of the writes on it would be unknown.
             .max_local_error_reset_streams(None::<usize>)
+            // `Corked` briefly delays the headers of a request, to send them with its body.
             .handshake(TokioIo::new(Corked::new(stream)))
             .await
             .map_err(|error| DialError(format_error_chain(&error)))?;
@@ -358,6 +360,7 @@ impl Channel {
                 .await
                 .map_err(|error| match error.message() {
                     Some(_) => SendError::NotSent(error.into_error(), hint),
+                    // The server shut the connection down before it processed the request.
                     None if was_cut_off(error.error()) => SendError::Refused(error.into_error()),
                     None => SendError::Broken(error.into_error()),
                 })
@@ -396,6 +399,7 @@ impl tower::Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
+        // Ending the stream with the last data frame saves an empty frame, and so a packet.
         let pending_response = self.send(request.map(ends_with_its_last_frame));
         Box::pin(async move {
             let response = pending_response.await?;

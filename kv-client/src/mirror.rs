@@ -1,4 +1,7 @@
 //! Documents in memory, kept up to date by a watch.
+//!
+//! A document is a value in JSON. `Documents` is the collection of those of one type under a key
+//! prefix, and the rest of a key is the document's name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -82,6 +85,8 @@ async fn keep_up_to_date<T>(documents: Documents<T>, mirror: watch::Sender<Optio
 where
     T: Serialize + DeserializeOwned + Clone,
 {
+    // Yields all keys first, and then their events. It yields all keys again if it has to start
+    // over.
     let mut changes = documents.client().follow(documents.prefix().to_owned());
     let mut has_warned = false;
 

@@ -1,6 +1,11 @@
 //! Watches on a store and a hub, without the rest of a node: their guarantees with slow readers,
 //! compactions, sweeps, and snapshots that replace the store; concurrent readers and writers;
 //! limits.
+//!
+//! The `Hub` distributes the store's writes to watches. A `Feed` has the watches of one stream, and
+//! an `Interest` is a watched key range. A watch whose inbox overflows falls behind, and catches up
+//! later. A sweep removes compacted records. `planted` checks that the property test detects
+//! deliberate bugs.
 
 mod planted;
 mod property;
@@ -52,7 +57,8 @@ async fn readers_of_any_speed_see_every_revision() {
     const WRITES: i64 = 6_000;
     let store = Store::in_memory(Options::default()).unwrap();
     let hub = Hub::new(store.clone());
-    let mut late_reader = hub.subscribe(all_keys(), 2).unwrap();
+    let start_revision = 2;
+    let mut late_reader = hub.subscribe(all_keys(), start_revision).unwrap();
 
     let writer = hub.clone();
     let writer_task = tokio::task::spawn_blocking(move || {

@@ -1,4 +1,7 @@
 //! Exports this program's `getrandom`, and generates a test for each plan in `regressions`.
+//!
+//! The simulation replaces `getrandom` so that all randomness comes from its seed. A plan is a JSON
+//! file with everything that is chosen before a simulated run, such as its faults.
 
 use std::path::Path;
 use std::{env, fs, io};

@@ -114,6 +114,7 @@ async fn response_contains_secret(url: &str, line: &str, body: &Value, timeout: 
 }
 
 fn covers_the_key(line: &Value) -> bool {
+    // `Data` decodes a key that is logged as text or in base64.
     let bytes = |field: &Value| {
         serde_json::from_value::<Data>(field.clone())
             .unwrap_or_default()
@@ -152,7 +153,8 @@ async fn every_returned_value_has_an_audit_line() {
         "--audit-reads".to_owned(),
         "--max-txn-ops=256".to_owned(),
     ];
-    let node = Launcher::new(1)
+    let node_count = 1;
+    let node = Launcher::new(node_count)
         .in_dir(dir.path())
         .flags(flags)
         .start()

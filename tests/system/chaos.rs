@@ -76,7 +76,8 @@ fn assert_chaos_passes(dir: &Path, args: &[&str], fault_count: usize) -> ChaosRu
     assert!(run.output.contains("\nPASSED: "), "{}", run.output);
     assert!(run.report.contains("<svg ") && run.report.ends_with("</html>\n"));
     assert!(
-        last_end_ns(&run.history, true) >= last_end_ns(&run.history, false),
+        last_end_ns(&run.history, is_watch)
+            >= last_end_ns(&run.history, |record| !is_watch(record)),
         "all watches ended before the last operation"
     );
     run
@@ -87,13 +88,15 @@ fn is_restored_cluster_read(record: &Value) -> bool {
     record["request"]["read"]["revision"].is_u64()
 }
 
-/// When the last watch ended or, if not `watches`, the last other operation.
-fn last_end_ns(history: &[Value], watches: bool) -> Option<u64> {
+fn is_watch(record: &Value) -> bool {
+    record["request"].get("watch").is_some()
+}
+
+/// When the last of the selected operations ended.
+fn last_end_ns(history: &[Value], is_selected: fn(&Value) -> bool) -> Option<u64> {
     history
         .iter()
-        .filter(|record| {
-            record["request"].get("watch").is_some() == watches && !is_restored_cluster_read(record)
-        })
+        .filter(|record| is_selected(record) && !is_restored_cluster_read(record))
         .filter_map(|record| record["end_ns"].as_u64())
         .max()
 }
@@ -121,6 +124,7 @@ fn killed_or_paused_leader_loses_no_writes() {
 #[test]
 fn the_report_has_a_fault_and_its_diagnosis() {
     let dir = tempfile::tempdir().unwrap();
+    // With `--diagnosis`, the run also checks that `quorate status` reports the fault.
     let run = assert_chaos_passes(dir.path(), &["pause", "--rounds", "1", "--diagnosis"], 1);
     assert!(run.report.contains("member-hangs"), "{}", run.report);
 }

@@ -32,7 +32,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Pause between two inspections of the containers. Without it, Docker's processes take a whole
 /// core from the nodes.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(500);
-/// `--reap-after`. The default is ten minutes.
+/// `--reap-after`: when an unreachable member is removed. The default is ten minutes.
 const REAP_AFTER: &str = "5s";
 /// Clients that write during the test.
 const CLIENTS: usize = 4;
@@ -293,8 +293,9 @@ impl ComposeProject {
         .unwrap();
 
         eventually("the members are the containers", || async {
+            let is_linearizable = true;
             let list = client
-                .member_list(true)
+                .member_list(is_linearizable)
                 .await
                 .map_err(|error| error.to_string())?;
             let voters = list.members.iter().filter(|member| !member.is_learner);
@@ -380,10 +381,11 @@ impl ComposeProject {
         .unwrap();
 
         eventually("all nodes at one revision", || async {
+            let latest_revision = 0;
             let mut hashes = Vec::new();
             for (id, endpoint) in &nodes {
                 let response = client
-                    .hash_kv(endpoint, 0)
+                    .hash_kv(endpoint, latest_revision)
                     .await
                     .map_err(|error| format!("{id}: {error}"))?;
                 hashes.push(StateHash {
@@ -756,6 +758,7 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
 }
 
 const EXAMPLE_BINARIES: &[&str] = &["quorate", "shop", "library"];
+const NO_TOKEN: &str = "";
 
 /// Sends a request to the web port, until it has a response with this status.
 async fn request_until_status(
@@ -797,14 +800,14 @@ async fn the_shop_sells_in_containers() {
         return;
     };
 
-    request_until_status(&shop, 200, "/", "", None).await;
-    request_until_status(&shop, 200, "/admin", "", None).await;
+    request_until_status(&shop, 200, "/", NO_TOKEN, None).await;
+    request_until_status(&shop, 200, "/admin", NO_TOKEN, None).await;
     // This route only accepts POST requests.
-    request_until_status(&shop, 405, "/admin/products", "", None).await;
+    request_until_status(&shop, 405, "/admin/products", NO_TOKEN, None).await;
 
     let password = shop.compose(&["run", "--rm", "setup", "cat", "/secrets/staff"]);
     let login = json!({"username": "staff", "password": password});
-    let login = request_until_status(&shop, 200, "/login", "", Some(&login)).await;
+    let login = request_until_status(&shop, 200, "/login", NO_TOKEN, Some(&login)).await;
     let token = login["access_token"].as_str().unwrap();
     let hat = json!({"product_id": "straw-hat", "quantity": 1});
     let order = json!({"user_id": login["user_id"], "products": [hat]});
@@ -871,13 +874,19 @@ async fn the_library_lends_in_containers() {
         return;
     };
 
-    request_until_status(&library, 200, "/", "", None).await;
-    let ada =
-        request_until_status(&library, 201, "/users", "", Some(&json!({"name": "Ada"}))).await;
+    request_until_status(&library, 200, "/", NO_TOKEN, None).await;
+    let ada = request_until_status(
+        &library,
+        201,
+        "/users",
+        NO_TOKEN,
+        Some(&json!({"name": "Ada"})),
+    )
+    .await;
     let book = json!({"title": "Emma", "author": "Jane Austen", "copies": 1});
-    let book = request_until_status(&library, 201, "/books", "", Some(&book)).await;
+    let book = request_until_status(&library, 201, "/books", NO_TOKEN, Some(&book)).await;
     let loan = json!({"user_id": ada["user_id"], "book_id": book["book_id"]});
-    request_until_status(&library, 201, "/loans", "", Some(&loan)).await;
+    request_until_status(&library, 201, "/loans", NO_TOKEN, Some(&loan)).await;
 
     library.scale("node", 4);
     library.scale("loans", 2);

@@ -1,4 +1,7 @@
 //! Pages that stay open while web apps start and stop.
+//!
+//! The web app registers names. A `Listener` stands for an open page, which receives each new name
+//! as an event. `System::start` runs the given number of nodes, a balancer and two web apps.
 
 use std::time::Instant;
 

@@ -1,4 +1,9 @@
 //! The HTML pages. They work without JavaScript, and askama escapes all text.
+//!
+//! Visitors register names, and an `Entry` is a registered name. A `Submission` identifies one
+//! submission of the form across its retries: `ticket` in the URL is its idempotency key, and
+//! `unsure` says that an earlier attempt may have stored the name. A `Problem` is the error of a
+//! request.
 
 use crate::app::{App, RegisteredName, parse_name};
 use crate::assets::{ICON_PATH, script_link, style_link};
@@ -331,6 +336,7 @@ pub(crate) async fn redirect_to_console(
         return problem_response(&app, &Problem::NoSuchPage);
     };
 
+    // A URL without a host, such as `http://:2379`, gets the host that the browser has asked for.
     let address = match address.split_once("://:") {
         Some((scheme, rest)) => format!("{scheme}://{}:{rest}", origin::host(&uri, &headers)),
         None => address.clone(),

@@ -1,4 +1,8 @@
 //! Failures of the store (no quorum, lost responses, no space), and the limits of the server.
+//!
+//! `app.register` registers a name through the JSON API, and `app.submit` through the HTML form. In
+//! the form's URL, `ticket` is an idempotency key, and `unsure` says that an earlier attempt may
+//! have stored the name.
 
 use crate::common::store::{FakeStore, Fault};
 use crate::common::{TestApp, fast_forward_timeouts, header, read_json, read_text};
@@ -55,8 +59,9 @@ async fn without_a_quorum_nothing_is_stored_and_clients_get_an_error() {
 
 #[tokio::test]
 async fn an_unreachable_store_has_no_quorum() {
+    let requests_max = None;
     // There is no server: the system never assigns this port automatically.
-    let app = TestApp::start_with_endpoint("127.0.0.1:1", "web-1", None).await;
+    let app = TestApp::start_with_endpoint("127.0.0.1:1", "web-1", requests_max).await;
     assert_eq!(
         status_and_code(&app.register("Ada").await),
         (503, "no_quorum")
@@ -307,7 +312,8 @@ async fn start_blocked_registration(
 #[tokio::test]
 async fn excess_requests_are_rejected_at_once() {
     let store = FakeStore::start().await;
-    let app = TestApp::start_with_endpoint(&store.endpoint(), "web-1", Some(1)).await;
+    let requests_max = Some(1);
+    let app = TestApp::start_with_endpoint(&store.endpoint(), "web-1", requests_max).await;
     let (blocked_request, resume) = start_blocked_registration(&store, &app).await;
 
     assert_eq!(

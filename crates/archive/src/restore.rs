@@ -1,4 +1,10 @@
 //! Point-in-time restore: reads a full backup, and replays the archived changes up to the target.
+//!
+//! A timeline is the part of an archive that one cluster wrote: full backups, and numbered segments
+//! of changes. A span is a run of segments without a gap, and a gap consists of revisions that were
+//! compacted before they were archived. A lineage is one continuous sequence of revisions,
+//! identified by a random ID. A restore or a forced promotion starts a new one. A `Spool` is a list
+//! in a temporary file.
 
 mod timeline_gap;
 
@@ -68,6 +74,7 @@ pub struct Restored {
     authors: Spool<Authorship>,
     metadata: SharedMetadata,
     compacted_revision: i64,
+    /// Corrects recorded times for backward steps of the clock.
     clock: TimelineClock,
     lineage: Option<Lineage>,
 }
@@ -265,6 +272,7 @@ impl Archive {
         point: Point,
         progress: Progress<'_>,
     ) -> Result<Option<String>, ArchiveError> {
+        // `after` is the number of a segment that the backup contains completely.
         let BackupInfo {
             after,
             position,

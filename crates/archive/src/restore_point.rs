@@ -28,6 +28,7 @@ impl fmt::Display for Reached {
 }
 
 impl Header {
+    /// The point at the end of the archived segment that has this header.
     pub(crate) fn restore_point(&self) -> Reached {
         Reached {
             revision: self.to.revision,

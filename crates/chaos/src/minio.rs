@@ -49,6 +49,7 @@ impl Minio {
         ];
 
         let program = Program {
+            // A wrapper command with which the kernel kills MinIO when the starting thread ends.
             prefix: ENDS_WITH_US.map(str::to_owned).into(),
             binary: binary.to_owned(),
             arguments: arguments.map(str::to_owned).into(),

@@ -3,6 +3,9 @@
 //! Keys have their history in the store. Leases, users and roles have none, so their changes are
 //! noted as [`MetadataStep`]s when they are applied. Whoever reads the stream folds those into
 //! [`SharedMetadata`], and takes the records as they are.
+//!
+//! A standby is a cluster that replicates another one, its source, and `Copied` is one batch of
+//! data for it. A `LeaseTerm` is the TTL and expiry of a lease, and is unrelated to Raft's terms.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +19,8 @@ use crate::{
     clock_steps::RevisionTime, copy::UNKNOWN_TTL_S, nesting::decode_limited,
 };
 
+/// The time at which a shared lease starts. Another cluster has its own clock.
+const PLACEHOLDER_NOW_MS: u64 = 0;
 /// Stands for the secret of tokens, which never leaves its cluster.
 const PLACEHOLDER_SECRET: Secret = Secret([0; 32]);
 /// The maximum size of encoded changes. One revision can delete all keys, and the quota can be
@@ -49,7 +54,7 @@ pub struct MetadataStep {
 /// The entry as another cluster gets it; `None` if it belongs to this cluster alone.
 fn to_shared_entry(mut entry: MetadataEntry) -> Option<MetadataEntry> {
     match &mut entry {
-        MetadataEntry::Lease { term, .. } => *term = LeaseTerm::new(term.ttl_s, 0),
+        MetadataEntry::Lease { term, .. } => *term = LeaseTerm::new(term.ttl_s, PLACEHOLDER_NOW_MS),
         MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
             settings.secret = settings.secret.and(Some(PLACEHOLDER_SECRET))
         }
@@ -64,6 +69,8 @@ fn to_shared_entry(mut entry: MetadataEntry) -> Option<MetadataEntry> {
 impl MetadataStep {
     /// The step of a command that has made these changes, if they matter to another cluster.
     pub fn of(at: Position, command: &Command, changes: &[MetadataChange]) -> Option<MetadataStep> {
+        // A command can be wrapped with its caller and its `origin`, the time and address of the
+        // request. `bare` unwraps it.
         if changes.is_empty()
             || matches!(command.bare(), Command::LeaseRenew(_) | Command::Alarm(_))
         {
@@ -322,7 +329,7 @@ impl SharedMetadata {
                 && kv.lease != 0
             {
                 let id = kv.lease;
-                let term = LeaseTerm::new(UNKNOWN_TTL_S, 0);
+                let term = LeaseTerm::new(UNKNOWN_TTL_S, PLACEHOLDER_NOW_MS);
                 let entry = self.0.entry(MetadataKey::Lease(id).to_bytes());
                 entry.or_insert(MetadataEntry::Lease { id, term });
             }

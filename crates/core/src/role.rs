@@ -1,5 +1,9 @@
 //! A cluster's role in standby replication. [`Source`] stores the role as sentinel values, which
 //! only this module decodes.
+//!
+//! A standby is a cluster that replicates another one, its source. A promotion makes it the
+//! primary, and `Source::cutover` stores the promotion in progress. `ERA_REVISIONS` is the length
+//! of an epoch.
 
 use crate::{ERA_REVISIONS, Source, State};
 

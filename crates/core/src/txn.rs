@@ -3,6 +3,9 @@
 //!
 //! All comparisons, including those of nested transactions, see the state before the outermost
 //! transaction, so all branches are chosen first. Then puts are checked, then reads, as in etcd.
+//!
+//! `State` has the key index, with the revisions and versions of keys. Their values and leases are
+//! read from storage, through `Values`.
 
 use std::cmp::Ordering;
 

@@ -2,6 +2,10 @@
 //!
 //! A client is identified by its address. It can open any number of connections, and everything
 //! behind the same address shares its limits.
+//!
+//! `Room` is a pool of fixed capacity that evicts idle reservations when it is full, and a `Place`
+//! is one reservation in it. `moves` marks a reservation as busy, `moved` as idle from now on, and
+//! `never_moved` as not used yet. `poll_lost` is ready once it has been evicted.
 
 use std::{
     collections::HashMap,
@@ -53,6 +57,7 @@ struct ClientsInner {
     accepted: AtomicU64,
     connections_refused: AtomicU64,
     requests_refused: AtomicU64,
+    /// Keeps HTTP/2 clients waiting until the server is ready.
     gate: OnceLock<StartupGate>,
 }
 
@@ -99,8 +104,9 @@ impl Clients {
     /// Limits connections and concurrent requests to these numbers.
     #[must_use]
     pub fn new(connections_max: usize, requests_max: usize) -> Clients {
+        let evictable_after = Duration::ZERO;
         Clients(Arc::new(ClientsInner {
-            connections: Room::new(connections_max, Duration::ZERO),
+            connections: Room::new(connections_max, evictable_after),
             connections_max,
             overflow_permits: Arc::new(Semaphore::new(overflow_limit(connections_max))),
             requests_max: AtomicUsize::new(requests_max),
@@ -150,7 +156,8 @@ impl Clients {
     /// Adds a connection. `None` if the limit is reached and all others have requests in progress.
     pub(crate) fn connect(&self, address: IpAddr) -> Option<Arc<Connection>> {
         let address = client_of(address);
-        let Some(reservation) = self.0.connections.place(address, 1) else {
+        let slot_count = 1;
+        let Some(reservation) = self.0.connections.place(address, slot_count) else {
             self.0.connections_refused.fetch_add(1, Relaxed);
             return None;
         };

@@ -6,6 +6,10 @@
 //! A store that is opened cannot tell how far an interrupted sweep had got. A [`Checkpoint`] proves
 //! that it had not begun: sweeps only remove records, so the same number of records means the same
 //! records, even if an earlier release has run in between.
+//!
+//! `store.live()` is the store's current set of data, which a snapshot can replace. Revisions from
+//! its `complete_from` on still have all their records and authors. The author of a revision says
+//! who made it, and when.
 
 use std::{cell::Cell, ops::Range, sync::atomic::Ordering};
 
@@ -116,7 +120,8 @@ fn build_checkpoint(
         );
     }
 
-    let authors = times::stored_authors(live, revisions.start..=revisions.end, 1)?;
+    let limit = 1;
+    let authors = times::stored_authors(live, revisions.start..=revisions.end, limit)?;
     Ok(Checkpoint {
         revisions,
         records: records.get(),

@@ -5,6 +5,9 @@
 //! engine, in the order of the revisions. So it rewrites each block once, however many of its
 //! records go. And a key's deletion goes last: a put that outlived it in a crash would bring the
 //! key back.
+//!
+//! A pass examines all keys for one compaction, in one or more rounds. The engine is the storage on
+//! disk, which keeps records in blocks of neighboring revisions.
 
 use std::collections::VecDeque;
 

@@ -57,6 +57,7 @@ pub(crate) fn load_certified_key(
     })?;
 
     let parse_public_key = |certificate: &CertificateDer<'_>| {
+        // The stand-in is the certificate in a form that webpki can parse. Usually it is unchanged.
         let stand_in = StandIn::for_leaf(certificate).certificate;
         ParsedCertificate::try_from(&stand_in).map(|parsed| parsed.subject_public_key_info())
     };
@@ -126,6 +127,7 @@ pub(crate) fn load_file<T>(
     read: fn(&Path) -> io::Result<T>,
 ) -> Result<T, TlsError> {
     read(path).map_err(|source| {
+        // `shown` hides the path if it is a key that was given in place of a file name.
         let path = pem::shown(path).to_owned();
         match source.kind() {
             io::ErrorKind::InvalidData => TlsError::Content {

@@ -21,10 +21,12 @@ pub async fn observe(request: Request, next: Next) -> Response {
     let method = request.method().clone();
     let uri = request.uri().clone();
     let started = Instant::now();
-    let mut span = Span::http(&request, false);
+    let is_tls = false;
+    let mut span = Span::http(&request, is_tls);
     let id = RequestId::from_headers(request.headers());
 
     let handle_request = async {
+        // If the request is traced, the handler runs with the context to pass on to other services.
         let response = match span.passed_on() {
             Some(context) => quorate_trace::within(context, next.run(request)).await,
             None => next.run(request).await,

@@ -1,5 +1,8 @@
 //! `cluster autopilot`: the members as the leader sees them, and the changes that it makes
 //! automatically.
+//!
+//! Names come from the cluster, so `plain` and `Plain` escape their control characters. `duration`
+//! and `health` format a value for display, and `Next` is the change that is planned for a member.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

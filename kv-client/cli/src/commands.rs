@@ -1,4 +1,6 @@
 //! The commands for keys: each sends a request and prints the response in the selected format.
+//!
+//! `GetExtra` has the flags of `get` that were added after `GetArgs` was released.
 
 use std::io::{IsTerminal, Write};
 
@@ -37,9 +39,11 @@ pub(super) type CommandResult = Result<Exit, Failure>;
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) config: Config,
+    /// The flags that all commands share.
     pub(super) global: Global,
     pub(super) endpoints: Vec<String>,
     pub(super) write_out: Option<WriteOut>,
+    /// How the program was invoked: from a shell, at its own prompt, or as `etcdctl`.
     pub(super) caller: Caller,
 }
 
@@ -61,6 +65,7 @@ impl Session {
         HintCommandBuilder::new(&self.global, self.caller)
     }
 
+    /// Prints the command that reverses the write with this header.
     pub(super) async fn offer_undo(
         &self,
         header: Option<&ResponseHeader>,
@@ -134,6 +139,7 @@ impl Session {
         self.check_value_format(args, extra)?;
 
         let response = self.read_range(range, extra).await?;
+        // A second argument may be a typing error, so point out that it ends a range.
         note_range(&range.key, range.range_end.as_ref());
         let view = RangeView {
             keys_only: range.keys_only,
@@ -244,7 +250,8 @@ impl Session {
             deletes_all_keys(&script.request.success) || deletes_all_keys(&script.request.failure);
         let should_warn_all_keys = may_delete_all && self.caller != Caller::Etcdctl;
         if should_warn_all_keys {
-            all_keys::warn_of_deletion(None);
+            let key_count = None;
+            all_keys::warn_of_deletion(key_count);
             pause_for_cancel().await;
         }
 

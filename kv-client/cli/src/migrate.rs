@@ -5,6 +5,10 @@
 //! write from a watch, each at its own revision. `--cutover` makes etcd reject writes, copies the
 //! last ones, and only then lets the new cluster accept any. So there is never a moment at which
 //! both do.
+//!
+//! A standby rejects the writes of clients until it is promoted, and `Standby` is its status.
+//! `Parts` batches records into whole revisions, and `Copied` is one batch of data for the standby.
+//! `Plain` escapes control characters in messages.
 
 mod source;
 
@@ -89,7 +93,8 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> CommandResult {
             migration.copy_leases().await?;
             migration.copy_users().await?;
         } else {
-            migration.follow(None).await?;
+            let target_revision = None;
+            migration.follow(target_revision).await?;
         }
         Ok::<_, Failure>(migration)
     };

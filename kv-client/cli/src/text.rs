@@ -58,7 +58,8 @@ fn text_or_base64(bytes: &[u8], needs_encoding: impl Fn(char) -> bool) -> Cow<'_
     }
 }
 
-/// A report whose texts are all [`plain`]. Most of them can contain the name of a member.
+/// Escapes the control characters in all texts of a status report, with [`plain`]. Most of them can
+/// contain the name of a member.
 pub(crate) fn escape_report(cluster: &Cluster) -> Cluster {
     fn escape(value: &mut Value) {
         match value {

@@ -9,6 +9,11 @@
 //!   outdated, or its network incomplete. If its address is new, it neither campaigns nor leaves
 //!   until one of them has done so. Nobody asks for its vote at an unlisted address.
 //! - The leader asks before it changes a member's name or addresses, see [`super::membership`].
+//!
+//! A node describes itself in its response to the `hello` call: `seen` has its IDs, name and
+//! addresses, and `instance` is a random number that differs for each process. The lineage is the
+//! random ID of a cluster's history of writes. `RequestWithLog` adds a summary of the sender's log,
+//! so that a member with another history refuses the request.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

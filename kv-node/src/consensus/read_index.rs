@@ -9,6 +9,10 @@
 //! For example: a client writes `x = 1` through node A and then reads `x` on node B. B asks the
 //! leader for its commit index, say 57, waits until it has applied entry 57, and then reads its own
 //! store. The write was acknowledged before the read began, so its entry is at or before 57.
+//!
+//! A term ack is a follower's statement that it has voted in no later term. It replaces the
+//! response to a heartbeat, for requests that arrived before it was created. `test_only_bug!` marks
+//! a deliberate bug that tests can enable to prove that they detect it.
 
 use std::{
     sync::{
@@ -75,6 +79,7 @@ type Waiter = oneshot::Sender<Result<u64, ReadBarrierError>>;
 pub(crate) struct ReadIndex {
     raft: Raft,
     term_acks: TermAckSource,
+    /// Tracks whether recent requests on this node need the latest commit index.
     commit_interest: CommitInterest,
     leadership: Leadership,
     queue: mpsc::Sender<Waiter>,
@@ -443,10 +448,12 @@ impl ReadIndexWorker {
                     term_ack.attach(&mut request);
                 }
 
+                // Track the call, so that this node notices a leader that does not answer.
                 let pending = self.leadership.serving().start_call();
+                let grace = Duration::ZERO;
                 let result = tokio::select! {
                     result = client.read_index(request) => result,
-                    () = self.leadership.wait_until_replaced(id, Duration::ZERO) => return Err(ReadBarrierError::NoLeader),
+                    () = self.leadership.wait_until_replaced(id, grace) => return Err(ReadBarrierError::NoLeader),
                 };
 
                 let response = result.map_err(|_| ReadBarrierError::NoLeader)?;
@@ -458,7 +465,7 @@ impl ReadIndexWorker {
     }
 }
 
-/// A planted mistake: the read index of a node that does not ask the others whether it still leads.
+/// A deliberate bug: the read index of a node that does not ask the others whether it still leads.
 #[cfg(feature = "planted")]
 fn unconfirmed_index(raft: &Raft) -> u64 {
     let applied = raft.metrics().borrow_watched().last_applied;

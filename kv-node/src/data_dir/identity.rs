@@ -1,5 +1,8 @@
 //! The identity of a node. It is created at the first start, stored in `<data-dir>/identity.json`,
 //! and never used again after the directory is wiped.
+//!
+//! `incidents` records file errors for the node's status, because they can be the first sign of a
+//! failing disk.
 
 mod files;
 mod sealed;
@@ -79,9 +82,9 @@ pub struct Identity {
     pub joining: bool,
     /// The cluster that this node belongs to, once that is decided.
     pub cluster_id: Option<u64>,
-    /// The ballot that this node agrees to.
+    /// The proposal for a new cluster, with its ID and first voters, that this node agrees to.
     pub ballot: Option<Ballot>,
-    /// The lowest author of a ballot it has ever agreed to, see
+    /// The lowest node ID among the authors of the ballots that it has ever agreed to, see
     /// [`crate::cluster::bootstrap::agree`].
     #[serde(default)]
     pub floor: Option<u64>,
@@ -92,11 +95,12 @@ pub struct Identity {
     /// field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_start: Option<LastStart>,
-    /// See `data_dir::allowance`. Earlier releases do not have this field.
+    /// The discount on the quota for a store that was filled before memory counted towards it, see
+    /// `data_dir::allowance`. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) quota_allowance: Option<u64>,
-    /// The lineage ID and the terms of the log, see `consensus::raft::term_history`. Earlier
-    /// releases do not have this field.
+    /// The ID of the cluster's history and the terms of the log, see
+    /// `consensus::raft::term_history`. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) terms: Option<LogSummary>,
     /// The peer URLs of nodes with another history that are not among `members`, see
@@ -117,8 +121,8 @@ pub struct Identity {
     /// discard it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_be_last_copy: bool,
-    /// The voters of the side of a fork to which this node has yielded, see
-    /// `consensus::raft::forks`.
+    /// If members have committed conflicting logs: the voters of the side to which this node has
+    /// yielded, see `consensus::raft::forks`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) outvoted_by: BTreeSet<u64>,
 }
@@ -500,11 +504,13 @@ fn remove_log_files(log: &Path) -> io::Result<()> {
 /// readable.
 fn make_private(path: &Path) {
     let path_shown = path.display();
-    match private::shut(path, |name| {
+    // `shut` removes other users' access to the selected entries.
+    let was_accessible = private::shut(path, |name| {
         EXPECTED_PREFIXES
             .iter()
             .any(|prefix| name.starts_with(prefix))
-    }) {
+    });
+    match was_accessible {
         Ok(false) => {}
         Ok(true) => {
             tracing::info!(

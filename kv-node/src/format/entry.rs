@@ -1,4 +1,7 @@
 //! Log entries, as stored on disk and as sent to followers.
+//!
+//! A type whose name ends in `Form` is the serialized form of a value, and `WireForm` converts
+//! between the two.
 
 use std::io;
 
@@ -57,9 +60,9 @@ pub fn is_membership(entry: &kv_wal::Entry) -> bool {
 /// earlier releases ignore them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TermStart {
-    /// See [`super::types::TermRecord::id`].
+    /// A random ID that the leader has chosen for its term.
     pub id: u64,
-    /// See [`super::types::LogSummary::lineage`].
+    /// The random ID of the cluster's history of writes. A restore starts a new history.
     pub lineage: u64,
 }
 
@@ -130,7 +133,8 @@ pub(crate) fn from_wal(mut entry: kv_wal::Entry) -> io::Result<Entry> {
     })
 }
 
-/// An entry as sent to a follower. `C` holds the bytes of a command.
+/// An entry as sent to a follower. `M` is the form of a member, and `C` holds the bytes of a
+/// command.
 #[derive(Serialize, Deserialize)]
 pub(super) struct EntryForm<M, C = Bytes> {
     log_id: LogIdV1,

@@ -6,6 +6,7 @@ use super::{Event, Feed, Notification};
 
 /// Watches the keys of a range until it is dropped.
 pub struct Subscription {
+    /// The stream of notifications, which has only this watch.
     feed: Feed,
 }
 

@@ -1,4 +1,7 @@
 //! Data and messages of other releases.
+//!
+//! Control calls are the requests between members that are not part of Raft. One of them is
+//! `hello`, in whose response a node describes itself under `seen`.
 
 use std::sync::{
     Arc, Mutex,
@@ -135,7 +138,8 @@ async fn control_calls_work_with_release_0_1_0() {
         .clone()
         .fallback(async || Status::failed_precondition("the node is starting").into_http::<Body>());
 
-    let client = ControlClient::new(Arc::new(dial), None);
+    let tls = None;
+    let client = ControlClient::new(Arc::new(dial), tls);
     for router in [running, starting] {
         let server = serve_legacy_peer(&machines[1].peer_address, router).await;
         let response = client
@@ -163,28 +167,27 @@ async fn leader_rejects_unknown_command() {
         peer_urls: vec![format!("http://{}", machine.peer_address)],
         ..Member::default()
     };
-    let network = Network::new(
-        identity.cluster_id,
-        identity.member_id,
-        Arc::new(dial),
-        None,
-    );
+    let tls = None;
+    let network = Network::new(identity.cluster_id, identity.member_id, Arc::new(dial), tls);
     let mut leader = network
         .forwarding_client(identity.member_id, &member)
         .unwrap();
 
     // A frame with a valid checksum, whose body is not a known command.
     let body = [99];
-    let frame = [&[1], &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
+    let version = 1;
+    let frame = [&[version], &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     let forwarded = ProposeRequest {
         commands: vec![frame.into()],
     };
 
     let response = leader.propose(forwarded).await.unwrap().into_inner();
+    // An `Attempt` is the leader's result for one forwarded command.
     let attempt = decode(&response.outcomes[0]).unwrap();
     let Attempt::Failed(error @ ProposeError::NotUnderstood) = attempt else {
         panic!("{attempt:?}");
     };
+    // `row` looks the error up in the table of status codes and messages.
     assert_eq!(
         ApiError::from(error).row().message,
         "quorate: the leader runs an older release, which cannot read this request: upgrade all nodes"

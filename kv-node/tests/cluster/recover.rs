@@ -1,6 +1,9 @@
 //! Recovering a cluster that lost its quorum for good.
+//!
+//! `recover` creates a new cluster from the surviving data directories. A member of the old cluster
+//! that contacts the new one is fenced: it stops, and refuses to start again.
 
-use kv_node::recover::{Args, run};
+use kv_node::recover::{Args, run as run_recover};
 
 use super::*;
 
@@ -17,7 +20,7 @@ fn recover_args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -
 }
 
 fn recover_error(args: &Args) -> String {
-    with_causes(&run(args).unwrap_err())
+    with_causes(&run_recover(args).unwrap_err())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,9 +67,9 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
         "{not_empty_error}"
     );
 
-    run(&recover_args(&survivors, &lost, None)).unwrap();
+    run_recover(&recover_args(&survivors, &lost, None)).unwrap();
     assert!(!new_machine.dir.exists(), "created without --into");
-    run(&recover_args(&survivors, &lost, Some(&new_machine))).unwrap();
+    run_recover(&recover_args(&survivors, &lost, Some(&new_machine))).unwrap();
 
     // The new member starts with the flags of the survivor, even on another machine.
     let start_new = || start(new_machine.config("n1", static_bootstrap(&machines)));
@@ -114,7 +117,7 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     // A return to the fenced data, at the address of a member of the successor, fences that in
     // turn.
     std::fs::rename(&new_machine.dir, root.path().join("aside")).unwrap();
-    run(&recover_args(
+    run_recover(&recover_args(
         &[&machines[3]],
         &["n0", "n1", "n2", "n4"],
         Some(&new_machine),
@@ -162,7 +165,7 @@ async fn recovery_keeps_unacknowledged_log_entries() {
         .map(|i| format!("n{i}"))
         .collect();
     let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
-    run(&recover_args(
+    run_recover(&recover_args(
         &[&machines[leader]],
         &lost,
         Some(&new_machine),

@@ -1,5 +1,6 @@
 //! A follower that asks for a read index confirms the leader itself, but only if the two are a
-//! quorum.
+//! quorum. It does so with a term ack: a statement in its request that it has voted in no later
+//! term.
 //!
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/term_acks.rs`.
 

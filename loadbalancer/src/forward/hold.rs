@@ -2,6 +2,9 @@
 //!
 //! Behind a TCP proxy, those clients would wait for a connection. Their connection to the balancer
 //! stays open during an outage, so their calls have to wait instead.
+//!
+//! To hold a call is to keep it waiting instead of failing it. `HoldPolicy::hold` is the longest
+//! wait, which depends on the call's method and headers.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Decides what the outcome of an attempt says about the health of its backend.
+//!
+//! `Attempt` has the request that is being forwarded: its head in `parts`, and its body in
+//! `replay`. `Backend::record_failure` counts against a backend's health, whereas
+//! `Backend::count_error` only updates its statistics.
 
 use std::fmt::Display;
 
@@ -70,7 +74,8 @@ pub(super) fn record_failure(
         | UpstreamError::Reset(Reason::INTERNAL_ERROR) => {
             record_request_failure(pool, backend, attempt, failure);
         }
-        // The first two happen to healthy backends too, and a frozen one is down already.
+        // Healthy backends also close idle connections (`Stale`) and reset streams. A frozen one
+        // has stopped answering its health checks, so it is down already.
         UpstreamError::Stale(_) | UpstreamError::Reset(_) | UpstreamError::Frozen => {
             backend.count_error()
         }
@@ -84,7 +89,9 @@ fn record_request_failure(
     attempt: &Attempt<'_>,
     cause: &dyn Display,
 ) {
-    if pool.failing_paths.insert(&attempt.parts) {
+    // A path that fails on every backend counts only once.
+    let has_path_worked_before = pool.failing_paths.insert(&attempt.parts);
+    if has_path_worked_before {
         backend.record_failure(FailureKind::Request, cause);
     } else {
         backend.count_error();

@@ -166,6 +166,8 @@ impl Http2Pool {
     /// A pool without connections yet.
     #[must_use]
     pub(crate) fn new(dialer: Dialer, limits: &Limits) -> Self {
+        // In an HTTP/2 pool, `Protocol::Http` means a storage node, which gets its gRPC calls here.
+        // `Protocol::Http2` is a web server.
         let pings = match dialer.protocol {
             Protocol::Http => NODE_PINGS,
             Protocol::Http2 | Protocol::Grpc => SERVICE_PINGS,
@@ -240,7 +242,8 @@ impl Http2Pool {
         let connected = Box::pin(self.connect()).await;
         let mut pooled =
             connected.inspect_err(|error| *last_failure = Some((*error, Instant::now())))?;
-        let connection = pooled.reserve_stream(false);
+        let may_close_idle = false;
+        let connection = pooled.reserve_stream(may_close_idle);
         self.open_connections.lock().push(pooled);
         Ok(connection)
     }
@@ -251,9 +254,10 @@ impl Http2Pool {
         let newest = connections
             .last_mut()
             .filter(|newest| newest.opened_at > time && newest.has_capacity())?;
+        let may_close_idle = false;
         newest
             .accepts_requests()
-            .then(|| newest.reserve_stream(false))
+            .then(|| newest.reserve_stream(may_close_idle))
     }
 
     /// The connection with the fewest streams. `None` if a new one is better.
@@ -282,6 +286,7 @@ impl Http2Pool {
 
     async fn connect(&self) -> Result<PooledConnection, ConnectError> {
         let limit = self.limits.connect_timeout;
+        // `heard` wraps the stream, so that `first_read` resolves when its first bytes arrive.
         let (stream, first_read) = heard(self.dialer.connect(Alpn::Http2, limit).await?);
         let state = Arc::<ConnectionState>::default();
         let reader_state = Arc::clone(&state);

@@ -1,4 +1,8 @@
 //! TLS for connections to backends and from clients.
+//!
+//! `Authority` is a test CA. `Wanted` describes a certificate to issue, by default one for
+//! localhost, and a `Pair` has the files of the certificate and its key. A seed is a host and port
+//! from which the balancer discovers backends.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,6 +19,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::{Fixture, TIMEOUT, TestBackend, full_body, get_request, test_config};
 
+/// The port of a seed whose URL has none.
+const DEFAULT_PORT: u16 = 1;
+/// The names of flags in error messages.
 const FLAGS: Flags = Flags {
     cert: "--cert",
     key: "--key",
@@ -96,7 +103,7 @@ async fn certificates_of_backends_must_match_their_names() {
     let mut config = test_config();
     config.backend_tls = Some(client_tls(&ca, Some(balancer)));
     for pool in [&mut config.nodes, &mut config.web].into_iter().flatten() {
-        pool.seeds = vec![Seed::parse("https://nodes", 1).unwrap()];
+        pool.seeds = vec![Seed::parse("https://nodes", DEFAULT_PORT).unwrap()];
     }
     let fixture = Fixture::start(config).await;
     fixture.resolver.set("nodes", [good, other]);
@@ -205,7 +212,7 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
     config.backend_tls = Some(client_tls(&ca, None));
     let web = config.web.as_mut().unwrap();
     let url = format!("https://{}", start_tls_proxy(&backend, tls.clone()).await);
-    web.seeds = vec![Seed::parse(&url, 1).unwrap()];
+    web.seeds = vec![Seed::parse(&url, DEFAULT_PORT).unwrap()];
     web.tls = Some(tls);
     let fixture = Fixture::start(config).await;
     fixture.wait_until_usable(Kind::Web, 1).await;
@@ -253,7 +260,8 @@ fn a_backend_certificate_must_not_name_a_user() {
         ..Default::default()
     };
 
-    let error = args.backends(&[], &[]).unwrap_err().to_string();
+    let no_seeds = [];
+    let error = args.backends(&no_seeds, &no_seeds).unwrap_err().to_string();
     assert!(
         error.starts_with("--backend-cert ") && error.contains("the common name \"root\""),
         "{error}"

@@ -1,4 +1,7 @@
 //! Clients that watch. If a watch breaks, it resumes on another node.
+//!
+//! Each watch is recorded in the history that the checkers verify after the run. `wire` converts
+//! between their types and those of etcd's API.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -10,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{
     Answer, Event, Keys, Outcome, Record, Reply, Request, WatchEnd, WatchResponse,
 };
-use quorate_checkers::wire::{key_value, span};
+use quorate_checkers::wire;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
@@ -102,7 +105,7 @@ impl Watcher {
     async fn open(&mut self, node: Host) -> Result<(Streaming<pb::WatchResponse>, u64), Status> {
         let host = FIRST_CLIENT_HOST + self.client.number as usize;
         let mut watches = WatchClient::new(self.client.net.client(host, node));
-        let (key, range_end) = span(&self.keys);
+        let (key, range_end) = wire::span(&self.keys);
         let create = pb::WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -197,8 +200,8 @@ impl Watcher {
 
 fn convert_event(event: mvccpb::Event) -> Event {
     let is_delete = event.r#type() == mvccpb::event::EventType::Delete;
-    let kv = key_value(event.kv.unwrap_or_default());
-    let prev = event.prev_kv.map(key_value);
+    let kv = wire::key_value(event.kv.unwrap_or_default());
+    let prev = event.prev_kv.map(wire::key_value);
 
     if is_delete {
         Event::Delete {

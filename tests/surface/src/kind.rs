@@ -1,4 +1,7 @@
 //! The files of a listing.
+//!
+//! A listing records the public surface of a release: everything that users can rely on, one item
+//! per line. Tests compare it with the current code.
 
 /// A part of the public surface, which has its own file in a listing.
 #[derive(Debug, Clone, Copy)]

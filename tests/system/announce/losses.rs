@@ -1,4 +1,8 @@
 //! What happens if the store loses an announcement, is down, or refuses it.
+//!
+//! An announcement is a leased key that tells balancers the address of one instance of a service.
+//! `fixture.announce` runs `quorate announce` with extra arguments, and returns the process and the
+//! port that `$port` stands for.
 
 use kv_process::child::Signal;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
@@ -6,6 +10,8 @@ use kv_proto::mvccpb::KeyValue;
 use quorate_harness::{DEADLINE, eventually, free_ports};
 
 use super::rig::{AnnounceFixture, get, is_listening, url, wait_for_exit_code};
+
+const NODE_COUNT: usize = 1;
 
 /// Waits until the key has been written again.
 async fn wait_for_reannouncement(fixture: &AnnounceFixture, lost: &KeyValue) -> KeyValue {
@@ -22,7 +28,7 @@ async fn wait_for_reannouncement(fixture: &AnnounceFixture, lost: &KeyValue) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_server_is_announced_again_after_every_loss() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -52,7 +58,7 @@ async fn a_running_server_is_announced_again_after_every_loss() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
-    let Some(mut fixture) = AnnounceFixture::start(1).await else {
+    let Some(mut fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -104,7 +110,7 @@ async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_announcement_fails_without_logging_the_password() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -145,5 +151,7 @@ async fn rejected_announcement_fails_without_logging_the_password() {
         .run_script("quorate user revoke-role app app --user root:secret")
         .await;
     app.until_logged("cannot announce this instance yet").await;
-    assert!(app.log().contains("permission denied") && app.check());
+    assert!(app.log().contains("permission denied"));
+    let is_running = app.check();
+    assert!(is_running);
 }

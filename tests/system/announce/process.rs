@@ -1,5 +1,9 @@
 //! The lifecycle of `quorate announce` and its child. Signals go to the process group, as those
 //! from a terminal do.
+//!
+//! An announcement is a leased key that tells balancers the address of one instance of a service.
+//! `fixture.announce` runs `quorate announce` with extra arguments, and returns the process and the
+//! port that `$port` stands for.
 
 use std::time::Duration;
 
@@ -8,12 +12,14 @@ use quorate_harness::{DEADLINE, eventually};
 
 use super::rig::{AnnounceFixture, get, is_listening, wait_for_all_instances, wait_for_exit_code};
 
+const NODE_COUNT: usize = 1;
+
 /// A script that does not pass signals on to its server.
 const WRAPPED_SERVER: &str = r#"-- sh -c "echo \$\$ >wrapper; python -m server $port; exit 1""#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_finish_before_the_command_gets_the_signal() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -45,7 +51,7 @@ async fn requests_finish_before_the_command_gets_the_signal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_ends_on_timeout_or_second_signal() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -70,7 +76,7 @@ async fn drain_ends_on_timeout_or_second_signal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_is_released_after_stop_crash_and_kill() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -100,7 +106,7 @@ async fn port_is_released_after_stop_crash_and_kill() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_is_announced_only_once_it_is_healthy() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -114,7 +120,7 @@ async fn a_command_is_announced_only_once_it_is_healthy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child_command_inherits_stdio_arguments_and_ignored_signals() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 
@@ -138,7 +144,7 @@ async fn child_command_inherits_stdio_arguments_and_ignored_signals() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_path_of_another_service_causes_a_warning() {
-    let Some(fixture) = AnnounceFixture::start(1).await else {
+    let Some(fixture) = AnnounceFixture::start(NODE_COUNT).await else {
         return;
     };
 

@@ -44,7 +44,8 @@ pub(super) fn http_client() -> reqwest::Client {
         .unwrap()
 }
 
-/// Logs in as the console does.
+/// Logs in as the web console does. The scope `diagnosis` needs no leader, and its token can only
+/// read the cluster's status.
 async fn diagnosis_token(url: &str) -> String {
     let request = http_client()
         .post(format!("{url}/v3/auth/authenticate"))
@@ -121,7 +122,9 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
 
 #[tokio::test]
 async fn a_user_sees_what_a_forming_cluster_waits_for() {
-    let mut cluster = Launcher::new(3).joining(3).prepare();
+    let initial_size = 3;
+    let mut cluster = Launcher::new(initial_size).joining(initial_size).prepare();
+    // Start only one of the nodes that the cluster needs to form.
     cluster.nodes[0].start_again();
     let url = &cluster.urls()[0];
 
@@ -251,7 +254,8 @@ async fn the_console_and_status_work_through_a_balancer_without_a_leader() {
     let balancer = system.kv_address();
     wait_for_output(&balancer, "status --user root:secret", "[no-leader]").await;
 
-    let browser = quorate_browser::Browser::open(1280, true).await;
+    let (window_width, has_scripts) = (1280, true);
+    let browser = quorate_browser::Browser::open(window_width, has_scripts).await;
     browser.go(&format!("http://{balancer}/console/")).await;
     for (field, text) in [("name", "root"), ("password", "secret")] {
         let input = format!("//dialog//input[@name='{field}']");

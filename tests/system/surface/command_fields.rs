@@ -3,9 +3,12 @@
 //!
 //! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field
 //! a value.
+//!
+//! `quorate_surface::check` compares the collected fields with the checked-in listing of released
+//! and added fields, so that none disappears unnoticed.
 
 use quorate_harness::DEADLINE;
-use quorate_surface::{Entries, Kind, check};
+use quorate_surface::{Entries, Kind};
 use serde_json::{Value, json};
 
 use super::fields;
@@ -171,7 +174,7 @@ impl FieldCollector {
             .await;
     }
 
-    /// Ends the node.
+    /// Stops the node, and runs `salvage`, which creates a backup from its data directory.
     async fn salvage(&mut self) {
         self.node.server.process.terminate(DEADLINE).await;
         let invocation = self.node.client("salvage data --to salvaged.db -w json");
@@ -227,5 +230,5 @@ async fn command_fields_match_the_listing() {
     collector.query_unusual_endpoints().await;
     collector.salvage().await;
 
-    check(Kind::CommandFields, &collector.entries).unwrap();
+    quorate_surface::check(Kind::CommandFields, &collector.entries).unwrap();
 }

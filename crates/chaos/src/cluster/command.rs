@@ -1,4 +1,7 @@
 //! Runs system tools.
+//!
+//! A failure is a `HarnessError`: it says nothing about the cluster's guarantees, so it leaves the
+//! verdict of the run undecided.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -47,7 +50,14 @@ mod tests {
     #[test]
     fn failing_tool_is_undecided_instead_of_a_violation() {
         let verdict = |outcome: anyhow::Result<()>| {
-            check_from_result("", 1, "", outcome.context("cannot stop n1")).verdict
+            let (description, checked_count, unit) = ("", 1, "");
+            check_from_result(
+                description,
+                checked_count,
+                unit,
+                outcome.context("cannot stop n1"),
+            )
+            .verdict
         };
 
         for tool in ["false", "/no/such/tool"] {

@@ -21,6 +21,8 @@ pub(super) struct CommandLine<'a> {
 }
 
 impl<'a> CommandLine<'a> {
+    /// `is_setting` selects the flags whose values are cleaned, that is, rewritten to the form that
+    /// their parser expects. `warn` is told about values that look like mistakes.
     pub(super) fn parse(
         mut command: &'a Command,
         arguments: &[OsString],

@@ -129,6 +129,7 @@ pub(super) enum SyntaxError {
 pub(super) struct TimeParts<'a> {
     pub(super) day: DaySpec,
     pub(super) time: Option<Time>,
+    /// The amount of time that the text adds to its date and time.
     pub(super) shift: TimeShift,
     pub(super) zone: Option<&'a str>,
     /// What follows the zone to describe it, as in `+0100 CET` or
@@ -186,10 +187,11 @@ fn take_time_without_colon(words: &mut Vec<&str>) -> Option<Time> {
     };
     date.parse::<Date>().ok()?;
 
+    let meridiem_hour = None;
     let time = match digits.len() {
-        2 => parse_time_of_day(&format!("{digits}:00"), None)?,
+        2 => parse_time_of_day(&format!("{digits}:00"), meridiem_hour)?,
         4 if is_number(digits) => {
-            parse_time_of_day(&format!("{}:{}", &digits[..2], &digits[2..]), None)?
+            parse_time_of_day(&format!("{}:{}", &digits[..2], &digits[2..]), meridiem_hour)?
         }
         _ => return None,
     };

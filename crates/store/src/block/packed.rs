@@ -9,6 +9,11 @@
 //!
 //! Dictionaries are numbered in the order of the snapshot. Each precedes the first frame that needs
 //! it.
+//!
+//! A block is a stored run of records, in the order of their revisions. It consists of frames, each
+//! of which is compressed separately, optionally with a shared compression dictionary. The `put_`
+//! functions append to a buffer, and the `take_` functions decode from the front of one. Both
+//! encode revisions relative to a base, which is always zero (`Revision::default()`) here.
 
 use bytes::Bytes;
 use kv_core::Revision;

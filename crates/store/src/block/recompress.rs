@@ -1,4 +1,9 @@
 //! Moves the frames of a block to another dictionary.
+//!
+//! A block is a stored run of records, in the order of their revisions. It consists of frames, each
+//! of which is compressed separately, optionally with a shared compression dictionary. A dictionary
+//! is retiring while it is being replaced, and its successor is trained on a sample of the frames.
+//! A `BlockDraft` is a block that has not been written yet.
 
 use super::{Block, BlockDraft};
 use crate::{

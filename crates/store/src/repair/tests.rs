@@ -1,3 +1,7 @@
+//! Repairs of a damaged store with the records of its peers. A piece is any entry of the storage
+//! engine, and a block is a piece with records. A sweep removes compacted records. A member is
+//! unloaded if damage keeps it from building its key index.
+
 use std::ops::Bound;
 
 use kv_core::{Caller, Compact, DeleteRange, LeaseGrant, Put, Range};
@@ -22,6 +26,7 @@ struct TestMember {
 fn options() -> Options {
     Options {
         cache_bytes: 1,
+        // The store writes on the calling thread, instead of its own.
         drive: Drive::Caller,
         ..Options::default()
     }
@@ -31,13 +36,23 @@ fn key(number: usize) -> Bytes {
     format!("key{number:02}").into()
 }
 
-fn put(number: usize, prev_kv: bool) -> Command {
+fn put(number: usize) -> Command {
+    Command::Put(put_request(number))
+}
+
+fn put_with_prev_kv(number: usize) -> Command {
     Command::Put(Put {
+        prev_kv: true,
+        ..put_request(number)
+    })
+}
+
+fn put_request(number: usize) -> Put {
+    Put {
         key: key(number),
         value: format!("value {number}").into(),
-        prev_kv,
         ..Put::default()
-    })
+    }
 }
 
 fn delete(number: usize) -> Command {
@@ -56,7 +71,7 @@ impl TestMember {
     /// Key `n` is at revision `n + 2`.
     fn populated(keys_per_block: usize) -> TestMember {
         let member = TestMember::open(SimDir::new());
-        let puts: Vec<_> = (0..KEYS).map(|number| put(number, false)).collect();
+        let puts: Vec<_> = (0..KEYS).map(|number| put(number)).collect();
         for block in puts.chunks(keys_per_block) {
             member.apply(block).unwrap();
         }
@@ -64,15 +79,22 @@ impl TestMember {
     }
 
     fn crash_and_reopen(self) -> TestMember {
-        self.dir.crash(0);
+        let unsynced_batches_kept = 0;
+        self.dir.crash(unsynced_batches_kept);
         TestMember::open(self.dir)
     }
 
     fn apply(&self, commands: &[Command]) -> Result<(), StoreFault> {
         let first = self.store.applied().map_or(1, |point| point.index + 1);
-        let commands = commands
-            .iter()
-            .map(|command| Some(command.clone().sent(Caller::Anonymous, 1, String::new())));
+        let unix_ms = 1;
+        // `sent` attaches the caller, time and client address to a command.
+        let commands = commands.iter().map(|command| {
+            Some(
+                command
+                    .clone()
+                    .sent(Caller::Anonymous, unix_ms, String::new()),
+            )
+        });
         let entries: Vec<_> = (first..).zip(commands).collect();
 
         self.store.apply(&entries, Bytes::new())?;
@@ -113,14 +135,17 @@ impl TestMember {
 
     fn scan_for_damage(&self) {
         let mut scrub = Scrub::default();
-        while scan_for_damage(&self.store, &mut scrub, 1000).unwrap() {}
+        let bytes_max = 1000;
+        while scan_for_damage(&self.store, &mut scrub, bytes_max).unwrap() {}
     }
 
     fn repair_from(&self, peers: &[&TestMember]) -> RepairProgress {
         self.scan_for_damage();
 
+        // The first repair step finds out what is missing, and the second one fills it in.
         let progress = step(&self.store, Revision::default(), &RepairRecords::default()).unwrap();
-        let peer_records = fetch_from_peers(peers, &progress.missing_spans, true);
+        let with_values = true;
+        let peer_records = fetch_from_peers(peers, &progress.missing_spans, with_values);
         step(&self.store, Revision::default(), &peer_records).unwrap()
     }
 
@@ -128,13 +153,14 @@ impl TestMember {
         let load = |peer_records: &RepairRecords| {
             load(&self.store, "simulated".as_ref(), peer_records).unwrap()
         };
+        let with_values = false;
         match load(&RepairRecords::default()) {
-            LoadOutcome::NeedsRecords(gaps) => load(&fetch_from_peers(peers, &gaps, false)),
+            LoadOutcome::NeedsRecords(gaps) => load(&fetch_from_peers(peers, &gaps, with_values)),
             LoadOutcome::Loaded => panic!("it needs no help"),
         }
     }
 
-    /// Reopens a copy with and without its saved index, which checks all tallies, and compares it.
+    /// Reopens a copy with and without its saved index, which checks all totals, and compares it.
     fn assert_equals(&self, reference: &TestMember) {
         self.scan_for_damage();
         assert_eq!(self.store.damage(), None);
@@ -153,6 +179,7 @@ impl TestMember {
                     .chunks(1000)
                     .all(|chunk| chunk.is_ok())
             );
+            // Makes the next open read and verify everything, instead of using the saved index.
             store.distrust();
         }
     }
@@ -189,7 +216,7 @@ fn block_is_rebuilt_from_partial_copies_on_several_peers() {
 fn record_that_contradicts_the_index_is_rejected() {
     let local = TestMember::populated(1);
     let diverged = TestMember::open(SimDir::new());
-    diverged.apply(&[put(7, false)]).unwrap();
+    diverged.apply(&[put(7)]).unwrap();
     local.flip_bit_in_block(0);
 
     assert_eq!(local.repair_from(&[&diverged]).missing_keys, [key(0)]);
@@ -198,7 +225,7 @@ fn record_that_contradicts_the_index_is_rejected() {
 #[test]
 fn an_entry_that_needs_a_damaged_value_is_applied_after_the_repair() {
     let [local, peer] = [5, 7].map(TestMember::populated);
-    let commands = [put(20, false), put(0, true)];
+    let commands = [put(20), put_with_prev_kv(0)];
     local.flip_bit_in_block(0);
     assert!(matches!(
         local.apply(&commands),
@@ -222,7 +249,7 @@ fn without_peers_the_store_opens_and_a_compaction_removes_the_damage() {
     assert!(!local.can_read_key(39) && local.can_read_key(37));
 
     for member in [&local, &reference] {
-        member.apply(&[delete(38), put(39, false)]).unwrap();
+        member.apply(&[delete(38), put(39)]).unwrap();
         member.compact();
         member.sweep();
     }
@@ -236,7 +263,7 @@ fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
     let [local, reference] = [5, 5].map(TestMember::populated);
     local.flip_bit_in_block(0);
     for member in [&local, &reference] {
-        member.apply(&[delete(0), put(39, false)]).unwrap();
+        member.apply(&[delete(0), put(39)]).unwrap();
         member.compact();
         member.sweep();
     }
@@ -298,7 +325,7 @@ fn unloaded_members_load_with_records_from_each_other() {
     });
     let [a, b, c] = &members;
 
-    assert!(a.apply(&[put(0, false)]).is_err());
+    assert!(a.apply(&[put(0)]).is_err());
     assert_ne!(
         a.load_from(&[b]),
         LoadOutcome::Loaded,
@@ -316,7 +343,7 @@ fn unloaded_members_load_with_records_from_each_other() {
 fn unloaded_member_loads_from_a_peer_that_has_swept_less() {
     let [local, peer] = [KEYS, 3].map(TestMember::populated);
     for member in [&local, &peer] {
-        member.apply(&[put(1, false), put(2, false)]).unwrap();
+        member.apply(&[put(1), put(2)]).unwrap();
         member.compact();
     }
 
@@ -340,7 +367,7 @@ proptest! {
             let members = [&local, &peer];
             let both = members.iter().copied();
             match step {
-                0 => both.for_each(|member| member.apply(&[put(number, false), put(number / 2, false)]).unwrap()),
+                0 => both.for_each(|member| member.apply(&[put(number), put(number / 2)]).unwrap()),
                 1 => both.for_each(|member| member.apply(&[delete(number)]).unwrap()),
                 2 => both.for_each(TestMember::compact),
                 3 => local.sweep(),

@@ -1,4 +1,8 @@
 //! Saves the index, and what sweeps remove from it.
+//!
+//! The saved index is a copy of the in-memory key index in the storage engine, so that a start need
+//! not read all records. A sweep removes compacted records. `codec::seal` adds a version and a
+//! checksum to a value.
 
 use std::ops::Bound;
 
@@ -118,7 +122,9 @@ fn remove_index_keys(
     is_kept: impl Fn(&[u8]) -> bool,
 ) -> Result<(), EngineError> {
     let from = Key::IndexPart { copy: 0, part: 0 }.to_bytes();
+    // In the engine, the keys for the authors of revisions follow those of the saved index.
     let to = Key::FIRST_AUTHORS.to_bytes();
+    // Visits the keys without reading their values.
     engine.lengths(
         (Bound::Included(&from), Bound::Excluded(&to)),
         &mut |key, _| {
@@ -140,6 +146,7 @@ pub(crate) fn record_swept(dropped: &[Revision], meta: &MetaRecord, batch: &mut 
 
     if let Some(&first) = dropped.first() {
         let mut payload = Vec::with_capacity(2 * dropped.len());
+        // Each revision is encoded relative to the previous one. The first is in the key.
         for pair in dropped.windows(2) {
             put_revision(pair[0], pair[1], &mut payload);
         }

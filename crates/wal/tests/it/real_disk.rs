@@ -1,4 +1,6 @@
 //! The log in a real directory.
+//!
+//! A `Workload` sends the same random requests to a log and to a `Model` of its expected contents.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -7,6 +9,8 @@ use std::thread;
 use kv_wal::{Options, Position, RealDisk, Wal};
 
 use crate::support::{Model, Workload, callback_channel, entry, small_options};
+
+const TERM: u64 = 1;
 
 fn open(path: &std::path::Path, options: Options) -> (Wal, kv_wal::Recovery) {
     let disk = RealDisk::new(path).expect("a directory");
@@ -18,13 +22,15 @@ fn random_requests_survive_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new").join("wal");
     let mut model = Model::default();
+    let segment_bytes = 16 << 10;
     for restart in 0..6 {
-        let (wal, recovery) = open(&path, small_options(16 << 10));
+        let (wal, recovery) = open(&path, small_options(segment_bytes));
         assert_eq!(recovery.created, restart == 0);
         assert_eq!(recovery.torn, None);
         assert_eq!(recovery.entries, model.entries.len() as u64);
 
-        let mut workload = Workload::new(wal, model.clone(), restart);
+        let seed = restart;
+        let mut workload = Workload::new(wal, model.clone(), seed);
         assert_eq!(workload.check_recovered(&workload.wal), model);
 
         for _ in 0..100 {
@@ -54,7 +60,7 @@ fn a_log_of_full_size_is_written_read_and_purged() {
     for batch in 0..80u64 {
         let sender = sender.clone();
         let entries = (batch * 10..batch * 10 + 10)
-            .map(|i| entry(1, i, &vec![i as u8; 100_000]))
+            .map(|i| entry(TERM, i, &vec![i as u8; 100_000]))
             .collect();
         wal.append(entries, move |result| {
             sender.send(result).expect("the test waits")
@@ -66,7 +72,8 @@ fn a_log_of_full_size_is_written_read_and_purged() {
 
     assert_eq!(wal.stats().segments, 2);
     assert!(wal.stats().cached_bytes <= 1 << 20);
-    let old = wal.read(3..9, 350_000).unwrap();
+    let bytes_max = 350_000;
+    let old = wal.read(3..9, bytes_max).unwrap();
     assert_eq!(
         old.iter()
             .map(|e| (e.position.index, e.payload[99_999]))
@@ -75,7 +82,7 @@ fn a_log_of_full_size_is_written_read_and_purged() {
     );
 
     let (done, result) = callback_channel();
-    wal.purge(Position::new(1, 790), done);
+    wal.purge(Position::new(TERM, 790), done);
     result.recv().unwrap().unwrap();
     wal.close();
 

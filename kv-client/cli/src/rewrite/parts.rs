@@ -2,6 +2,8 @@
 //!
 //! A part writes only the keys that still differ. So it can be sent again after any failure, to any
 //! node, and running the command again continues the job.
+//!
+//! A job is an undo, a revert or an import. Its preview is a dry run.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -47,8 +49,9 @@ pub(super) async fn preview(client: &Client, job: &RewriteJob) -> Result<JobRepo
     let mut total = JobReport::default();
     let mut next_key = Some(Bytes::new());
     while let Some(start_key) = next_key {
-        // A preview leaves no mark, so any revision will do.
-        let part = job.part_request(1, &start_key, bytes)?;
+        // The base revision only labels written parts in the history, so any will do for a preview.
+        let base_revision = 1;
+        let part = job.part_request(base_revision, &start_key, bytes)?;
         let request = part
             .request
             .with_parameter("keys", total.remaining_list_capacity().to_string());
@@ -113,7 +116,7 @@ pub(super) async fn write(
     while let Some(start_key) = next_key {
         let part = job
             .part_request(base_revision, &start_key, PART_BYTES)
-            .map_err(|failure| partial_failure(session, failure, &total, false))?;
+            .map_err(|failure| partial_failure(session, failure, &total, PartOutcome::Known))?;
         let request = part.request.with_parameter("keys", "0");
         let sent_at = Instant::now();
         let report = send_part(
@@ -140,7 +143,7 @@ pub(super) async fn write(
                 session,
                 interruption_failure(),
                 &total,
-                false,
+                PartOutcome::Known,
             ));
         }
     }
@@ -176,7 +179,7 @@ async fn send_part(
             session,
             interruption_failure(),
             total,
-            true,
+            PartOutcome::Unknown,
         ));
     };
     match result {
@@ -186,7 +189,7 @@ async fn send_part(
                 session,
                 interruption_failure(),
                 total,
-                false,
+                PartOutcome::Known,
             ))
         }
         Ok(report) => {
@@ -195,7 +198,14 @@ async fn send_part(
             }
             Ok(report)
         }
-        Err(error) => Err(partial_failure(session, error.into(), total, was_unknown)),
+        Err(error) => {
+            let outcome = if was_unknown {
+                PartOutcome::Unknown
+            } else {
+                PartOutcome::Known
+            };
+            Err(partial_failure(session, error.into(), total, outcome))
+        }
     }
 }
 
@@ -264,14 +274,22 @@ fn interruption_failure() -> Failure {
     Failure::new(Exit::Other, "interrupted", "")
 }
 
+/// Whether the client knows if a part was written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PartOutcome {
+    Known,
+    Unknown,
+}
+
 /// The failure of a job that may be half done. The usual exit codes and hints would say that
 /// nothing was changed.
 fn partial_failure(
     session: &Session,
     cause: Failure,
     total: &JobReport,
-    is_unknown: bool,
+    last_part: PartOutcome,
 ) -> Failure {
+    let is_unknown = last_part == PartOutcome::Unknown;
     let progress_note = match (&total.revisions, is_unknown || total.unanswered > 0) {
         (None, false) if !cause.hint.is_empty() => return cause,
         (None, false) => "nothing was changed".to_owned(),

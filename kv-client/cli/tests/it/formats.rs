@@ -15,6 +15,10 @@ use crate::commands::{client_command, run_ok};
 use crate::process::run_to_completion;
 
 const FORMATS: [&str; 2] = ["fields", "protobuf"];
+/// An empty standard input.
+const NO_INPUT: &str = "";
+/// For a command that need not be undone before it runs again.
+const NO_UNDO: &[&str] = &[];
 
 fn etcdctl_command(etcd: &Etcd, args: &[&str]) -> Command {
     let mut command = Command::new(quorate_oracle::dir().join("etcdctl"));
@@ -55,7 +59,7 @@ async fn assert_same_normalized<T: PartialEq + std::fmt::Debug>(
 
 /// Asserts that both commands print the same.
 async fn assert_same_output(etcd: &Etcd, args: &[&str]) {
-    assert_same_normalized(etcd, args, &[], "", escape_bytes).await;
+    assert_same_normalized(etcd, args, NO_UNDO, NO_INPUT, escape_bytes).await;
 }
 
 fn escape_bytes(printed: &[u8]) -> String {
@@ -181,7 +185,7 @@ async fn reads_are_shown_as_by_etcdctl() {
         }),
     ] {
         let args = [args, &["-w", "fields"]].concat();
-        assert_same_normalized(&etcd, &args, &[], "", normalize).await;
+        assert_same_normalized(&etcd, &args, NO_UNDO, NO_INPUT, normalize).await;
     }
 }
 
@@ -207,13 +211,13 @@ async fn changes_of_accounts_are_shown_as_by_etcdctl() {
     for format in FORMATS {
         for (apply, undo) in pairs {
             let apply = [apply, &["-w", format]].concat();
-            assert_same_normalized(&etcd, &apply, undo, "", escape_bytes).await;
+            assert_same_normalized(&etcd, &apply, undo, NO_INPUT, escape_bytes).await;
         }
         let passwd = ["user", "passwd", "v", "--interactive=false", "-w", format];
-        assert_same_normalized(&etcd, &passwd, &[], "new\n", escape_bytes).await;
+        assert_same_normalized(&etcd, &passwd, NO_UNDO, "new\n", escape_bytes).await;
         for (apply, undo) in pairs.into_iter().rev() {
             let undo = [undo, &["-w", format]].concat();
-            assert_same_normalized(&etcd, &undo, apply, "", escape_bytes).await;
+            assert_same_normalized(&etcd, &undo, apply, NO_INPUT, escape_bytes).await;
         }
     }
 
@@ -229,8 +233,8 @@ async fn changes_of_accounts_are_shown_as_by_etcdctl() {
         let as_root = ["--user", "root:r", "-w", format];
         let [enable, disable] =
             ["enable", "disable"].map(|word| [&["auth", word][..], &as_root].concat());
-        assert_same_normalized(&etcd, &enable, &disable, "", escape_bytes).await;
-        assert_same_normalized(&etcd, &disable, &enable, "", escape_bytes).await;
+        assert_same_normalized(&etcd, &enable, &disable, NO_INPUT, escape_bytes).await;
+        assert_same_normalized(&etcd, &disable, &enable, NO_INPUT, escape_bytes).await;
     }
 }
 
@@ -258,19 +262,26 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
     ] {
         let [normalize_put, normalize_del, normalize_txn] = normalizers;
         run_ok(&etcd, &["put", "a/1", "x"]).await;
-        assert_same_normalized(&etcd, &with_format(&put, format), &[], "", normalize_put).await;
+        assert_same_normalized(
+            &etcd,
+            &with_format(&put, format),
+            NO_UNDO,
+            NO_INPUT,
+            normalize_put,
+        )
+        .await;
         assert_same_normalized(
             &etcd,
             &with_format(&del, format),
             &["put", "a/1", "x"],
-            "",
+            NO_INPUT,
             normalize_del,
         )
         .await;
 
         run_ok(&etcd, &["put", "a/1", "x"]).await;
         let txn = ["txn", "-w", format];
-        assert_same_normalized(&etcd, &txn, &[], failing, escape_bytes).await;
+        assert_same_normalized(&etcd, &txn, NO_UNDO, failing, escape_bytes).await;
         assert_same_normalized(&etcd, &txn, &["del", "a/3"], succeeding, normalize_txn).await;
         run_ok(&etcd, &["del", "a/3"]).await;
     }
@@ -279,8 +290,8 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
     assert_same_normalized(
         &etcd,
         &with_format(&grant, "fields"),
-        &[],
-        "",
+        NO_UNDO,
+        NO_INPUT,
         without_digits,
     )
     .await;
@@ -289,7 +300,7 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
     let revoke = ["lease", "revoke", "77", "-w", "fields"];
     let grant_again = ["lease", "grant", "600", "--id", "77"];
     run_ok(&etcd, &grant_again).await;
-    assert_same_normalized(&etcd, &revoke, &grant_again, "", escape_bytes).await;
+    assert_same_normalized(&etcd, &revoke, &grant_again, NO_INPUT, escape_bytes).await;
 
     // etcdctl prints text in every format.
     for (revision, format) in [(2, "fields"), (4, "protobuf")] {
@@ -301,7 +312,7 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
         );
         let second = run_to_completion(
             &mut etcdctl_command(&etcd, &["compaction", &second, "-w", format]),
-            "",
+            NO_INPUT,
         )
         .await;
         assert_eq!(
@@ -333,24 +344,30 @@ async fn changes_of_members_are_shown_as_by_etcdctl() {
         )
     };
 
-    let actual =
-        run_to_completion(&mut client_command(&etcd, &add("http://127.0.0.1:8")), "").await;
+    let actual = run_to_completion(
+        &mut client_command(&etcd, &add("http://127.0.0.1:8")),
+        NO_INPUT,
+    )
+    .await;
     let (id, actual) = decode_sorted(&actual.stdout);
 
     // etcd derives IDs from addresses and the time in seconds, and remembers removed ones.
     let remove = ["member", "remove", &format!("{id:x}"), "-w", "protobuf"];
-    let removed = run_to_completion(&mut client_command(&etcd, &remove), "")
+    let removed = run_to_completion(&mut client_command(&etcd, &remove), NO_INPUT)
         .await
         .stdout;
     let list = run_to_completion(
         &mut etcdctl_command(&etcd, &["member", "list", "-w", "protobuf"]),
-        "",
+        NO_INPUT,
     )
     .await;
     assert_eq!(escape_bytes(&removed), escape_bytes(&list.stdout));
 
-    let expected =
-        run_to_completion(&mut etcdctl_command(&etcd, &add("http://127.0.0.1:9")), "").await;
+    let expected = run_to_completion(
+        &mut etcdctl_command(&etcd, &add("http://127.0.0.1:9")),
+        NO_INPUT,
+    )
+    .await;
     let (id, expected) = decode_sorted(&expected.stdout);
     assert_eq!(actual, expected);
 
@@ -396,7 +413,7 @@ async fn unsupported_formats_are_rejected_before_the_request_is_sent() {
         ),
     ] {
         let args = [args, &["-w", format]].concat();
-        let rejected = run_to_completion(&mut client_command(&etcd, &args), "").await;
+        let rejected = run_to_completion(&mut client_command(&etcd, &args), NO_INPUT).await;
         assert_eq!(rejected.status.code(), Some(2), "{args:?}");
         assert_eq!(lossy_text(&rejected.stdout), "");
         let error_text = format!("{format} not supported as output format\n");
@@ -411,7 +428,7 @@ async fn unsupported_formats_are_rejected_before_the_request_is_sent() {
         );
         assert_eq!(run_ok(&etcd, &["get", "a/2"]).await, "a/2\nzwei\n");
 
-        let etcdctl_output = run_to_completion(&mut etcdctl_command(&etcd, &args), "").await;
+        let etcdctl_output = run_to_completion(&mut etcdctl_command(&etcd, &args), NO_INPUT).await;
         let stderr = lossy_text(&etcdctl_output.stderr);
         assert_eq!(etcdctl_output.status.code(), Some(4), "{args:?}: {stderr}");
         // etcdctl has a different message for the revoked lease.
@@ -506,10 +523,10 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
         ];
         let client = client_command(&etcd, &args);
         let etcdctl = etcdctl_command(&etcd, &args);
-        let actual = read_initial_output(client, ["", ""], has_deletion).await;
+        let actual = read_initial_output(client, [NO_INPUT; 2], has_deletion).await;
         assert_eq!(
             escape_bytes(&actual),
-            escape_bytes(&read_initial_output(etcdctl, ["", ""], has_deletion).await)
+            escape_bytes(&read_initial_output(etcdctl, [NO_INPUT; 2], has_deletion).await)
         );
     }
 
@@ -534,7 +551,7 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     ] {
         let client = client_command(&etcd, args);
         let etcdctl = etcdctl_command(&etcd, args);
-        let actual = read_initial_output(client, ["", ""], has_complete_range).await;
+        let actual = read_initial_output(client, [NO_INPUT; 2], has_complete_range).await;
 
         // The entry of the killed command would block the next one until its lease expires.
         let leases = run_ok(&etcd, &["lease", "list"]).await;
@@ -548,7 +565,7 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
 
         assert_eq!(
             field_names(&actual),
-            field_names(&read_initial_output(etcdctl, ["", ""], has_complete_range).await)
+            field_names(&read_initial_output(etcdctl, [NO_INPUT; 2], has_complete_range).await)
         );
     }
 
@@ -556,10 +573,10 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     let args = ["elect", "-l", "e", "-w", "fields"];
     let client = client_command(&etcd, &args);
     let etcdctl = etcdctl_command(&etcd, &args);
-    let actual = read_initial_output(client, ["", ""], has_complete_range).await;
+    let actual = read_initial_output(client, [NO_INPUT; 2], has_complete_range).await;
     assert_eq!(
         field_names(&actual),
-        field_names(&read_initial_output(etcdctl, ["", ""], has_complete_range).await)
+        field_names(&read_initial_output(etcdctl, [NO_INPUT; 2], has_complete_range).await)
     );
 
     run_ok(&etcd, &["compact", "4"]).await;

@@ -8,13 +8,15 @@ use tokio::process::Command;
 
 use crate::process::run_to_completion;
 
+const EMPTY_STDIN: &str = "";
+
 #[tokio::test]
 async fn launcher_works_through_a_link_with_another_name() {
     let dir = tempfile::tempdir().unwrap();
     let link = dir.path().join("kv");
     symlink(env!("CARGO_BIN_EXE_kv-client"), &link).unwrap();
 
-    let output = run_to_completion(Command::new(link).arg("--help"), "").await;
+    let output = run_to_completion(Command::new(link).arg("--help"), EMPTY_STDIN).await;
     let help = String::from_utf8(output.stdout).unwrap();
     assert!(help.contains("kv-client put greeting hello"), "{help}");
 }
@@ -29,7 +31,11 @@ async fn a_link_named_etcdctl_has_the_guards_of_etcdctl() {
         kv_process::ports::reserve(1).unwrap()
     );
 
-    let output = run_to_completion(Command::new(link).args(["put", "key", &endpoint]), "").await;
+    let output = run_to_completion(
+        Command::new(link).args(["put", "key", &endpoint]),
+        EMPTY_STDIN,
+    )
+    .await;
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{stderr}");
     assert!(stderr.contains("standard input is empty"), "{stderr}");
@@ -45,7 +51,7 @@ async fn launcher_reports_a_missing_quorate_binary() {
         let launcher = dir.path().join(name);
         fs::hard_link(env!("CARGO_BIN_EXE_kv-client"), &launcher).unwrap();
 
-        let output = run_to_completion(Command::new(launcher).arg("--help"), "").await;
+        let output = run_to_completion(Command::new(launcher).arg("--help"), EMPTY_STDIN).await;
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         assert!(stderr.contains(cause), "{stderr}");

@@ -46,6 +46,7 @@ impl ClusterService {
         session: Session,
         request: pb::MemberListRequest,
     ) -> Result<pb::MemberListResponse, ApiError> {
+        // `members_barrier` waits until the local member list has all acknowledged changes.
         if request.linearizable {
             session
                 .retry_while_leaderless(|| self.0.node().members_barrier(self.0.deadline()))
@@ -72,7 +73,7 @@ impl ClusterService {
             }
         };
 
-        // Resolve the caller's name for the audit log. The guard has already authorized the call.
+        // Resolve the caller's name for the audit log. The call is already authorized.
         let _ = session.caller().await;
 
         let result = session

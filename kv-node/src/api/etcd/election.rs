@@ -1,5 +1,8 @@
 //! etcd's Election service. The leader is the owner of the oldest key under the election's name
 //! (see `lock_queue`), and the value of that key is what the leader proclaims.
+//!
+//! A `Session` is one request's access to the node, with the permissions of its caller. It is not
+//! the session of etcd's concurrency package, which `SessionExpired` refers to.
 
 use std::pin::Pin;
 
@@ -209,6 +212,7 @@ fn observe_leaders(
             let result = tokio::select! {
                 result = observer.next() => map_service_error(result),
                 () = stop.cancelled() => Err(ProposeError::Stopped.into()),
+                // Another cluster has become the primary, so answer as a standby does.
                 () = node.wait_until_superseded() => Err(ApiError::not_promoted()),
             };
             match result {

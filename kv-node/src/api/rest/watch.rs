@@ -4,6 +4,10 @@
 //! within that revision. A client that sends it back as `Last-Event-ID` continues exactly there, on
 //! any node. An idle watch gets IDs without data, so that compactions do not overtake it, and a
 //! last one before the server ends it.
+//!
+//! The node's hub distributes events to feeds. A `Feed` has the watches of one stream, here only
+//! one, and an `Interest` is the watched key range. A cluster is retired if another cluster has
+//! taken over from it and it does not follow that one, so that a watch would stay silent.
 
 use std::{convert::Infallible, iter, sync::Arc, time::Duration};
 
@@ -88,6 +92,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         sub: 0,
     });
 
+    let grace_period = Duration::ZERO;
     let watch = WatchStream {
         session: session.clone(),
         feed,
@@ -95,7 +100,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         from,
         with_prev: query.prev,
         disconnect_signal: match consistency {
-            Consistency::Linearizable => session.wait_until_missing_changes(Duration::ZERO),
+            Consistency::Linearizable => session.wait_until_missing_changes(grace_period),
             Consistency::Serializable => session.wait_until_retired(),
         },
         has_ended: false,
@@ -234,6 +239,7 @@ impl WatchStream {
             .await
             .ok()?;
 
+        let all_watches = None;
         let message = match notification {
             Some(Notification::Events { events, .. }) => return Some(self.encode_events(events)),
             Some(Notification::Compacted { compacted, .. }) => {
@@ -242,7 +248,7 @@ impl WatchStream {
                     .event("compacted")
                     .data(json!({ "oldest": compacted }).to_string())
             }
-            None => match self.feed.progress(None) {
+            None => match self.feed.progress(all_watches) {
                 Some(revision) if revision >= self.from.main => {
                     Message::default().id(revision.to_string())
                 }

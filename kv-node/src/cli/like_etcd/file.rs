@@ -127,8 +127,9 @@ pub(super) fn parse_flags(
         previously_ignored: Vec::new(),
     };
 
+    let section_prefix = None;
     match documents.first().map(|first| &first.value) {
-        Some(Value::Map(entries)) => reader.read_map(entries, None)?,
+        Some(Value::Map(entries)) => reader.read_map(entries, section_prefix)?,
         // Packages install a file in which every setting is a comment. An empty one is what a
         // failed write leaves.
         None if text.contains('#') => {
@@ -137,6 +138,7 @@ pub(super) fn parse_flags(
         _ => return Err(FileError::NoSettings),
     }
     if let Some(second) = documents.get(1) {
+        // `referenced` is the position of a YAML node in the file.
         let line = second.referenced.line();
         (reader.warn)(format!(
             "nothing from line {line} on has an effect, because --- begins another document"
@@ -231,7 +233,10 @@ fn flatten_merges<'a>(
         // The first one in a list takes precedence.
         for source in sources.iter().rev() {
             match &source.value {
-                Value::Map(map) => flatten_merges(map, true, entries)?,
+                Value::Map(map) => {
+                    let is_merged = true;
+                    flatten_merges(map, is_merged, entries)?;
+                }
                 _ => return Err(entry.type_error("a map or a list of maps")),
             }
         }
@@ -253,7 +258,8 @@ impl ConfigReader<'_> {
     /// Reads the whole file, or the section whose flags have this prefix.
     fn read_map(&mut self, map: &[(Node, Node)], prefix: Option<&str>) -> Result<(), FileError> {
         let mut entries = Vec::new();
-        flatten_merges(map, false, &mut entries)?;
+        let is_merged = false;
+        flatten_merges(map, is_merged, &mut entries)?;
         let positions = entries.iter().enumerate();
         let last_index: BTreeMap<&str, usize> = positions
             .map(|(index, entry)| (&*entry.key, index))

@@ -257,6 +257,7 @@ pub(crate) struct Leadership {
     election_timeout: Duration,
     /// The last leader other than this node.
     remote_leader: Arc<Mutex<Option<RemoteLeader>>>,
+    /// The faults that separate this node from its cluster, and so keep it from serving clients.
     serving: Arc<ServingState>,
 }
 
@@ -268,7 +269,7 @@ struct RemoteLeader {
 }
 
 impl Leadership {
-    /// Tracks the leader for a running node. `election_timeout` is the election timeout.
+    /// Tracks the leader for a running node.
     pub(crate) fn new(
         raft: &Raft,
         contact: LeaderContact,
@@ -306,6 +307,7 @@ impl Leadership {
 
     /// Whether this node has been unable to serve for about three election timeouts, and still is.
     pub(crate) fn is_isolated(&self) -> bool {
+        // A node is left behind if the others commit entries that it does not get, store or apply.
         let is_left_behind = *self.serving.left_behind.borrow();
         let was_leaderless = self.serving.is_long_leaderless.load(Ordering::Relaxed);
         is_left_behind

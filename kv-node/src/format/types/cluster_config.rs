@@ -3,6 +3,10 @@
 //! The configuration records the lineage ID with its ancestry, the archive and its encryption, and
 //! is changed by compare-and-set. The membership, which the Raft paper also calls a configuration,
 //! is not part of it.
+//!
+//! A lineage is one continuous sequence of revisions, identified by a random ID. A restore or a
+//! forced promotion starts a new one. A standby is a cluster that replicates another one, its
+//! source, until it is promoted. An amendment is a change of this configuration.
 
 use bytes::Bytes;
 use kv_backup::internals::LogEnd;
@@ -21,7 +25,7 @@ use crate::format::FormatError;
 pub(crate) struct ClusterConfig {
     /// Counts the amendments; 0 while there is no cluster configuration.
     pub serial: u64,
-    /// Random, see [`kv_archive::internals::WriterIdentity`].
+    /// A random number that distinguishes this cluster from others with the same ID and history.
     pub incarnation: u64,
     /// Identifies the cluster's history of writes, and the histories from which it has forked.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,7 +61,8 @@ pub(crate) struct ClusterConfig {
     /// The ID of the cluster that this one has last replaced by force.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_cluster: Option<u64>,
-    /// See `node::token_salt`. It must not leave the cluster.
+    /// Added to the key that signs tokens, so that a backup does not reveal that key (see
+    /// `node::token_salt`). It must not leave the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_salt: Option<Secret>,
 }

@@ -7,6 +7,10 @@
 //! different one, belong to another cluster and are rejected. Each founder loads the data before it
 //! takes part, as if the first entry of the log had contained it. The founders are those of the
 //! node's flags, unless the restore has named them ([`Founder`]).
+//!
+//! A founder is an initial member of a cluster. `Changes` says how the restored data differ from
+//! the backup. A backup also records the authors of revisions (user, address and time), and the
+//! lineage ID, which identifies the cluster's history of writes.
 
 use std::{
     collections::BTreeMap,
@@ -80,7 +84,8 @@ pub(crate) async fn stream_from_store(
     Option<Position>,
     impl Stream<Item = Result<BackupChunk, StoreFault>> + Send + 'static,
 ) {
-    start_stream(store, None, idle_timeout).await
+    let term_history = None;
+    start_stream(store, term_history, idle_timeout).await
 }
 
 /// Like [`stream_from_store`] for the store of a node. The backup has the terms of the log, and the
@@ -163,6 +168,7 @@ async fn start_stream(
     if is_inline {
         produce_chunks();
     } else {
+        // `as_here` makes the other thread handle panics as this one does.
         tokio::task::spawn_blocking(as_here(produce_chunks));
     }
     (
@@ -356,6 +362,7 @@ impl Backup {
                     .map_err(unreadable)?
                     .warning()
                 {
+                    // `Plain` escapes control characters.
                     tracing::warn!("{}", Plain(warning));
                 }
                 scan.summary.hash.to_string()

@@ -6,8 +6,8 @@
 //! only if the same history is kept, so a compaction during a comparison makes it start over.
 //!
 //! Comparisons run in the background, and never delay a start. A large store is compared in slices
-//! of revisions, with pauses: a hash of all of it would take minutes, hold up sweeps, and often be
-//! overtaken by a compaction.
+//! of revisions, with pauses: a hash of all of it would take minutes, delay the removal of
+//! compacted records, and often be overtaken by a compaction.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -321,6 +321,8 @@ impl Comparison<'_> {
             revision: local.revision,
             from: (!is_whole_store).then_some(self.next_revision),
         };
+        // Attach a summary of this node's log, so that a peer whose log conflicts with it (a forked
+        // history) can refuse the request.
         let request = RequestWithLog::new(self.node.inner.peer_logs.history(), request);
 
         for (id, response) in request_hashes(self.client, self.responsive_peers(), &request).await {

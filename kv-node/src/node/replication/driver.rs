@@ -1,4 +1,9 @@
 //! Executes the decisions of `failover` while this node leads, and publishes the standby's status.
+//!
+//! A standby is a cluster that replicates a source (`Upstream`): the primary cluster or its
+//! archive. It is seeding while it copies a full backup, and its fallback is the state that it had
+//! before. A promotion makes it the primary. A planned promotion first fences the primary, which
+//! stops its writes. A forced one proceeds without the primary, which has then diverged.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -182,6 +187,7 @@ impl FailoverDriver<'_> {
     /// unreachable.
     fn divergence_warning(&self, view: &ClusterView) -> Option<String> {
         let cluster_config = self.leader.node.cluster_config();
+        // `disputed` names a history in which this standby and its source have different writes.
         let is_disputed = cluster_config.disputed? == cluster_config.history.as_ref()?.id;
         (is_disputed && view.role != Role::Primary)
             .then(|| ReplicationError::OtherHistory.to_string())
@@ -189,7 +195,7 @@ impl FailoverDriver<'_> {
 
     async fn run_failover(&self, mut replicator: Option<Replicator<'_>>) {
         let node = self.leader.node;
-        // A new leader may not have applied the last copy of the previous one.
+        // A new leader may not have applied the last changes that the previous one has copied.
         while node
             .read_barrier(Instant::now() + node.limits().request_timeout)
             .await
@@ -241,6 +247,7 @@ impl FailoverDriver<'_> {
                 let source = Role::Unidentified.to_source().expect("it is a standby");
                 leader.apply_change(StandbyChange::redirect(source)).await?;
             }
+            // As the primary, make sure that the other cluster accepts no writes.
             (Action::Guard, Some(replicator)) => {
                 // A primary lacks nothing, so its lag begins when it is fenced.
                 self.status.lock().caught_up_at = Some((Instant::now(), leader.node.unix_ms()));
@@ -249,6 +256,8 @@ impl FailoverDriver<'_> {
                     () = leader.node.wait_for_source(|source| source.is_some()) => {}
                 }
             }
+            // A timeline is the part of an archive that one cluster has written. With
+            // `recheck_timeline`, first check whether the source has begun a new one.
             (Action::Follow { recheck_timeline }, Some(replicator)) => {
                 if *recheck_timeline {
                     self.status.lock().promotion_error = None;

@@ -1,4 +1,7 @@
 //! A member's report about its link to another member.
+//!
+//! Each member probes the others at intervals. Its observations are its evidence, from which
+//! `overview` derives the problems that `quorate status` shows.
 
 use std::net::IpAddr;
 

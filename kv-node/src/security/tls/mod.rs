@@ -419,14 +419,16 @@ fn check_listen_urls(
     let cert = flags.cert;
     for endpoint in listen {
         if endpoint.https && !has_files {
+            let with_tls = true;
             return Err(TlsFlagsError::NoCertificate {
                 flag,
-                url: endpoint.url(true),
+                url: endpoint.url(with_tls),
                 files: flags,
             });
         }
         if endpoint.http && has_files {
-            let url = endpoint.url(false);
+            let with_tls = false;
+            let url = endpoint.url(with_tls);
             tracing::warn!(
                 "{flag}: {url} does not use TLS although a certificate is configured ({cert})"
             );

@@ -17,6 +17,9 @@
 //! | `stopping` | leaving the cluster and stopping |
 //! | `store` | opens the store, also a damaged one |
 //! | `tasks` | spawns named background tasks, and logs those that end early |
+//!
+//! A `Port` answers from the start, and gets its full service once Raft runs. Control calls are the
+//! requests between members that are not part of Raft.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -97,7 +100,7 @@ const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
 /// For how many election timeouts a node tries to repair its store before it replaces it.
 const REPAIR_ELECTION_TIMEOUTS: u32 = 10;
 
-/// The service of a peer port.
+/// The service of a peer port: the gRPC service for Raft, and a router for all other paths.
 pub type PeerPort = Front<GuardedPeerServer>;
 
 /// A node's ports and data directory. They are open before Raft starts.
@@ -109,13 +112,16 @@ pub struct Running {
     audit: Option<AuditLog>,
     local: Arc<Mutex<LocalNode>>,
     control: ControlState,
+    /// Sends records to members whose stores are damaged.
     repair_server: RepairServer,
+    /// The terms of the log, by which members detect that their histories have diverged.
     history: TermHistory,
     last_error: LastError,
     peers: Port<PeerPort>,
     clients: Port<api::ClientPort>,
     /// The connections to the client ports, once those are open.
     connections: Option<kv_serve::Clients>,
+    /// Answers on the client ports until the node serves clients.
     admission: api::StartupAdmission,
     progress: watch::Sender<String>,
     /// Stops the client ports, and signals that the node is stopping.
@@ -279,6 +285,7 @@ impl Running {
         kv_serve::internals::set_startup_gate(client_limits.clients(), self.admission.gate());
         let probe_limits = Bounds::for_probes();
 
+        // `browsers.before` wraps a service in the rules for requests from web browsers.
         for (port, security) in peer_ports {
             self.peer_servers.spawn(server::serve(
                 port,
@@ -436,7 +443,11 @@ impl Running {
         let early_start = if identity.log_created {
             None
         } else {
-            Some(self.bootstrap(&client, true, had_cluster_id).await?)
+            let log_is_empty = true;
+            Some(
+                self.bootstrap(&client, log_is_empty, had_cluster_id)
+                    .await?,
+            )
         };
 
         let wal = self.open_log(&env).await?;
@@ -483,7 +494,10 @@ impl Running {
         check_format(&self.settings, &store)?;
 
         self.restore_backup(&wal, &store, &start).await?;
+        // Check that the log and the store belong together, and fetch a snapshot if entries between
+        // them are missing.
         reconcile(&wal, &store, &identity, &network, &self.progress).await?;
+        // The survey of the other members' logs continues until this node has caught up.
         let survey = self
             .compare_with_peers(&client, &network, &wal, &store)
             .await?;
@@ -539,8 +553,9 @@ async fn listen_all(
 ) -> Result<Vec<(Listener, Security)>, RunError> {
     let mut listeners = Vec::new();
     for address in addresses {
+        let with_tls = true;
         let security = server::port_security(address, tls.as_ref())
-            .ok_or_else(|| RunError::NoCertificate(address.url(true)))?;
+            .ok_or_else(|| RunError::NoCertificate(address.url(with_tls)))?;
         let bound = server::listen(address, flag).await?;
         listeners.extend(
             bound

@@ -40,6 +40,9 @@ impl Running {
             return false;
         }
 
+        // The history has forked if members have committed conflicting logs. A rival is such a
+        // member whose side has not lost, and this node is outvoted if its own side has. Either
+        // way, this node may have the only copy of some writes.
         let may_be_last_copy = block_in_place(|| self.local.lock().identity().may_be_last_copy);
         if may_be_last_copy || node.inner.peer_logs.has_rival() || self.history.is_outvoted() {
             tracing::warn!(
@@ -132,6 +135,7 @@ impl Running {
         self.close_ports().await;
         node.inner.background.close();
         node.inner.background.wait().await;
+        // `settings.copies` has the options for the archive and for standby replication.
         Box::pin(archiver::upload_last_changes(node, &self.settings.copies)).await;
 
         let store = node.inner.store.clone();
@@ -142,6 +146,7 @@ impl Running {
         let close_task = spawn_blocking(move || {
             tokens::file::save(&node, &data_dir);
             let sync_result = store.sync();
+            // `trouble` is the fault, such as a full disk, that keeps the store from writing.
             if sync_result.is_ok()
                 && store.trouble().is_none()
                 && let Err(error) = save_index_if_cheap(&store)

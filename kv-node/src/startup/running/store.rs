@@ -6,6 +6,9 @@
 //! | all keys are known | continues, and the running node repairs it |
 //! | all keys are known, but the last run gave up the repair | tries once to repair or replace it, and continues in any case |
 //! | some keys are unknown | fetches them from peers, or replaces the store. Until one of these works, it waits; without peers, it fails |
+//!
+//! A peer's offer says whether it can provide records or a snapshot. Donors are the peers that may
+//! have a snapshot. `SALVAGE_HINT` tells the operator how to back up what is still readable.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -81,6 +84,7 @@ impl Running {
 
         match repair::load_error(&store) {
             Some(reason) => Ok(opener.recover_unloadable(store, reason).await?.into()),
+            // The last run found damage, and marked the store for a full verification.
             None if repair::was_distrusted(&store) => opener.repair_or_replace(store).await,
             None => Ok(store.into()),
         }
@@ -197,7 +201,10 @@ impl StoreOpener<'_> {
         while let Some((id, member, offer)) = offers.next().await {
             let count_before = records.count();
             if offer.has_records() {
-                self.peers.fetch(&member, &gaps, false, &mut records).await;
+                let with_values = false;
+                self.peers
+                    .fetch(&member, &gaps, with_values, &mut records)
+                    .await;
             }
             if records.count() > count_before
                 && self.load_with_records(store, &records).await? == LoadOutcome::Loaded

@@ -68,6 +68,7 @@ fn is_stopping_or_failed(node: &Node) -> bool {
     has_raft_stopped
         || node.shutdown_token().is_cancelled()
         || node.inner.restart_reason.get().is_some()
+        // The store cannot write, because its disk is full or has failed.
         || node.store().trouble().is_some()
 }
 

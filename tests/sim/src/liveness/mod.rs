@@ -1,6 +1,10 @@
 //! Liveness while faults last. The faults of an [`Outage`] all begin at once, and stay until
 //! [`availability`] has judged what the [`observers`] saw at each member, and [`diagnosis`] what
 //! the members say is wrong.
+//!
+//! Observers are clients that keep using each member. A finding is a problem in a member's status
+//! report. An outage is shared if all members have the same fault. A `Flawed` link is impaired
+//! rather than cut: with `Far`, for example, each message takes longer.
 
 mod availability;
 mod diagnosis;
@@ -40,8 +44,9 @@ impl Outage {
         injector
             .trace
             .log(format_args!("counting from node {leader}: {self:?}"));
+        let observe_for = Duration::ZERO;
         if let Err(violation) =
-            diagnosis::check_no_findings(&injector.net, self.nodes, Duration::ZERO).await
+            diagnosis::check_no_findings(&injector.net, self.nodes, observe_for).await
         {
             injector
                 .verdict
@@ -97,22 +102,21 @@ impl Outage {
         injector: &FaultInjector,
         to_host: &impl Fn(usize) -> Host,
     ) -> Outage {
-        let written_indexes = async || {
+        let write_counts = async || {
             let cluster = injector.cluster.lock().await;
             (0..self.nodes)
                 .map(|node| {
-                    Some(
-                        kv_store::internals::write_progress(cluster[to_host(node)].node()?.store())
-                            .0,
-                    )
+                    let (write_count, _) =
+                        kv_store::internals::write_progress(cluster[to_host(node)].node()?.store());
+                    Some(write_count)
                 })
                 .collect::<Vec<_>>()
         };
 
         sleep(FAULT_DURATION / 2).await;
-        let before = written_indexes().await;
+        let before = write_counts().await;
         sleep(FAULT_DURATION / 2).await;
-        let after = written_indexes().await;
+        let after = write_counts().await;
 
         let mut remaining = self.clone();
         remaining.faults.retain(
@@ -129,6 +133,7 @@ impl Outage {
         election_timeout: Duration,
     ) -> Result<(), String> {
         let window = started_at..started_at + FAULT_DURATION;
+        // `check_serves` takes the longest pause in service that is allowed.
         match self.faults.first() {
             _ if self.is_down(node) => Ok(()),
             Some(OutageFault::Flawed(_, LinkFault::Far { ms })) if self.is_shared() => {
@@ -150,7 +155,8 @@ impl Outage {
             // The leader may change for three election timeouts, and a member that stores entries
             // too late notices that after five.
             _ => {
-                observations.check_serves_or_rejects(window, election_timeout, 8 * election_timeout)
+                let detection_timeout = 8 * election_timeout;
+                observations.check_serves_or_rejects(window, election_timeout, detection_timeout)
             }
         }
     }

@@ -1,4 +1,8 @@
 //! Autopilot and a member that has the only copy of some writes.
+//!
+//! Autopilot is the leader's task that replaces members which have been down for `--reap-after`. A
+//! member has forked if its log conflicts with that of the others, here because their disks were
+//! rolled back.
 
 use std::time::Duration;
 
@@ -12,7 +16,9 @@ const REAP_AFTER: Duration = Duration::from_secs(5);
 fn a_forked_member_stays_while_it_is_down_and_the_others_restart() {
     simulate(async |world| {
         let flags = format!("--reap-after={}s", REAP_AFTER.as_secs());
-        let cluster = TestCluster::with_discovery(world, 4, 3).with_flags(&flags);
+        let (machine_count, initial_voters) = (4, 3);
+        let cluster =
+            TestCluster::with_discovery(world, machine_count, initial_voters).with_flags(&flags);
         stop_all(cluster.bootstrap().await).await;
         let copies = [0, 1].map(|host| cluster.machine(host).copy_disks());
         let mut nodes = cluster.start_all(0..3).await;

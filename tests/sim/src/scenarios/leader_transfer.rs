@@ -15,7 +15,8 @@ use crate::link_faults::LinkFault;
 #[test]
 fn leader_that_accepts_no_connections_transfers_leadership() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 3);
+        let (machine_count, initial_voters) = (3, 3);
+        let cluster = TestCluster::new(world, machine_count, initial_voters);
         let nodes = cluster.bootstrap().await;
         nodes[0].put("key", "value").await;
         let leader = wait_for_leader(&nodes).await;
@@ -28,7 +29,8 @@ fn leader_that_accepts_no_connections_transfers_leadership() {
         // follower notice the fault.
         let _ = follower.node.read_barrier(deadline()).await;
         wait_until("another member leads", || {
-            find_leader(&nodes, Some(leader)).is_some()
+            let except = Some(leader);
+            find_leader(&nodes, except).is_some()
         })
         .await;
         assert_eq!(follower.get("key").await.unwrap(), "value");
@@ -45,7 +47,8 @@ fn member_with_nearly_full_disk_leads_only_if_all_disks_are_nearly_full() {
         let full_hosts = Arc::new(Mutex::new(BTreeSet::new()));
         let shared = full_hosts.clone();
         let start_count = std::cell::Cell::new(0_usize);
-        let mut cluster = TestCluster::new(world, 3, 3)
+        let (machine_count, initial_voters) = (3, 3);
+        let mut cluster = TestCluster::new(world, machine_count, initial_voters)
             .with_flags("--election-timeout=1000")
             .with_env(move |env| {
                 let host = start_count.replace(start_count.get() + 1);
@@ -98,7 +101,8 @@ fn member_with_nearly_full_disk_leads_only_if_all_disks_are_nearly_full() {
 #[test]
 fn a_leader_that_transfers_to_itself_keeps_taking_writes() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 1, 1);
+        let (machine_count, initial_voters) = (1, 1);
+        let cluster = TestCluster::new(world, machine_count, initial_voters);
         let nodes = cluster.bootstrap().await;
 
         assert!(
@@ -115,7 +119,8 @@ fn a_leader_that_transfers_to_itself_keeps_taking_writes() {
 #[test]
 fn maintenance_responses_have_no_header_as_in_etcd() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 1, 1);
+        let (machine_count, initial_voters) = (1, 1);
+        let cluster = TestCluster::new(world, machine_count, initial_voters);
         let nodes = cluster.bootstrap().await;
         cluster.wait_until_ready(0).await;
 

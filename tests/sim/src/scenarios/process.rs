@@ -1,5 +1,8 @@
 //! Runs each scenario in a process of its own, because the seed and the static variables of
 //! libraries are global.
+//!
+//! A scenario is a test whose script controls simulated machines in a `World`. Its trace is the log
+//! of the simulated events, which must depend only on the seed.
 
 use std::{env, process::Command, thread, time::Duration};
 
@@ -80,7 +83,10 @@ fn run_script(script: impl AsyncFnOnce(&World)) {
 fn a_scenario_has_the_same_trace_each_time() {
     if env::var_os(CHILD_ENV_VAR).is_some() {
         return run_script(async |world| {
-            let nodes = TestCluster::with_discovery(world, 3, 3).bootstrap().await;
+            let (machine_count, initial_voters) = (3, 3);
+            let nodes = TestCluster::with_discovery(world, machine_count, initial_voters)
+                .bootstrap()
+                .await;
             nodes[0].put("a", "1").await;
             wait_until_converged(&nodes).await;
         });

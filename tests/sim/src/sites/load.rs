@@ -1,4 +1,8 @@
 //! Clients that write to every cluster that lets them.
+//!
+//! A site is one simulated cluster, a primary or a standby. The ledger records the acknowledged
+//! writes that must survive. While the world `is_busy`, leases and roles change in quick
+//! succession.
 
 use bytes::Bytes;
 use kv_core::{
@@ -91,6 +95,8 @@ impl World {
         command: Command,
         tracked: Option<TrackedWrite>,
     ) -> Option<i64> {
+        // The generation counts how often the site's data were replaced. The writes of an abandoned
+        // site are expected to be lost.
         let generation = site.generation.get();
         let revision = site.execute(command).await?.revision;
         if let Some(tracked) = tracked

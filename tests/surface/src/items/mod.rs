@@ -6,6 +6,9 @@
 //! kv_wal::Wal fn stats(&self) -> Stats
 //! kv_wal::Wal implements Send
 //! ```
+//!
+//! The shape of a type lists all its members, and that of a trait its required ones. Adding one
+//! would break the library's users.
 
 mod rustdoc;
 mod shape;
