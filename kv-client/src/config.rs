@@ -55,6 +55,7 @@ impl Tls {
             cert: self.cert.clone(),
             key: self.key.clone(),
             insecure_skip_verify: self.insecure_skip_verify,
+            // The names by which error messages refer to the files.
             flags: Flags {
                 cert: "--cert",
                 key: "--key",

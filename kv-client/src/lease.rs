@@ -58,7 +58,9 @@ impl Client {
         id: i64,
         keys: bool,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
-        self.read(&LeaseTimeToLiveRequest { id, keys }, true).await
+        let needs_leader = true;
+        self.read(&LeaseTimeToLiveRequest { id, keys }, needs_leader)
+            .await
     }
 
     /// Lists the leases.
@@ -66,7 +68,8 @@ impl Client {
     /// # Errors
     /// As [`Client::lease_time_to_live`].
     pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse, Error> {
-        self.read(&LeaseLeasesRequest {}, true).await
+        let needs_leader = true;
+        self.read(&LeaseLeasesRequest {}, needs_leader).await
     }
 
     /// Renews a lease once. Retried on other endpoints until one responds. The TTL of an unknown
@@ -295,8 +298,9 @@ async fn send_keep_alive(channel: Channel, id: i64) -> Result<LeaseKeepAliveResp
     let origin = channel.origin.clone();
     let mut service = LeaseClient::with_origin(channel, origin);
 
+    let needs_leader = true;
     let responses = service
-        .lease_keep_alive(request_with_leader_check(requests, true))
+        .lease_keep_alive(request_with_leader_check(requests, needs_leader))
         .await;
     let mut responses = responses?.into_inner();
     responses

@@ -56,7 +56,8 @@ impl RaftStateMachine<TypeConfig> for MinimalStateMachine {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
             }
             if let Some(responder) = responder {
-                responder.send(Applied(None));
+                let outcome = None;
+                responder.send(Applied(outcome));
             }
         }
         Ok(())

@@ -95,7 +95,8 @@ pub(crate) struct BackendBody {
     source: BodySource,
     /// The body of the request, which may still be arriving.
     request: ReplayBuffer,
-    /// Held until both the request and the response have ended.
+    /// The request's slot at its backend, and its count against the limit of its client. Held until
+    /// both the request and the response have ended.
     in_flight: Option<(BackendLease, Option<ShareGuard>)>,
     /// The bytes that are still to come, if that is known.
     remaining_bytes: Option<u64>,

@@ -11,6 +11,10 @@
 //! empty disks, they form a second one with the same id. Nodes that have no member in common with
 //! the chosen cluster are therefore excluded too, until none of its nodes responds. Nodes that have
 //! served beside it stay excluded even then, see [`crate::terms`].
+//!
+//! A *seed* is a node address from the balancer's configuration. A *copy* is a second cluster with
+//! the same cluster and member IDs, which `TermTracker` recognizes because it serves in another
+//! term at the same time.
 
 use parking_lot::Mutex;
 
@@ -81,7 +85,7 @@ impl ClusterChoice {
             let responds = backend.last_check().is_none_or(|check| check.has_response);
             let is_in_chosen_cluster =
                 self.shares_member_with(backend) == Some(true) && !self.excludes(backend);
-            is_in_chosen_cluster && (responds || backend.state().0 != State::Down)
+            is_in_chosen_cluster && (responds || health_state(backend) != State::Down)
         });
         if has_survivor {
             return;
@@ -148,14 +152,15 @@ impl ClusterSelector {
             let has_other_members = choice.has_other_members(backend);
             choice.terms.record(backend.addr, check, has_other_members);
         }
-        update_exclusion(backend, &choice, false)
+        let is_new_id = false;
+        update_exclusion(backend, &choice, is_new_id)
     }
 
     /// Whether a successful check must not bring a node up yet, because the node may belong to a
     /// copy. A node that is up stays up, so that an election interrupts nothing.
     pub(crate) fn should_defer_check(&self, backend: &Backend, check: &LastCheck) -> bool {
         let choice = self.choice.lock();
-        matches!(backend.state().0, State::Unchecked | State::Down)
+        matches!(health_state(backend), State::Unchecked | State::Down)
             && choice.terms.has_conflicting_term(check)
     }
 
@@ -184,7 +189,8 @@ impl ClusterSelector {
                 });
                 let has_majority = count_seeds(&seeds, most_common_id) * 2 > seeds.len();
                 let is_outvoted = count_seeds(&seeds, id) == 0 || (has_majority && !has_survivor);
-                !is_outvoted || chosen_nodes.any(|(backend, _)| backend.state().0 != State::Down)
+                !is_outvoted
+                    || chosen_nodes.any(|(backend, _)| health_state(backend) != State::Down)
             }
             _ => false,
         };
@@ -200,9 +206,15 @@ impl ClusterSelector {
         choice.terms.retain(&comparable);
 
         for (backend, _) in backends {
-            update_exclusion(backend, &choice, false);
+            let is_new_id = false;
+            update_exclusion(backend, &choice, is_new_id);
         }
     }
+}
+
+fn health_state(backend: &Backend) -> State {
+    let (state, _since) = backend.state();
+    state
 }
 
 /// How many seeds belong to a cluster.

@@ -1,4 +1,7 @@
 //! `quorate announce` and `quorate services`, with real servers in Python.
+//!
+//! `announce` registers a server with the balancers through a leased key, and `services` lists the
+//! registered ones. The module `rig` has the shared fixture.
 
 mod guide;
 mod losses;

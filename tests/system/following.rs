@@ -60,7 +60,8 @@ async fn write_with_retries(client: &Client, value: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
-    let mut system = System::start(3).await;
+    let node_count = 3;
+    let mut system = System::start(node_count).await;
     let client = system.client().clone();
     let lease = client.lease(TTL_S).await.unwrap();
     let lock = client.lock(&lease, b"only-one").await.unwrap();

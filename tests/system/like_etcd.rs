@@ -1,4 +1,6 @@
 //! Units, manifests and variables written for etcd start a node when only the binary is replaced.
+//!
+//! `oracle` locates the real etcd, with which the flags are compared.
 
 mod logs;
 
@@ -93,6 +95,8 @@ fn all_flags_of_etcd_are_known() {
         };
 
         let line = ["--config-file=f".into(), format!("--{name}=1").into()];
+        // Merge the command line with an empty environment and a configuration file, as a node
+        // does.
         let rewritten = rewrite(&node, line, |_| None, |_| Ok("name: n1".to_owned())).unwrap();
         assert_eq!(
             rewritten.len(),

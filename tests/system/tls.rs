@@ -1,4 +1,7 @@
 //! TLS between real processes, also with openssl, curl and etcd.
+//!
+//! `oracle` locates the real etcd programs. `Wanted` describes a certificate that the test CA
+//! issues, by default for localhost.
 
 use std::path::Path;
 use std::process::Command;
@@ -29,6 +32,7 @@ fn run_script(dir: &Path, script: &str) -> Result<String, String> {
 async fn run_until_success(dir: &Path, script: &str, processes: &mut [Process]) -> String {
     eventually(script, || {
         for process in &mut *processes {
+            // Panics if the process has ended unexpectedly.
             process.check();
         }
         std::future::ready(run_script(dir, script))

@@ -61,7 +61,9 @@ pub struct Archive {
     deadline: Deadline,
     /// Whether the store is that of a provider, with [`RetryPolicy::Brief`].
     has_brief_retries: bool,
+    /// The age public keys to which uploads are encrypted.
     pub(crate) recipients: Recipients,
+    /// The age private keys with which objects are decrypted.
     pub(crate) identities: Identities,
 }
 
@@ -250,6 +252,7 @@ impl Archive {
                 object_store::Error::AlreadyExists { .. }
                 | object_store::Error::Precondition { .. },
             ) => {
+                // A deliberate bug that tests can enable, to show that they detect it.
                 test_only_bug!("conflict-counts-as-stored" => return Ok(false));
                 // `object_store` returns the same error for S3's 409, which only means that the
                 // upload is to be repeated.

@@ -1,5 +1,9 @@
 //! Checks the readers of segments, for a fuzz target and a property test. Encryption is left out:
 //! the library age parses that.
+//!
+//! A *segment* is a batch of a cluster's changes, with a header and a hash. An *object* is a file
+//! of the archive with consecutive segments, and a *timeline* is the log of one cluster. `pieces`
+//! splits the input into length-prefixed parts, and `join` is its inverse.
 
 use std::sync::Arc;
 
@@ -13,6 +17,9 @@ use object_store::{memory::InMemory, path::Path};
 use quorate_fuzzing::{join, pieces};
 
 use crate::{Archive, ArchiveError, Header, Segment, log::log_object_name};
+
+const TIMELINE: u32 = 1;
+const FIRST_SEQUENCE: u64 = 0;
 
 /// Reads the input as an object of the log, first unchanged, then with correct lengths and hashes,
 /// and then also compressed.
@@ -29,10 +36,10 @@ pub fn segment(input: &[u8]) {
     for pair in pieces(input).chunks_exact(2) {
         let header_json = pair[0];
         let payload = pair[1];
-        check_object(seal(header_json, payload));
+        check_object(encode_segment(header_json, payload));
 
-        let sealed = seal(header_json, &compress(payload));
-        let parsed = Segment::decode_next(&mut sealed.clone()).ok();
+        let encoded = encode_segment(header_json, &compress(payload));
+        let parsed = Segment::decode_next(&mut encoded.clone()).ok();
         let header = serde_json::from_slice::<Header>(header_json).ok();
         assert_eq!(
             parsed.as_ref().map(|segment| &segment.header),
@@ -46,7 +53,7 @@ pub fn segment(input: &[u8]) {
             assert_eq!(in_memory_archive().unpack(&segment).ok(), changes);
         }
         changes.iter().for_each(check_changes);
-        object.extend_from_slice(&sealed);
+        object.extend_from_slice(&encoded);
     }
 
     check_object(object.into());
@@ -56,8 +63,8 @@ pub fn segment(input: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let first = sample_header_and_payload(0, String::new());
     let compressed = compress(&first[1]);
-    let sealed = seal(&first[0], &compressed);
-    let hash = Segment::decode_next(&mut sealed.clone())
+    let encoded = encode_segment(&first[0], &compressed);
+    let hash = Segment::decode_next(&mut encoded.clone())
         .expect("a valid segment")
         .hash;
     let second = sample_header_and_payload(1, hash);
@@ -66,7 +73,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         join(&first),
         join(first.iter().chain(&second)),
         join([&first[0], &compressed]),
-        [sealed, seal(&second[0], &compress(&second[1]))].concat(),
+        [encoded, encode_segment(&second[0], &compress(&second[1]))].concat(),
     ]
 }
 
@@ -91,10 +98,13 @@ fn check_object(object: Bytes) -> usize {
     );
 
     // The name promises one more segment than there is, so the reader must end with an error.
-    expect_ready(archive.put(&log_object_name(1, 0, segments.len() as u64), object))
-        .expect("nothing fails in memory");
+    expect_ready(archive.put(
+        &log_object_name(TIMELINE, FIRST_SEQUENCE, segments.len() as u64),
+        object,
+    ))
+    .expect("nothing fails in memory");
 
-    let mut reader = archive.log(1, 0);
+    let mut reader = archive.log(TIMELINE, FIRST_SEQUENCE);
     let mut hashes = Vec::new();
     loop {
         let segment = match expect_ready(reader.next()) {
@@ -127,8 +137,9 @@ fn check_changes(changes: &Changes) {
         .revision
         .midpoint(changes.to.revision)
         .min(changes.to.revision);
+    let (no_revision_limit, no_time_limit) = (i64::MAX, u64::MAX);
     let mut before = changes.clone();
-    before.end_at(revision, u64::MAX);
+    before.end_at(revision, no_time_limit);
     let mut after = changes.clone();
     after.skip_through(Position { revision, index: 0 });
     assert_eq!(
@@ -138,7 +149,7 @@ fn check_changes(changes: &Changes) {
 
     let unix_ms = changes.read_ms / 2;
     let mut truncated = changes.clone();
-    truncated.end_at(i64::MAX, unix_ms);
+    truncated.end_at(no_revision_limit, unix_ms);
     assert!(
         truncated
             .records
@@ -146,6 +157,7 @@ fn check_changes(changes: &Changes) {
             .all(|(record_revision, _)| record_revision.main <= truncated.to.revision)
     );
 
+    // Convert the changes to the form in which a standby applies them.
     if let Ok((copied, _)) = changes
         .clone()
         .into_copy(SharedMetadata::default(), Secret([1; 32]))
@@ -167,7 +179,7 @@ fn compress(plain: &[u8]) -> Vec<u8> {
 }
 
 /// A segment whose header need not be JSON.
-fn seal(header: &[u8], payload: &[u8]) -> Bytes {
+fn encode_segment(header: &[u8], payload: &[u8]) -> Bytes {
     let header_bytes = (header.len() as u32).to_le_bytes();
     let payload_bytes = (payload.len() as u64).to_le_bytes();
     let hashed = [&b"QAR1"[..], &header_bytes, &payload_bytes, header, payload].concat();
@@ -221,7 +233,9 @@ fn sample_changes(main: i64) -> Changes {
     changes.from.revision = main - 1;
     changes.to.revision = main + 1;
     changes.read_ms = 3_000;
-    changes.source = Some(Source::fenced(9, 1));
+    // The cluster has stopped its writes, so that a successor can take over.
+    let (successor_id, attempt_token) = (9, 1);
+    changes.source = Some(Source::fenced(successor_id, attempt_token));
     changes.records = vec![
         (Revision { main, sub: 0 }, put),
         (

@@ -1,4 +1,10 @@
 //! Which timelines an archive has, and what can be restored from each.
+//!
+//! A timeline has full backups, and a log of numbered *segments*, which are batches of changes. The
+//! field `after` of a backup is the segment after which a restore begins to replay. The field
+//! `span` of a backup or a segment is the first segment from which no change is missing. `Reached`
+//! is a revision with its time. A *lineage* is one continuous sequence of revisions; a restore or a
+//! forced promotion starts a new one.
 
 use kv_core::internals::Lineage;
 
@@ -179,7 +185,8 @@ impl Archive {
     /// [`ArchiveError::Store`].
     pub async fn timeline(&self, number: u32) -> Result<Timeline, ArchiveError> {
         let (backups, mut problems) = self.list_backups(number).await?;
-        let objects = without_redundant(self.list_log_objects(number, 0).await?);
+        let first_sequence = 0;
+        let objects = without_redundant(self.list_log_objects(number, first_sequence).await?);
 
         let head = match self.read_newest_segment(number, &objects).await {
             Err(damage @ ArchiveError::Damaged { .. }) => {

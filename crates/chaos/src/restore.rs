@@ -76,11 +76,12 @@ impl RestorePlan {
         tokio::time::sleep(step_interval).await;
         self.kill_all_but_intact(cluster, step_interval).await?;
 
-        // A running member remembers what the others have promised it as a leader or in an
-        // election. They would then exit as older copies, and leave no quorum.
-        let may_remember_promises =
+        // A running member remembers the entries and votes that the others have confirmed to it as
+        // a leader or in an election. They would learn from it that their disks were rolled back,
+        // exit, and leave no quorum.
+        let may_detect_rollback =
             term.is_none() || cluster.term_as_follower(&self.intact).await? != term;
-        if self.restarts || may_remember_promises {
+        if self.restarts || may_detect_rollback {
             cluster.terminate(&self.intact).await?;
             cluster.start_node(&self.intact)?;
             // Only waits until the node responds again.

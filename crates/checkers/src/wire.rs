@@ -106,7 +106,10 @@ fn compare_to_wire(compare: &Compare) -> WireCompare {
 
 fn op_to_wire(op: &Op) -> RequestOp {
     let request = match op {
-        Op::Read(keys) => WireOp::RequestRange(range(keys, false, 0)),
+        Op::Read(keys) => {
+            let (serializable, revision) = (false, 0);
+            WireOp::RequestRange(range(keys, serializable, revision))
+        }
         Op::Put { key, value, lease } => WireOp::RequestPut(put(key, value, *lease)),
         Op::Delete(keys) => WireOp::RequestDeleteRange(delete(keys)),
     };

@@ -33,12 +33,14 @@ impl When {
     /// Reads a revision (`1,433`), a time ago (`10m`, `2d12h`, `1h ago`), RFC 3339, or seconds
     /// since 1970 (`@1772375400.5`), and the times with a zone that common programs print.
     pub fn parse(text: &str) -> Option<When> {
-        When::read(text, false).ok()
+        let use_local_zone = false;
+        When::read(text, use_local_zone).ok()
     }
 
     /// [`When::parse`] or [`When::parse_local`], with the reason why a text is refused.
     #[doc(hidden)]
     pub fn read(text: &str, use_local_zone: bool) -> Result<When, String> {
+        // Strip surrounding spaces and quotes.
         let text = kv_input::clean(text);
         // A time this far in the future can only be milliseconds that were given as seconds.
         if let Some(when) =
@@ -58,6 +60,7 @@ impl When {
 
     /// The forms that need neither a clock nor a zone.
     fn parse_exact(text: &str) -> Option<When> {
+        // `ungrouped` removes thousands separators.
         if let Ok(revision) = numbers::ungrouped(text).parse::<i64>() {
             return (revision >= 0).then_some(When::Revision(revision));
         }
@@ -80,7 +83,8 @@ impl When {
     /// Like [`When::parse`], and also reads times without an offset, such as `2026-03-01 14:30`, in
     /// the zone of this machine. Of two such times, as when summer time ends, it reads neither.
     pub fn parse_local(text: &str) -> Option<When> {
-        When::read(text, true).ok()
+        let use_local_zone = true;
+        When::read(text, use_local_zone).ok()
     }
 
     /// The time in milliseconds since 1970; `None` for a revision.

@@ -4,6 +4,10 @@
 //! Release 0.1.1 does not look at these keys, so they need no new format, and for the same reason
 //! have no tally: it could not keep one up to date. A revision without an author is simply unknown.
 //! Nothing depends on authors, so damaged ones are dropped instead of giving up the store.
+//!
+//! An *author* is who made a revision, such as a user and its address. A *tally* is a running total
+//! against which the store checks its contents. A *sweep* removes compacted data in the background.
+//! `codec::seal` adds a version and a checksum to a value, and `codec::unseal` verifies them.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -104,6 +108,7 @@ pub(crate) fn drop_damaged(engine: &dyn Engine, batch: &mut Batch) -> Result<(),
     let from = group_key(0);
     let to = group_key(i64::MAX);
     let mut keys = Vec::new();
+    // Visits each key with the length of its value, without reading the value.
     engine.lengths(
         (Bound::Included(&from), Bound::Included(&to)),
         &mut |key, _| {

@@ -5,6 +5,10 @@
 //! key. Each such record therefore has a marker until the block is repaired: loading skips marked
 //! records, and no snapshot is sent. A marker is only a key, which the engine stores in both its
 //! index and its manifest.
+//!
+//! A *sweep* removes compacted records, a *block* is an engine value with several records, and the
+//! *tally* is a running total against which the stored records are checked. `codec::seal` adds a
+//! checksum to a value.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -57,6 +61,7 @@ pub(crate) fn list_in_span(
 ) -> Result<BTreeSet<Revision>, EngineError> {
     let mut revisions = BTreeSet::new();
     let [from, to] = [span.start, span.end].map(marker_key);
+    // Visits each key with the length of its value, without reading the value.
     engine.lengths(
         (Bound::Included(&from), Bound::Excluded(&to)),
         &mut |key, _| {

@@ -4,6 +4,9 @@
 //! unsynced data: of the batches since the last sync, only the first few remain, as chosen by the
 //! caller. Changes of `CURRENT` are durable at once, as on a disk. The same calls always result in
 //! the same directory.
+//!
+//! A *generation* is one numbered instance of the storage engine, and the file `CURRENT` names the
+//! live one. A *block* is an engine value with records, whose checksum `codec::unseal` verifies.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -32,6 +35,7 @@ struct DirState {
     current: CurrentGeneration,
     format: StoreFormat,
     generations: BTreeMap<u64, EngineContents>,
+    /// Whether the next open must verify everything, because damage was found.
     is_distrusted: bool,
     is_full: bool,
     /// Whether a write was attempted while it was full.
@@ -48,10 +52,11 @@ struct EngineContents {
 
 impl Default for SimDir {
     fn default() -> SimDir {
+        let is_current_format = true;
         let state = DirState {
             boot_count: 0,
             current: FIRST_GENERATION,
-            format: StoreFormat::new(true),
+            format: StoreFormat::new(is_current_format),
             generations: BTreeMap::new(),
             is_distrusted: false,
             is_full: false,

@@ -66,6 +66,7 @@ impl ExpiringClients {
     /// Returns whether a warning is due.
     fn record(&self, client: &ClientKey, not_before: i64, not_after: i64, now_s: i64) -> bool {
         let mut clients = self.0.lock();
+        // The notice period is how long before its expiry a certificate should be renewed.
         if not_after - now_s > renewal_notice_s(not_before, not_after) {
             clients.remove(client);
             return false;

@@ -1,4 +1,8 @@
 //! The public interface of the log.
+//!
+//! The *writer* stores queued requests in batches. It runs on a thread of its own, unless the
+//! caller *drives* it one batch at a time, as simulations do. The *watermark* is a separate note of
+//! how far the log is durable.
 
 use std::io;
 use std::ops::Range;
@@ -137,6 +141,7 @@ impl Wal {
 
             let mut records = Vec::with_capacity(entries.len());
             for entry in entries {
+                // The ticket identifies the entry until it has a location on disk.
                 let ticket = state.issue_ticket();
                 let result = state
                     .index
@@ -189,6 +194,7 @@ impl Wal {
             }
 
             state.cache.truncate_after(last);
+            // A deliberate bug that tests can enable, to show that they detect it.
             test_only_bug!("truncate-forgotten" => return Ok(Vec::new()));
             Ok(vec![Record::Truncate(state.index.last())])
         });
@@ -320,11 +326,12 @@ impl Wal {
             "the log is driven by its own thread"
         );
 
+        let is_draining = false;
         self.inner
             .shared
             .writer
             .lock()
-            .step(&self.inner.shared.state, false)
+            .step(&self.inner.shared.state, is_draining)
     }
 
     /// Writes and syncs all queued requests, and stops the thread. If the disk is full, these
@@ -457,6 +464,7 @@ mod tests {
             assert_eq!(wal.drive(), Driven::Worked);
         }
 
-        assert_eq!(plan.execute(0).unwrap(), [0, 1, 2].map(entry));
+        let log_id = 0;
+        assert_eq!(plan.execute(log_id).unwrap(), [0, 1, 2].map(entry));
     }
 }

@@ -10,6 +10,9 @@
 //! All loans of a user are one document, so five is the limit even if requests arrive at the same
 //! time. The copies belong to another service, and no transaction covers both. So a loan records
 //! its [`Stage`], and what a request leaves unfinished is finished later.
+//!
+//! `Documents` are JSON values under a key prefix, which `mirror` follows in memory. `Dependencies`
+//! calls the services for users and books. A `Problem` is an HTTP error response.
 
 use axum::extract::{Path, State};
 use axum::routing::{delete, get, post};
@@ -91,6 +94,7 @@ impl Loans {
     ) -> Result<T, Problem> {
         loop {
             let stored = self.loans.get(user).await?;
+            // `as_read` holds if the document has not changed since it was read.
             let conditions = vec![self.loans.as_read(user, stored.as_ref())];
             let mut loans = stored.map(|stored| stored.value).unwrap_or_default();
             let outcome = rule(&mut loans)?;
@@ -219,7 +223,8 @@ async fn list_loans(
 }
 
 async fn list_overdue(State(service): State<Loans>) -> Result<Json<Vec<LoanView>>, Problem> {
-    let all_loans = active_loans(service.loans.list(None, LIST_MAX).await?);
+    let after = None;
+    let all_loans = active_loans(service.loans.list(after, LIST_MAX).await?);
     Ok(Json(all_loans.filter(|loan| loan.overdue).collect()))
 }
 

@@ -7,6 +7,9 @@
 //! | `GET /admin?edit=ID` | the same, with this product in the form |
 //! | `GET /admin?saved=ID` | the same, confirming that this product was saved |
 //! | `POST /admin/login`, `POST /admin` | logs in, or saves a product; then leads to the page again |
+//!
+//! A `GoodsVersion` holds the revisions that the cache of products and stock must reach, so that
+//! the page shows what was just saved. A `Problem` is an HTTP error response.
 
 use std::collections::BTreeSet;
 
@@ -282,8 +285,9 @@ impl Admin {
             Vec::new()
         };
 
+        let cart_quantity = 0;
         let admin = AdminPage {
-            frame: self.web.frame(visitor, 0),
+            frame: self.web.frame(visitor, cart_quantity),
             is_staff,
             problem: problem.as_ref().map(describe_problem),
             saved,

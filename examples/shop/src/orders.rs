@@ -10,6 +10,10 @@
 //! twice. A client that sets the header `Idempotency-Key` can repeat an order after an error: the
 //! key becomes the ID of the order, and there is only one. With `"total_price"`, an order is placed
 //! only if it costs exactly that.
+//!
+//! `Documents` are JSON values under a key prefix: `below` narrows the prefix, and `mirror` follows
+//! them in memory. A `Wish` is a requested product with its quantity, and a `Problem` is an HTTP
+//! error response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +84,7 @@ struct Orders {
     store: Client,
     products: Documents<Product>,
     stock: Documents<Stock>,
-    /// Both in memory.
+    /// The products and their stock, in memory.
     goods: GoodsCache,
     orders: Documents<Order>,
     statuses: Documents<Status>,

@@ -4,6 +4,8 @@
 //! too long, another one takes over. Two things make sure that nobody pays twice: the provider
 //! knows the ID of each order and does not charge it again, and a leader can only write to the
 //! store while it leads.
+//!
+//! `Documents` are JSON values under a key prefix, which `mirror` follows in memory.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -76,6 +78,7 @@ struct Payments {
     tasks: Documents<QueuedTask>,
     host: String,
     provider: Http,
+    /// A circuit breaker, which pauses the calls to a failing provider.
     breaker: Mutex<Breaker>,
     /// Limits how many charges run at the same time.
     charge_permits: Semaphore,

@@ -3,6 +3,9 @@
 //! They repeat the connection settings, even those from the environment, because they may be pasted
 //! into another shell. There, a revision must not be applied to another cluster. They never contain
 //! a secret.
+//!
+//! A *finding* is a problem that the nodes have diagnosed, and its *remedy* is the command that
+//! they suggest. `Global` holds the global flags, and `shell::word` quotes one argument.
 
 use std::env;
 use std::ffi::OsStr;
@@ -30,6 +33,7 @@ impl HintCommandBuilder {
         let program = env::args_os().next().unwrap_or_else(|| NODE_PROGRAM.into());
         let flags = endpoints_flag(global).into_iter().chain(tls_flags(global));
         HintCommandBuilder {
+            // Commands at the interactive prompt have no program name.
             program: (caller != Caller::Prompt).then(|| shell::word(program)),
             flags: flags
                 .chain(login_flag(global))

@@ -1,4 +1,6 @@
 //! `history`: who changed keys, and when.
+//!
+//! `plain` escapes control characters in text that clients have chosen.
 
 use bytes::Bytes;
 use kv_client::{HistoryRequest, When};
@@ -183,6 +185,7 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
         } else {
             describe_counts(entry)
         };
+        // A rewrite is the undo, revert or import that made the revision.
         let rewrite_note = entry
             .rewrite
             .as_ref()
@@ -208,6 +211,7 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
 }
 
 fn describe_change(change: &Change) -> String {
+    // Names the Kubernetes object in the value, if there is one.
     let object = change
         .object
         .as_ref()
@@ -248,7 +252,12 @@ mod tests {
             {"revision": 2, "author": {"kind": "unknown"}, "updated": 1, "changes": [{"action": "update", "key": "b", "after": "1"}]},
         ]});
 
-        let output = format_history(&serde_json::from_value(history).unwrap(), true, time::utc);
+        let with_diff = true;
+        let output = format_history(
+            &serde_json::from_value(history).unwrap(),
+            with_diff,
+            time::utc,
+        );
         let lines: Vec<String> = output
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))

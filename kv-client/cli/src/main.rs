@@ -10,12 +10,14 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
     let cli =
         Cli::read("kv-client", env!("CARGO_PKG_VERSION"), &arguments).unwrap_or_else(|error| {
+            // If this was meant to be a restore, keep nodes from starting on its empty directory.
             Cli::mark_rejected_restore(&arguments);
             error.exit()
         });
 
     kv_process::log(kv_process::log_filter_of_env(cli.log_level()));
-    kv_process::run(None, cli.run()).unwrap_or_else(|error| {
+    let worker_threads = None; // The default number.
+    kv_process::run(worker_threads, cli.run()).unwrap_or_else(|error| {
         errln!("error: cannot start the runtime: {error}");
         ExitCode::FAILURE
     })

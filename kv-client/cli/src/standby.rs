@@ -1,5 +1,10 @@
 //! `standby promote`: lets a standby accept writes. Its leader does the work; this asks for it, and
 //! reports the result.
+//!
+//! A standby is a cluster that replicates a *source*: the primary, or its archive. A former primary
+//! is *fenced* if it has stopped its writes for a successor, and *diverged* if it was replaced by
+//! force. A *cutover* is a promotion in progress. `Plain` escapes control characters in text from
+//! servers.
 
 use std::time::{Duration, Instant};
 
@@ -79,6 +84,7 @@ impl Session {
                     "promote it with `migrate --cutover`",
                 )
             })?;
+        // `of` is the value of `--standby-of`.
         if !force && (report.of.is_none() || report.state() == Some(StandbyState::Diverged)) {
             let hint = "start its members with --standby-of first; or use --force, if the cluster that took over is lost";
             return Err(Failure::new(
@@ -101,7 +107,8 @@ impl Session {
         let promotion = if *force {
             Promotion::Forced
         } else {
-            Promotion::Planned(u64::from(rand::random::<u32>()) + 1)
+            let nonzero_id = u64::from(rand::random::<u32>()) + 1;
+            Promotion::Planned(nonzero_id)
         };
         let after = self.promote(promotion).await?;
         if after.source.is_some() {
@@ -109,6 +116,7 @@ impl Session {
             return Err(self.promotion_failure(*force, is_fenced).await?);
         }
 
+        // Revisions are divided into epochs, and only a forced promotion skips to a later one.
         let epoch = Epoch::from_revision(after.revision);
         if epoch <= Epoch::from_revision(before.revision) {
             print(
@@ -158,6 +166,7 @@ impl Session {
                 )
             })?;
 
+            // The "copies" in a cluster report are the status of its archive and its standby.
             if state.has_cutover && last_progress_at.elapsed() >= PROGRESS_INTERVAL {
                 last_progress_at = Instant::now();
                 let report = self
@@ -187,7 +196,8 @@ impl Session {
     ) -> Result<Option<Standby>, Failure> {
         let mut report = None;
         for _ in 0..REPORT_POLLS_MAX {
-            report = self.client.cluster_with_copies().await?.1.standby;
+            let (_, copies) = self.client.cluster_with_copies().await?;
+            report = copies.standby;
             if report.as_ref().is_some_and(&is_expected) {
                 break;
             }

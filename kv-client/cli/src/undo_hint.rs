@@ -47,7 +47,8 @@ pub(crate) async fn offer_undo(
     errln!("to undo this: {}", hint_builder.command(&words));
 }
 
-/// The command that reverses all parts of a rewrite, of which `revision` is one.
+/// The command that reverses all parts of a rewrite, of which `revision` is one. A rewrite is an
+/// undo, revert or import; a large one is written in parts, each with its own revision.
 pub(crate) fn undo_all_parts_command(hint_builder: &HintCommandBuilder, revision: i64) -> String {
     hint_builder.command(&format!("undo {revision} --all-parts{}", unattended_flag()))
 }

@@ -2,6 +2,9 @@
 //!
 //! The index knows the revisions of every key, so a page of history visits the keys and reads only
 //! the values that it shows.
+//!
+//! A *rewrite* is an undo, revert or import. It identifies its revisions with a *mark*, which is
+//! stored with the address of the author. A `Problem` is an HTTP error response.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -130,6 +133,7 @@ fn newest_revisions(
 ) -> BTreeMap<i64, RevisionWrites> {
     let mut found: BTreeMap<i64, RevisionWrites> = BTreeMap::new();
     let mut oldest = *request.revisions.start();
+    // Gets the writes of each key, newest first, until it returns false.
     let mut visit = |key: &[u8], write: KeyWrite| {
         let is_excluded = request
             .exclude
@@ -175,6 +179,7 @@ impl RevisionWrites {
             let mut change = Change::default();
             change.action = action.to_owned();
             change.key = excerpt(key, KEY_BYTES_MAX);
+            // `cut` tells the client that the key or a value is shortened.
             change.cut = key.len() > KEY_BYTES_MAX;
             self.listed.push((change, write));
         }
@@ -200,11 +205,12 @@ fn add_values(
     };
     let before = read_value(write.previous)?;
     let after = read_value(put_revision)?;
+    let with_diff = true;
     describe_values(
         change,
         [&before, &after].map(|kv| kv.as_ref().map(|kv| &kv.value[..])),
         VALUE_BYTES_MAX,
-        true,
+        with_diff,
     );
 
     let excerpt_sizes = [&change.before, &change.after]
@@ -234,6 +240,7 @@ fn describe_author(
                 .filter(|_| with_addresses)
                 .map(str::to_owned);
             author.address = addresses.next();
+            // A second address is that of the proxy through which the client came.
             author.through = addresses.next();
             "client"
         }
@@ -249,7 +256,7 @@ fn describe_author(
     (author, rewrite)
 }
 
-/// Finds the revisions just before and after a time.
+/// Finds the revisions just before and after a time. Any authenticated user may ask.
 async fn revisions_around(session: &Session, when: When) -> Result<Around, Problem> {
     session
         .authorize_action("revision", kv_core::Request::User)

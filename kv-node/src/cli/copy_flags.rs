@@ -1,4 +1,8 @@
 //! The flags of the archive, of a standby, and of encryption.
+//!
+//! The archive (backups and changes in an object store) and a standby (a cluster that replicates
+//! another) are both called *copies*. `Recipients` and `Identities` are age's public and private
+//! keys.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -7,7 +11,7 @@ use kv_client::{
     Client, Credentials,
     internals::{PasswordFile, read_password, set_password_file},
 };
-use kv_process::duration::with_days;
+use kv_process::duration;
 
 use super::ConfigError;
 use crate::node::change_stream::{CopyOptions, Upstream};
@@ -80,7 +84,8 @@ pub(crate) struct CopyFlags {
 }
 
 fn parse_retention(text: &str) -> Result<Duration, &'static str> {
-    let retention = with_days(text.trim()).filter(|retention| *retention >= RETENTION_MIN);
+    let retention =
+        duration::with_days(text.trim()).filter(|retention| *retention >= RETENTION_MIN);
     retention.ok_or("expected a duration of at least 10s, such as 36h or 7d")
 }
 

@@ -3,6 +3,8 @@
 //!
 //! An error that stops the node is also written to a file. That is best effort, because the disk
 //! has just failed.
+//!
+//! An *incident* is a failed file operation, which the log and the store record in `incidents`.
 
 use std::{
     fs,

@@ -66,6 +66,7 @@ pub(crate) async fn spawn_blocking<T: Send + 'static>(
 
     // With one type for all work, tokio's code for a task is compiled only once.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    // With `as_here`, a panic in `work` ends the process only if one on this thread would.
     let result = tokio::task::spawn_blocking(as_here(work)).await?;
     Ok(*result.downcast().expect("the result of `work`"))
 }

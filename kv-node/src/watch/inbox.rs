@@ -1,4 +1,7 @@
 //! The queue of events from the hub to a feed.
+//!
+//! The *hub* distributes a node's events, and a *feed* is the set of watches of one client stream.
+//! A *publication* is one batch of applied revisions that the hub distributes.
 
 use std::sync::{
     Arc,
@@ -105,6 +108,7 @@ impl Inbox {
             state.closed_from = state.staged.first().map(|first| first.event.at.main);
             state.staged = Vec::new();
         } else {
+            // `enter_inbox` is true if the event was in no inbox before.
             let added = memory_bytes(&state.staged, Event::enter_inbox);
             self.total_bytes.fetch_add(added, Ordering::Relaxed);
             state.ready_bytes += bytes;
@@ -161,6 +165,7 @@ impl Inbox {
     }
 
     fn drain(&self, state: &mut InboxState) -> InboxContents {
+        // `leave_inbox` is true if the event is in no inbox afterwards.
         let freed = memory_bytes(&state.ready, Event::leave_inbox);
         self.total_bytes.fetch_sub(freed, Ordering::Relaxed);
         InboxContents {

@@ -4,6 +4,9 @@
 //!
 //! There is one log, and two nodes that have applied different parts of it. Watches move from one
 //! node to the other, as after the loss of a node or a leader, and continue where they were.
+//!
+//! The `Hub` of a node publishes applied records to its feeds. A `Feed` is the set of watches of
+//! one stream, and has a bounded queue of events, its *inbox*.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -62,6 +65,10 @@ pub(crate) enum Step {
 
 const NODES: usize = 2;
 const FEEDS: usize = 4;
+/// Raft's own state, which a store saves with the applied entries but does not interpret.
+const NO_RAFT_STATE: Bytes = Bytes::new();
+/// Asks for the progress of a whole feed.
+const ALL_WATCHES: Option<WatchKey> = None;
 
 fn key() -> impl Strategy<Value = Bytes> {
     (b'a'..=b'f').prop_map(|letter| Bytes::from(vec![letter]))
@@ -201,7 +208,7 @@ impl Model {
             Step::Write(commands) => {
                 let first = self.log.len() as u64 + 1;
                 let entries: Vec<_> = (first..).zip(commands.into_iter().map(Some)).collect();
-                let applied = self.reference_store.apply(&entries, Bytes::new()).unwrap();
+                let applied = self.reference_store.apply(&entries, NO_RAFT_STATE).unwrap();
                 self.history.extend(applied.records.iter().cloned());
                 self.log.extend(entries);
             }
@@ -273,7 +280,7 @@ impl Model {
             self.check_notification(feed, notification);
         }
 
-        if let Some(revision) = self.feeds[feed].progress(None) {
+        if let Some(revision) = self.feeds[feed].progress(ALL_WATCHES) {
             assert_eq!(revision, self.node(feed).hub.published());
             for (_, state) in self.watches.iter().filter(|((owner, _), _)| *owner == feed) {
                 assert_eq!(
@@ -373,7 +380,7 @@ impl Model {
         for feed in 0..FEEDS {
             while self.read(feed) {}
             assert_eq!(
-                self.feeds[feed].progress(None),
+                self.feeds[feed].progress(ALL_WATCHES),
                 Some(self.reference_store.revision())
             );
         }
@@ -399,7 +406,7 @@ impl Node {
         let end = log.len().min(self.applied + entries);
         let entries = &log[self.applied..end];
         if !entries.is_empty() {
-            let applied = self.store.apply(entries, Bytes::new()).unwrap();
+            let applied = self.store.apply(entries, NO_RAFT_STATE).unwrap();
             self.hub.publish(&applied.records);
             self.applied = end;
         }

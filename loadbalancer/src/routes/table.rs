@@ -1,4 +1,7 @@
 //! The routing table. The longest matching path prefix wins.
+//!
+//! Routes come from *announcements*: leased keys in which the instances of a service publish their
+//! addresses and paths.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -119,6 +122,7 @@ impl Routes {
         &self,
         AnnouncementChange { old, new, .. }: &AnnouncementChange,
     ) {
+        // `seed` is the address of an instance. An entry without one only reserves paths.
         let is_pathless =
             |instance: &&Instance| instance.seed.is_some() && instance.paths.is_empty();
         let mut counts = self.pathless_counts.lock();

@@ -92,6 +92,7 @@ impl Dialer {
     pub(crate) async fn connect_tcp(&self) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(self.addr).await?;
         stream.set_nodelay(true)?;
+        // Enable TCP keepalive.
         kv_serve::notice_disappearance(&stream);
         Ok(stream)
     }

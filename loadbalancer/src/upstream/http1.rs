@@ -149,6 +149,8 @@ impl Http1Pool {
 
     async fn connect(&self) -> Result<Connection, ConnectError> {
         let write_failed = Arc::default();
+        // A backend may respond and close before it has read the whole request. This wrapper notes
+        // the failed write, so that the response can still be read.
         let stream = EarlyResponseStream {
             stream: self
                 .dialer
@@ -251,6 +253,7 @@ fn idle_timeout(headers: &HeaderMap) -> Duration {
         return Duration::ZERO;
     }
 
+    // `tokens` splits the comma-separated values of a header.
     let announced = tokens(headers, &KEEP_ALIVE).find_map(|parameter| {
         let (name, seconds) = parameter.split_once('=')?;
         let seconds = seconds.trim_matches([' ', '"']).parse::<u32>().ok()?;

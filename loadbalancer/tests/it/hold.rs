@@ -1,4 +1,7 @@
 //! Calls of etcd's clients while no node can serve them.
+//!
+//! The balancer *holds* such a call: it keeps it waiting, and retries until a node serves it or its
+//! time is up. The header `quorate-client` marks Quorate's own client, which retries by itself.
 
 use std::sync::Arc;
 

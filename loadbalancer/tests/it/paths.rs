@@ -1,4 +1,7 @@
 //! The path that is routed is the one that is forwarded.
+//!
+//! `send_http1` sends a request to the balancer's port for web apps or for nodes, and returns the
+//! head and the body of the response.
 
 use http::{Request, Response};
 use loadbalancer::Kind;

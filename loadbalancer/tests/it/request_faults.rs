@@ -1,4 +1,8 @@
 //! A request that is slow, fails or crashes its server does not take a service down.
+//!
+//! The balancer *ejects* a failing backend: it avoids it for a while, and then tries it again
+//! (`HalfOpen`). It finds web apps and nodes by resolving the names `apps` and `nodes`.
+//! `send_http1` and `send_and_time_out` return the head and the body of the response.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

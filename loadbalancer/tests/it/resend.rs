@@ -1,4 +1,8 @@
 //! Forms that are safe to send twice, and the error pages that browsers get.
+//!
+//! An instance is *frozen* if it stops answering health checks. It is *concurrent* if it declares
+//! that slow requests never delay those checks. `send_http1` returns the head and the body of the
+//! response.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -65,9 +69,9 @@ async fn resendable_form_is_retried_on_another_instance_with_its_marker() {
             format!("{RESENDABLE}&again=1 a=b")
         ]
     );
+    let unknown_outcomes = fixture.pool(Kind::Node).broken;
     assert_eq!(
-        fixture.pool(Kind::Node).broken,
-        1,
+        unknown_outcomes, 1,
         "a write to the store is never repeated"
     );
 }

@@ -71,6 +71,7 @@ fn check_random_inputs(
         Ok(()) => {}
         Err(TestError::Abort(reason)) => panic!("{target}: {reason}"),
         Err(TestError::Fail(reason, input)) => {
+            // The property test of a fuzz target is named `twin`.
             let file = write_input(&fuzz_dir().join("artifacts").join(target), "twin", &input);
             panic!("{target}: {reason}\nthe input is in {}", file.display());
         }

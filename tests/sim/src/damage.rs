@@ -1,5 +1,8 @@
 //! Bits that flip in the blocks of stores, among the other faults. One store is damaged at a time,
 //! so each record has a good copy.
+//!
+//! A `Plan` is the schedule of faults for one simulated run, and the *verdict* collects the run's
+//! violations.
 
 use std::time::Duration;
 
@@ -26,6 +29,7 @@ impl Plan {
                 Fault::Remove { .. } | Fault::RollBack { .. } | Fault::CrashedChange { .. }
             )
         });
+        // Damage can justify a change of leader, so that is no violation.
         self.keeps_leader = false;
 
         let mut random = Random::for_purpose(self.seed, "damage");

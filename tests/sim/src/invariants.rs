@@ -22,6 +22,7 @@ const CHECK_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone)]
 pub(crate) struct Invariants {
     cluster: Arc<AsyncMutex<Vec<Machine>>>,
+    /// Collects the violations of the run.
     verdict: Arc<Verdict>,
     observations: Arc<Mutex<Observations>>,
 }
@@ -53,7 +54,8 @@ impl Invariants {
     pub(crate) async fn check_periodically(self) {
         loop {
             sleep(CHECK_INTERVAL).await;
-            self.check(false).await;
+            let is_last = false;
+            self.check(is_last).await;
         }
     }
 
@@ -97,6 +99,7 @@ impl Observations {
 
     /// At most one leader in a term.
     fn check_single_leader(&mut self, node: &Node) -> Result<(), String> {
+        // The latest term in which this node has known a leader.
         let Some((term, leader)) = node.led() else {
             return Ok(());
         };
@@ -172,6 +175,7 @@ impl Observations {
 }
 
 /// A checksum of the authors of all revisions that are not compacted. Each of them must have one.
+/// An author records who made a revision. Revision 1 is the empty store, which nobody made.
 fn authors_checksum(node: &Node) -> Result<u32, String> {
     let revisions = node.store().compacted().max(2)..=node.store().revision();
     let authors = node.store().authors(revisions.clone(), usize::MAX);

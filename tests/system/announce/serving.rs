@@ -1,5 +1,8 @@
 //! A Flask app and a WebSocket chat, three instances of each, serve through the balancer while
 //! processes are killed.
+//!
+//! `quorate announce` runs a server, and registers it with the balancer under a leased key, its
+//! *announcement*. `announce_as` starts one, and returns its process and its port.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -79,7 +82,8 @@ async fn crash_instance(fixture: &AnnounceFixture, announce: &mut Process, port:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
-    let Some(mut fixture) = AnnounceFixture::start(3).await else {
+    let node_count = 3;
+    let Some(mut fixture) = AnnounceFixture::start(node_count).await else {
         return;
     };
 

@@ -1,4 +1,7 @@
 //! The short form of `scripts/chaos/runbooks`, which also fails if any runbook has no drill.
+//!
+//! A *drill* provokes the problem of an alert, and follows the alert's runbook until the cluster is
+//! healthy again.
 
 use std::process::Command;
 
@@ -7,6 +10,7 @@ use quorate_needs::Need;
 
 #[test]
 fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
+    // If the prerequisite is missing, the test counts as skipped; `cure` says how to get it.
     let need = Need {
         what: "Python",
         cure: "install the Debian package python3",

@@ -1,4 +1,7 @@
 //! Archives and standbys, as operators use them, with a real S3 server.
+//!
+//! Both are *copies* of a cluster, and `Copies` is their status. An archive holds full backups and
+//! the changes between them. A standby is a cluster that replicates another one, or its archive.
 
 mod archive;
 mod archive_safety;
@@ -20,6 +23,7 @@ use tempfile::TempDir;
 /// The program of MinIO. Without it, the test counts as skipped, and should return.
 pub(crate) fn minio_binary() -> Option<&'static str> {
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/target/minio/bin/minio");
+    // If the prerequisite is missing, the test counts as skipped; `cure` says how to get it.
     let need = Need {
         what: "MinIO",
         cure: "install micromamba, and run scripts/s3-server",

@@ -1,5 +1,8 @@
 //! The activities of a node, such as startup and compaction, whose file operations a sweep makes
 //! fail.
+//!
+//! A *sweep* repeats a phase, with a fault at another file operation each time. Each run starts
+//! from a `BaseState`, which is a prepared set of data directories.
 
 use kv_proto::etcdserverpb::CompactionRequest;
 
@@ -19,6 +22,7 @@ pub(super) enum Phase {
     Compact,
     /// Like `Compact`, for a store with a compression dictionary.
     Recompress,
+    /// Enough writes for a node to save its index of keys.
     SaveIndex,
     /// The upgrade from store format 3 to 4.
     Format,
@@ -95,7 +99,10 @@ impl Phase {
             Phase::Install => {
                 start_and_wait_for_log(sweep_cluster, &faulty_nodes, "snapshot installed").await
             }
-            Phase::Flush => sweep_cluster.write(12).await,
+            Phase::Flush => {
+                let write_count = 12;
+                sweep_cluster.write(write_count).await
+            }
             Phase::Compact | Phase::Recompress => compact(sweep_cluster).await,
             Phase::SaveIndex => save_index(sweep_cluster).await,
             Phase::Stop => {
@@ -153,6 +160,8 @@ async fn compact(sweep_cluster: &mut SweepCluster) -> CaseResult {
 }
 
 async fn save_index(sweep_cluster: &mut SweepCluster) -> CaseResult {
+    // A saved index contains this key, so each node that saves one adds an occurrence of the key to
+    // its value files.
     let marker = index_marker_key();
     let count_markers = |sweep_cluster: &SweepCluster| {
         let files = read_value_files(sweep_cluster.cluster.dir());
@@ -163,7 +172,8 @@ async fn save_index(sweep_cluster: &mut SweepCluster) -> CaseResult {
     };
     let expected_count = count_markers(sweep_cluster) + sweep_cluster.all_nodes().len();
 
-    write_padding(sweep_cluster, 4).await?;
+    let padding_mib = 4;
+    write_padding(sweep_cluster, padding_mib).await?;
     sweep_cluster
         .retry(
             "the saved index",

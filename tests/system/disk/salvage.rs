@@ -1,4 +1,8 @@
 //! Recovers the damaged directory of a single node with `quorate salvage`, as an operator would.
+//!
+//! `salvage` makes a backup from whatever is still readable. A `SweepCluster` is the cluster on
+//! which the disk tests try one fault after another. Its *ledger* holds the expected contents of
+//! the store, by `Item`: a key, a lease or a user.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -39,7 +43,7 @@ pub(super) async fn salvage_and_verify(
     run_quorate(
         dir,
         &["snapshot", "restore", "salvaged.db", "--data-dir=n1"],
-        &[0],
+        &[EXIT_COMPLETE],
     )
     .await?;
     sweep_cluster.start(&[0]);
@@ -77,6 +81,7 @@ pub(super) async fn salvage_and_verify(
     {
         return Err(format!("salvage does not list {item:?}: {report}"));
     }
+    // Everything but the damaged records was recovered.
     Ok(Outcome::SalvagedRest)
 }
 

@@ -1,4 +1,6 @@
 //! A new system for etcdctl: etcd, nodes, or nodes behind a balancer.
+//!
+//! `oracle::dir` is the directory with the real etcd programs.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,8 @@
 //! Backups that are compressed, archived or piped, and files that are not backups.
+//!
+//! `run(dir, args, stdin)` runs `quorate` with limits on memory and file size. A restore puts the
+//! backup into the data directory as `restore.quorate`; `restore.quorate.part` marks an unfinished
+//! one.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -10,6 +14,7 @@ use zip::{ZipWriter, write::SimpleFileOptions};
 
 use super::capped::run;
 
+const EXIT_FAILURE: i32 = 1;
 const ETCDCTL_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
 const FIXTURES_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 
@@ -152,7 +157,8 @@ fn invalid_backup_is_rejected_with_its_cause_and_leaves_only_a_marker() {
             &["status", "file"][..],
             &["restore", "file", "--data-dir=new"],
         ] {
-            run(dir, &[&["snapshot"], command].concat(), io::empty()).assert_failure(1, cause);
+            run(dir, &[&["snapshot"], command].concat(), io::empty())
+                .assert_failure(EXIT_FAILURE, cause);
         }
         remove_failed_restore(&dir.join("new"));
         assert_eq!(file_names(dir), ["file"]);
@@ -177,7 +183,8 @@ fn endless_input_and_compression_bombs_do_not_fill_the_disk() {
     ] {
         for command in ["status", "restore"] {
             let input = prefix.as_slice().chain(io::repeat(0));
-            run(dir, &["snapshot", command, "/dev/stdin"], input).assert_failure(1, cause);
+            run(dir, &["snapshot", command, "/dev/stdin"], input)
+                .assert_failure(EXIT_FAILURE, cause);
         }
         remove_failed_restore(&dir.join("default.quorate"));
         assert_eq!(file_names(dir), [""; 0]);
@@ -191,7 +198,8 @@ fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
     let dir = dir.path();
     let input = || prefix.as_slice().chain(io::repeat(0));
 
-    run(dir, &["snapshot", "status", "/dev/stdin"], input()).assert_failure(1, "are free");
+    run(dir, &["snapshot", "status", "/dev/stdin"], input())
+        .assert_failure(EXIT_FAILURE, "are free");
     assert_eq!(file_names(dir), [""; 0]);
 
     run(
@@ -199,7 +207,7 @@ fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
         &["snapshot", "restore", "/dev/stdin", "--data-dir=new"],
         input(),
     )
-    .assert_failure(1, "are free");
+    .assert_failure(EXIT_FAILURE, "are free");
     assert_eq!(file_names(&dir.join("new")), ["restore.quorate.part"]);
     assert_eq!(fs::read(dir.join("new/restore.quorate.part")).unwrap(), b"");
 }

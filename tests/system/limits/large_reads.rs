@@ -1,4 +1,8 @@
 //! Large reads wait until there is memory for their responses.
+//!
+//! Reads of single values and of lists wait in separate queues, called *lanes*. An `Attacker` is a
+//! raw HTTP/2 client that can leave responses unread, and `framed` adds gRPC's length prefix to a
+//! message.
 
 use std::time::Duration;
 
@@ -242,17 +246,18 @@ async fn every_kind_of_large_read_waits_for_memory_and_is_evicted_when_unread() 
     };
     let mut through_tonic = LargeRead::grpc(RANGE, &list_request());
     through_tonic.headers.push(("grpc-encoding", "identity"));
+    let small_window_bytes = 1000;
     let reads = [
-        (LargeRead::grpc(RANGE, &list_request()), 1000),
+        (LargeRead::grpc(RANGE, &list_request()), small_window_bytes),
         // A response of which not even the first byte is accepted.
         (through_tonic, 0),
         (
             LargeRead::grpc("/etcdserverpb.KV/RangeStream", &list_request()),
-            1000,
+            small_window_bytes,
         ),
         (
             LargeRead::grpc(TXN, &txn_request(vec![Op::RequestRange(list_request())])),
-            1000,
+            small_window_bytes,
         ),
         (
             LargeRead::grpc(
@@ -262,26 +267,29 @@ async fn every_kind_of_large_read_waits_for_memory_and_is_evicted_when_unread() 
                     Op::RequestRange(list_request()),
                 ]),
             ),
-            1000,
+            small_window_bytes,
         ),
         (
             LargeRead::grpc("/etcdserverpb.KV/DeleteRange", &delete),
-            1000,
+            small_window_bytes,
         ),
         (
             LargeRead::http(
                 "/v3/kv/range",
                 r#"{"key":"YmlnLw==","range_end":"YmlnMA=="}"#,
             ),
-            1000,
+            small_window_bytes,
         ),
-        (LargeRead::http("/v1/kv/?prefix=big/", ""), 1000),
+        (
+            LargeRead::http("/v1/kv/?prefix=big/", ""),
+            small_window_bytes,
+        ),
         (
             LargeRead {
                 expected_bytes: VALUE_BYTES,
                 ..LargeRead::http("/v1/kv/big/1", "")
             },
-            1000,
+            small_window_bytes,
         ),
     ];
 
@@ -324,10 +332,8 @@ async fn client_that_never_reads_its_lists_does_not_block_others() {
         .call(RANGE, framed(&list_request()), &[("grpc-timeout", "50m")])
         .await;
     short_timeout_call.end();
-    assert_eq!(
-        short_timeout_call.answer().await.0,
-        "8 etcdserver:%20too%20many%20requests"
-    );
+    let (grpc_status, _) = short_timeout_call.answer().await;
+    assert_eq!(grpc_status, "8 etcdserver:%20too%20many%20requests");
     assert!(
         node.metric(WAITING_METRIC).await > 0.0,
         "the others did not have to wait for all of them"

@@ -1,5 +1,9 @@
 //! What the manual tells operators: the first cluster, its recovery, the file for browsers, and the
 //! runbooks.
+//!
+//! `recovery.sh` takes the kind of login, and then the procedures to run. A *restore drill* is a
+//! practice restore, a *fork* is a cluster whose members have diverging histories, and *salvage*
+//! makes a backup from a damaged data directory.
 
 mod balancer;
 mod status;
@@ -19,6 +23,7 @@ const RUNBOOKS: &str = "docs/operating/runbooks.md";
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn is_installed(program: &'static str, version_arg: &str) -> bool {
+    // If the prerequisite is missing, the test counts as skipped; `cure` says how to get it.
     let need = Need {
         what: program,
         cure: "install it",

@@ -1,4 +1,7 @@
 //! Environment variables that are not those of a flag. Each is seen by its effect.
+//!
+//! Each effect becomes a line in `Entries`, which `check` compares with the checked-in listing of
+//! what releases support. `Node::client` prepares any `quorate` command, including a server.
 
 use std::fs;
 

@@ -13,7 +13,8 @@ const TERMS_KEY: &[u8] = b"terms";
 /// The source of a backup. Backups of etcd and of earlier releases have the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupOrigin {
-    /// The lineage ID of the cluster.
+    /// The random ID of the cluster's lineage: one continuous sequence of revisions, which a
+    /// restore or a forced promotion ends.
     pub lineage_id: Option<u64>,
     /// What the backup lacks, if it is incomplete.
     pub incomplete: Option<String>,
@@ -121,11 +122,12 @@ mod tests {
         for (origin, has_bucket) in [(populated, true), (BackupOrigin::default(), false)] {
             let mut file = Vec::new();
             let records = iter::empty::<Result<_, Infallible>>;
+            let authors = iter::empty;
             write_with_origin(
                 &State::default(),
                 &origin,
                 records,
-                iter::empty,
+                authors,
                 &mut |chunk, _| {
                     file.extend(chunk);
                     true

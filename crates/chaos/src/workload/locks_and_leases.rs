@@ -1,4 +1,7 @@
 //! Clients that use locks with fencing tokens, and keys with leases.
+//!
+//! They run either in a chaos run, where nobody else touches their leases, or in the demo, whose
+//! user (the *visitor*) may change anything.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! An in-memory store for the state machine.
+//!
+//! A *sweep* removes the records that a compaction has made unreachable. Sweeping and saving the
+//! key index both proceed in *slices* of at most `max_keys` keys.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -88,7 +91,8 @@ impl MemoryStore {
 
     /// The state after a restart.
     pub(crate) fn restore(&self, state: &State) -> State {
-        self.restore_from(state, &[], 0)
+        let saved_through = 0;
+        self.restore_from(state, &[], saved_through)
     }
 
     /// The state after a restart with keys that were saved through a revision.

@@ -218,7 +218,10 @@ fn normalize_item(arg: &Arg, text: &str) -> String {
         {
             integer(text).map(|number| number.to_string())
         } else {
-            let choice = choices.iter().find(|choice| choice.matches(text, true));
+            let ignore_case = true;
+            let choice = choices
+                .iter()
+                .find(|choice| choice.matches(text, ignore_case));
             choice.map(|choice| choice.get_name().to_owned())
         };
     normalized.unwrap_or_else(|| text.to_owned())

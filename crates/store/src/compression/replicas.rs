@@ -3,6 +3,9 @@
 //!
 //! The first replica is one value in a value file. The second is that value and its checksum, split
 //! into pieces small enough for the engine to store them inline, in its index and its manifest.
+//!
+//! The dictionaries are those of the value compression. `codec::seal` wraps a value in an
+//! *envelope* of version and checksum, which `codec::unseal` verifies and removes.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -138,6 +141,7 @@ fn list_keys(
     let to = range.end().to_bytes();
 
     let mut keys = Vec::new();
+    // Visits each key with the length of its value, without reading the value.
     engine.lengths(
         (Bound::Included(&from), Bound::Included(&to)),
         &mut |key, _| {

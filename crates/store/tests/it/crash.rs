@@ -1,5 +1,8 @@
 //! Kills a process that applies and syncs. The store must then open with a complete earlier state
 //! that is not older than the durable one.
+//!
+//! `apply_log` applies a generated log, which is the same in every process, up to an index. A
+//! *sweep* removes compacted records.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -119,7 +122,8 @@ fn a_killed_store_opens_at_or_above_the_durable_index() {
             "the store went back from {previous} to {applied}"
         );
 
-        apply_log(&reference, applied, 64);
+        let batch_size = 64;
+        apply_log(&reference, applied, batch_size);
         assert_eq!(store.revision(), reference.revision());
         assert_eq!(
             store.range(&all_keys()).expect("reads"),

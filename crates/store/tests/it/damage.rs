@@ -1,5 +1,8 @@
 //! Flips bits on disk. Each flip must be detected or harmless, and must never lead to a wrong
 //! value. `QUORATE_FLIPS` sets the number of flips.
+//!
+//! `apply_log` applies a fixed, generated log up to an index. A *sweep* removes compacted records,
+//! and a *scrub* verifies the checksums of all values.
 
 use std::{
     fs,
@@ -13,6 +16,7 @@ use kv_store::{HistoryLimits, OpenError, ReadError, Scrub, Store, StoreFault};
 use crate::common::{SeededRng, all_keys, apply_log, options, sweep};
 
 const ENTRIES: u64 = 1_500;
+const BATCH_SIZE: u64 = 64;
 /// Default number of flips.
 const FLIPS: u64 = 150;
 
@@ -82,12 +86,12 @@ fn flipped_bits_are_found_or_harmless() {
     let dir = tempfile::tempdir().expect("a directory");
     let intact_dir = dir.path().join("good");
     let reference = Store::in_memory(options()).expect("opens");
-    apply_log(&reference, ENTRIES, 64);
+    apply_log(&reference, ENTRIES, BATCH_SIZE);
     {
         let store = Store::open(&intact_dir, options()).expect("opens");
-        apply_log(&store, ENTRIES * 3 / 4, 64);
+        apply_log(&store, ENTRIES * 3 / 4, BATCH_SIZE);
         assert!(store.save_index().expect("saves"));
-        apply_log(&store, ENTRIES, 64);
+        apply_log(&store, ENTRIES, BATCH_SIZE);
         sweep(&store);
         assert_eq!(store.sync().expect("syncs"), ENTRIES);
     }
@@ -167,7 +171,8 @@ fn corrupt_value_file(dir: &Path, choose_offset: impl FnOnce(u64) -> u64) {
 
 fn scrub(store: &Store) -> Result<(), StoreFault> {
     let mut scrub = Scrub::default();
-    while store.scrub_step(&mut scrub, 10_000)? {}
+    let step_bytes = 10_000;
+    while store.scrub_step(&mut scrub, step_bytes)? {}
     Ok(())
 }
 
@@ -177,10 +182,10 @@ fn damage_found_by_a_scrub_is_rejected_or_gone_after_reopening() {
     let dir = tempfile::tempdir().expect("a directory");
     let intact_dir = dir.path().join("good");
     let reference = Store::in_memory(options()).expect("opens");
-    apply_log(&reference, ENTRIES, 64);
+    apply_log(&reference, ENTRIES, BATCH_SIZE);
     {
         let store = Store::open(&intact_dir, options()).expect("opens");
-        apply_log(&store, ENTRIES, 64);
+        apply_log(&store, ENTRIES, BATCH_SIZE);
         store.sync().expect("syncs");
         scrub(&store).expect("intact");
     }
@@ -202,6 +207,7 @@ fn damage_found_by_a_scrub_is_rejected_or_gone_after_reopening() {
         }
 
         detected += 1;
+        // Make the next open verify everything.
         store.distrust();
         drop(store);
         match Store::open(&damaged_dir, options()) {
@@ -249,6 +255,7 @@ fn every_operation_reports_the_damage_it_encounters() {
             store.read_txn(&txn).is_err()
         },
         |store| store.history(1, |_| true, LIMITS).is_err(),
+        // The value of the key before revision 3.
         |store| store.previous([(&b"key"[..], 3)]).is_err(),
         |store| store.hash_kv(0).is_err(),
         |store| {

@@ -32,6 +32,8 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Only ends a test that hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Raft's own state, which a store saves with the applied entries but does not interpret.
+const NO_RAFT_STATE: Bytes = Bytes::new();
 
 fn env_number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
@@ -121,7 +123,7 @@ fn disk_usage_is_proportional_to_live_data() {
                 written_bytes += put.value.len();
             }
             store
-                .apply(&[(index, Some(command))], Bytes::new())
+                .apply(&[(index, Some(command))], NO_RAFT_STATE)
                 .expect("applies");
         }
 
@@ -130,13 +132,14 @@ fn disk_usage_is_proportional_to_live_data() {
             revision: store.revision() - rng.next_below(20).cast_signed(),
         });
         store
-            .apply(&[(index, Some(compact))], Bytes::new())
+            .apply(&[(index, Some(compact))], NO_RAFT_STATE)
             .expect("applies");
 
         if rng.next_below(4) == 0 {
             drop(store);
             store = Store::open(&path, options()).expect("opens again");
         }
+        // Remove the compacted records from the storage engine.
         sweep(&store);
 
         let bound = 2 * store.live_bytes() + SLACK_BYTES;
@@ -186,7 +189,7 @@ fn tiny_values_have_little_disk_overhead() {
                 (index, Some(Command::Put(put)))
             })
             .collect();
-        store.apply(&puts, Bytes::new()).expect("applies");
+        store.apply(&puts, NO_RAFT_STATE).expect("applies");
     }
     store.sync().expect("syncs");
 

@@ -2,7 +2,7 @@
 //! missing, and so does an invalid one, with a warning.
 //!
 //! The SDK can read most of them itself, but takes stray quotes and line ends literally, and
-//! ignores what it does not understand.
+//! ignores what it does not understand. Here, `clean` strips those quotes and line ends.
 
 use std::borrow::Cow;
 use std::ffi::OsString;

@@ -1,4 +1,7 @@
 //! The page of the library, in a real browser.
+//!
+//! `Browser::finds` waits for the element at an XPath, `act` also sends it a WebDriver command, and
+//! `run` executes JavaScript. The element `own` lists the loans of the selected user.
 
 use kv_client::Documents;
 use quorate_browser::{Browser, ENTER};
@@ -70,7 +73,8 @@ async fn check_first_loan(browser: &Browser) {
 /// Another user cannot get the only copy, and sees that its loan is overdue.
 async fn check_overdue_loan(library: &Library, browser: &Browser) {
     let loans: Documents<Value> = Documents::new(&library.store, "library/loans/");
-    let mut ada_loans = loans.list(None, 1).await.unwrap().remove(0);
+    let (after, limit) = (None, 1);
+    let mut ada_loans = loans.list(after, limit).await.unwrap().remove(0);
     ada_loans.value[0]["due_at"] = json!(chrono::Utc::now() - chrono::TimeDelta::days(3));
     loans.update(ada_loans).await.unwrap();
     wait_for_text(browser, "own", "Overdue since").await;
@@ -193,8 +197,10 @@ async fn people_can_borrow_books() {
         return;
     }
 
-    let library = Library::open(&["users", "books", "loans"], 14).await;
-    let browser = Browser::open(1200, true).await;
+    let loan_days = 14;
+    let library = Library::open(&["users", "books", "loans"], loan_days).await;
+    let (width, has_scripts) = (1200, true);
+    let browser = Browser::open(width, has_scripts).await;
     browser.add_init_script(WRONG_CLOCK).await;
     browser.go(&library.url).await;
 

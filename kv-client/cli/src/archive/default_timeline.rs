@@ -1,4 +1,8 @@
 //! Keeps a restore from silently taking the timeline of a practice cluster.
+//!
+//! A *timeline* is the part of an archive that one cluster wrote, and a *lineage* is one continuous
+//! sequence of revisions. A restore starts a new one of each, so a cluster that was restored only
+//! for practice can own the latest timeline. A `Point` is the state to restore.
 
 use kv_archive::{
     Point, Timeline,

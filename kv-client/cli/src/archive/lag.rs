@@ -2,6 +2,9 @@
 //!
 //! The lag is the age of the first write that the archive lacks. The age of its newest point would
 //! mislead, because an idle cluster uploads nothing.
+//!
+//! A *timeline* is the part of an archive that one cluster wrote. The *copies* in a cluster report
+//! are the status of its archive and its standby. `Plain` escapes control characters.
 
 use std::time::Duration;
 

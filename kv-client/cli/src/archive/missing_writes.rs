@@ -1,5 +1,9 @@
 //! Detects from the archive alone that there may be writes after the newest restorable point of a
 //! timeline.
+//!
+//! A *timeline* is the part of an archive that one cluster wrote: full backups, and *segments* with
+//! the changes between them. Its `head` is the header of its newest segment. A *lineage* is one
+//! continuous sequence of revisions, so revisions are comparable only within one.
 
 use std::fmt;
 
@@ -27,6 +31,7 @@ impl MissingWrites {
             reasons.push(MissingWrites::LostSegments { timeline });
         }
 
+        // An upcoming timeline becomes the default for restores once it has a full backup.
         if let Some(next) = upcoming_timeline(timelines)
             && (lineage_id(next) != lineage_id(selected)
                 || last_revision(next) > last_revision(selected))

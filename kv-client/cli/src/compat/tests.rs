@@ -1,3 +1,7 @@
+//! The parsers of the released library API (`parse`, which returns `Args`, and
+//! `CommandLine::parse`) must agree with the current one, `Cli::read`. `q` stands for the name of
+//! the program.
+
 use std::collections::BTreeSet;
 
 use super::*;
@@ -23,7 +27,8 @@ fn argv(line: &str) -> Vec<OsString> {
 
 #[track_caller]
 fn assert_runs_as(released: CommandLine, line: &str) {
-    let expected = Cli::read("q", "1", &argv(line)).unwrap();
+    let version = "1";
+    let expected = Cli::read("q", version, &argv(line)).unwrap();
     assert_eq!(
         format!("{:?}", released.into_cli()),
         format!("{expected:?}")

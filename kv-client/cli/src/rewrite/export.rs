@@ -1,5 +1,7 @@
 //! `export`: prints keys as they are read, with a line for each, so that differences between two
 //! files are easy to read.
+//!
+//! In JSON, `Data` is a string if it is text, and an object with base64 otherwise.
 
 use kv_client::{Client, internals::RangePages};
 use kv_proto::rewrite::Data;
@@ -9,7 +11,7 @@ use super::{parts::key_progress_bar, report::warn_of_leased_keys};
 use crate::{commands::CommandResult, exit::Exit, output::print};
 
 /// What follows the last key. A file that lacks it is refused, so an export that fails halfway
-/// cannot prune the rest.
+/// cannot make an import delete the keys that are missing from it.
 pub(super) const JSON_FOOTER: &str = "\n  ]\n}\n";
 
 pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> CommandResult {
@@ -21,7 +23,8 @@ pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> Comman
     } else {
         "{wide_bar} {human_pos} of {human_len} keys"
     };
-    let progress = key_progress_bar(template, 0);
+    let key_count = 0; // Unknown until the first page arrives.
+    let progress = key_progress_bar(template, key_count);
 
     let mut keys_read = 0;
     let mut keys_written = 0;

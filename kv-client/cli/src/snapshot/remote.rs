@@ -17,6 +17,8 @@ use crate::{
 
 /// Bytes that are read from a file at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
+/// The name of the object at the URL itself, as opposed to those below it.
+const OBJECT_AT_URL: &str = "";
 
 /// The URL that was given in place of a file.
 pub(super) fn as_url(file: &Path) -> Option<&str> {
@@ -29,6 +31,8 @@ pub(super) enum BackupLocation {
     Local,
     /// A backup that has been downloaded or decrypted.
     TempCopy(File),
+    /// A URL without an object, which is taken for an archive: full backups and the changes between
+    /// them.
     Archive(Archive),
 }
 
@@ -41,14 +45,14 @@ pub(super) async fn open(
     let opened = match as_url(file) {
         Some(url) => {
             let archive = read_flags.open(url)?;
-            let Some(bytes) = archive.size_of("").await? else {
+            let Some(bytes) = archive.size_of(OBJECT_AT_URL).await? else {
                 return Ok(BackupLocation::Archive(archive));
             };
 
             let copy = scratch_file(dir).map_err(ArchiveError::from)?;
             let progress = StepProgress::new();
             archive
-                .download("", bytes, &copy, &|done| {
+                .download(OBJECT_AT_URL, bytes, &copy, &|done| {
                     progress.show("downloading", done, bytes)
                 })
                 .await?;
@@ -98,7 +102,7 @@ pub(super) async fn upload(file: File, destination: &Archive) -> Result<(), Arch
     });
 
     destination
-        .upload("", futures::stream::iter(chunks))
+        .upload(OBJECT_AT_URL, futures::stream::iter(chunks))
         .await
         .map(drop)
 }

@@ -1,4 +1,6 @@
 //! The part of `top` that shows who loads the store.
+//!
+//! Clients choose names and prefixes, so `plain` escapes their control characters.
 
 use kv_process::plain::plain;
 use kv_proto::usage::{Rate, Usage};

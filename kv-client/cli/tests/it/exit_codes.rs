@@ -1,4 +1,7 @@
 //! The exit codes of all outcomes of a command, and the two lines on standard error.
+//!
+//! The codes are: 0 done, 1 rejected or other, 2 usage, 3 not found, 4 compare failed, 5 no quorum,
+//! 6 timeout, 7 outcome unknown.
 
 use std::process::Output;
 

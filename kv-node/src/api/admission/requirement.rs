@@ -21,6 +21,8 @@ pub(super) enum Requirement {
 
 impl Requirement {
     pub(super) fn for_request(path: &str, headers: &HeaderMap) -> Requirement {
+        // A client can mark its login as being for diagnosis: without a leader, it then accepts a
+        // token that only shows the state of the cluster.
         if is_for_diagnosis(headers) && method_at(path) == Some(Method::Authenticate) {
             return Requirement::StoredUsers;
         }
@@ -56,6 +58,7 @@ impl Requirement {
         }
     }
 
+    /// Whether a node that has not caught up can answer anyway.
     pub(super) fn is_met_by(self, node: &Node) -> bool {
         match self {
             Requirement::RunningNode | Requirement::StoredUsers => true,

@@ -1,4 +1,7 @@
 //! Metrics that describe the state of a node. They are updated at each scrape.
+//!
+//! *Autopilot* is the leader's task that promotes learners and replaces failed members. The *hub*
+//! distributes events to the watches of a node.
 
 use kv_core::AlarmKind;
 use metrics::{Gauge, describe_counter, describe_gauge, gauge};
@@ -121,6 +124,19 @@ impl NodeGauges {
 
 /// Registers the descriptions of all metrics of a node.
 pub(super) fn describe() {
+    describe_member();
+    describe_proposals();
+    describe_storage();
+    describe_cluster_health();
+    describe_requests();
+    describe_gauge!(
+        "process_start_time_seconds",
+        "Start time of the node in seconds since the Unix epoch."
+    );
+    process::describe();
+}
+
+fn describe_member() {
     describe_gauge!(
         "etcd_server_has_leader",
         "1 while a leader is known, else 0."
@@ -155,7 +171,9 @@ pub(super) fn describe() {
         "Defragmentations in progress. They do not block requests."
     );
     describe_gauge!("quorate_version", "Version of Quorate.");
+}
 
+fn describe_proposals() {
     describe_counter!(
         "etcd_server_proposals_failed_total",
         "Writes that failed or whose outcome is unknown."
@@ -172,6 +190,9 @@ pub(super) fn describe() {
         "etcd_server_proposals_applied_total",
         "Index of the last applied log entry."
     );
+}
+
+fn describe_storage() {
     describe_gauge!(
         "quorate_store_damaged",
         "1 while the store is known to be damaged, else 0."
@@ -212,7 +233,9 @@ pub(super) fn describe() {
         "Compacted revision; -1 before the first compaction."
     );
     describe_gauge!("etcd_debugging_mvcc_keys_total", "Number of keys.");
+}
 
+fn describe_cluster_health() {
     describe_gauge!(
         "quorate_autopilot_healthy",
         "On the leader, 1 if all members respond and have caught up, else 0; NaN on other nodes."
@@ -225,7 +248,9 @@ pub(super) fn describe() {
         "quorate_alarms",
         "Members for which an alarm is raised, by alarm. All members report the same."
     );
+}
 
+fn describe_requests() {
     describe_counter!("grpc_server_started_total", "gRPC calls started.");
     describe_counter!("grpc_server_handled_total", "gRPC calls ended, by code.");
     describe_counter!(
@@ -234,9 +259,4 @@ pub(super) fn describe() {
     );
     describe_counter!("etcd_server_health_success", "Successful health checks.");
     describe_counter!("etcd_server_health_failures", "Failed health checks.");
-    describe_gauge!(
-        "process_start_time_seconds",
-        "Start time of the node in seconds since the Unix epoch."
-    );
-    process::describe();
 }

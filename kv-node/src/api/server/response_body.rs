@@ -6,6 +6,10 @@
 //!
 //! Over HTTP/1.1, each message of a stream is sent whole, as one chunk: some clients of etcd's JSON
 //! gateway, such as OpenStack's etcd3gw, expect each chunk of a watch to be a complete message.
+//!
+//! The memory for clients is a pool (`Room`), and a `Place` is an allocation from it. The pool can
+//! evict allocations that make no progress: `moved` records progress, and `moves` counts as
+//! constant progress until the next `moved`.
 
 use std::{
     net::IpAddr,
@@ -249,13 +253,14 @@ mod tests {
         let mut response = Response::new(Body::from_stream(frames));
         response.extensions_mut().insert(next_message);
 
+        let (is_grpc, traffic) = (true, None);
         let client = IpAddr::from([127, 0, 0, 1]);
         ResponseBody::wrap(
             response,
-            true,
+            is_grpc,
             client,
             memory.clone(),
-            None,
+            traffic,
             Version::HTTP_2,
         )
         .into_body()

@@ -34,7 +34,7 @@ pub struct Front<G> {
     pub path: &'static str,
     /// The service.
     pub grpc: G,
-    /// Everything else.
+    /// The router for all remaining paths, whether or not they belong to the REST API.
     pub rest: Router,
 }
 

@@ -1,4 +1,7 @@
 //! The leader's side of leases: renews them in memory, and tells how long they have left.
+//!
+//! The *ledger* is the in-memory record of renewals. A `TermAck` is the asking member's statement
+//! that it has voted in no later term, which counts towards the quorum that confirms the leader.
 
 use std::sync::Arc;
 
@@ -104,6 +107,7 @@ impl LeaseKeeper {
             return Ok(LeaseResponse::deferred_to_log(ids));
         }
 
+        // A deliberate bug that tests can enable, to show that they detect it.
         test_only_bug!("lease-renewed-without-quorum" if operation == LeaseOperation::Renew => return self.execute(term, operation, ids));
         if operation == LeaseOperation::Renew {
             self.postpone_expiry(term, ids);
@@ -152,6 +156,7 @@ impl LeaseKeeper {
         let all_renewed =
             operation == LeaseOperation::Renew && values.iter().all(|ttl_s| *ttl_s > Some(0));
         Ok(LeaseResponse {
+            // A cluster without a replication source is a primary, as opposed to a standby.
             is_final: all_renewed && self.store.with_state(|state| state.source().is_none()),
             values,
             applied_index: self.read_index.applied_index(),

@@ -1,4 +1,7 @@
 //! The leader's in-memory record of lease renewals and pending expiries. Has no I/O and no clock.
+//!
+//! A new leader *restarts* all leases: it gives each its full TTL again. A `LeaseTerm` is the TTL
+//! and the replicated deadline of a lease, and is unrelated to Raft's terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +50,7 @@ impl LeaseLedger {
             return Some(0);
         };
         let is_expiring = self.expiring.contains(&id);
+        // A deliberate bug that tests can enable, to show that they detect it.
         test_only_bug!("lease-renewed-while-expiring" => let is_expiring = false);
         if is_expiring {
             return None;

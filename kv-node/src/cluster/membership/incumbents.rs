@@ -1,5 +1,10 @@
 //! Keeps a node from taking the ID or the name of a member that still responds. See
 //! [`crate::cluster::duplicates`].
+//!
+//! The *incumbent* is the process that currently runs as that member. An *announcement* is a node's
+//! request to record its name and URLs, and the *roster* is the leader's view of the members. A
+//! *hello* is how a process describes itself on its peer port; `hello.seen` has its name and
+//! addresses.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +23,7 @@ impl Membership {
     /// The answer to an announcement that would change a member, unless it comes from that member
     /// or the member is gone.
     pub(super) async fn check_incumbent(&self, request: &MemberRequest) -> Option<MemberResponse> {
+        // A deliberate bug that tests can enable, to show that they detect it.
         test_only_bug!("copy-displaces-member" => return None);
         let id = request.node_id;
         let peer = self.roster().peers.remove(&id)?;
@@ -35,6 +41,7 @@ impl Membership {
         } else if peer.is_responsive && !request.receives_heartbeats {
             // Some process has just answered a heartbeat, so one lost call does not show that it is
             // gone. The node asks again.
+            // `Leader(None)`, which means that no leader is known, makes it do so.
             let Ok(hello) = self.client.hello(&url).await else {
                 return Some(MemberResponse::Leader(None));
             };
@@ -55,7 +62,7 @@ impl Membership {
     }
 
     /// A running member with the name of a joining node. It need not answer heartbeats: it may be
-    /// starting, or its history may have forked.
+    /// starting, or its log may have diverged from the cluster's.
     pub(super) async fn find_running_member_by_name(
         &self,
         request: &MemberRequest,

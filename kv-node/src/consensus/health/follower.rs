@@ -3,6 +3,8 @@
 //! Heartbeats cannot tell, because they are answered without the disk. Nor can the number of
 //! entries that a follower lacks: in a quiet cluster, one whose disk is full stays a few entries
 //! behind for good. So this module measures time.
+//!
+//! The limits are counted in *ticks*; a tick is a tenth of the election timeout.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //!
 //! Each leader has its own task. While calls are in progress, new proposals queue up and are sent
 //! together, so a busy follower needs few calls.
+//!
+//! An `Attempt` is the result of proposing once: applied, failed, or refused by a node that does
+//! not lead. `test_only_bug!` marks a deliberate bug that tests can enable.
 
 use std::{cell::Cell, sync::Arc, time::Duration};
 
@@ -140,6 +143,7 @@ impl Forwarder {
             }
         };
 
+        // Note that a request on this node now depends on learning of commits promptly.
         self.read_index.commit_interest().record_request();
         // Fails unless this write is being traced, which is rare.
         let _ = FORWARDED_AT.try_with(|at| at.set(Some(Instant::now())));
@@ -192,6 +196,7 @@ impl Forwarder {
 struct LeaderCaller {
     client: Client,
     leader: u64,
+    /// Identifies the leader that this node follows, so that no other one answers.
     history: TermHistory,
     leadership: Leadership,
     read_index: ReadIndex,
@@ -210,6 +215,7 @@ async fn forward_batches(caller: LeaderCaller, mut queue: mpsc::Receiver<Forward
         };
 
         let is_busy = permits.available_permits() < CALLS_MAX - 1;
+        // If requests have been concurrent lately, let other tasks add theirs to this batch.
         overlap.yield_if_overlapping(is_busy).await;
         let batch = take_batch(first, &mut overflow, &mut queue);
         overlap.record_batch(batch.len());
@@ -272,6 +278,7 @@ impl LeaderCaller {
             .iter()
             .map(|request| request.encoded.clone())
             .collect();
+        // Unanswered calls tell this node that it is cut off from the leader.
         let pending = self.leadership.serving().start_call();
         let call = self.client.propose(request_for_leader(
             ProposeRequest { commands },

@@ -1,4 +1,9 @@
 //! Whether the cluster is a primary or a standby, according to the locally applied state.
+//!
+//! A `Source` is the cluster that this one replicates; a primary has none. A former primary is
+//! *fenced*: it rejects writes, and its source is its successor. It has *diverged* if it was
+//! replaced by force, and so may have writes that the successor lacks. `has_upstream` means that
+//! the node was started with `--standby-of`.
 
 use kv_core::{
     Source,
@@ -27,7 +32,7 @@ impl Node {
                 .with_state(|state| role(state) == Role::Primary && state.is_unused())
     }
 
-    /// See [`Role::Seeding`].
+    /// Whether the standby has copied only part of a full backup. See [`Role::Seeding`].
     pub(crate) fn is_seeding(&self) -> bool {
         matches!(self.role(), Role::Seeding { .. })
     }

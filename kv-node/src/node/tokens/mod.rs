@@ -10,6 +10,9 @@
 //!
 //! Rounds are shared and rate-limited, so their cost does not grow with the number of calls. A file
 //! preserves the table if all members restart. Releases up to 0.1.4 take no part.
+//!
+//! A token is *idle* if it has expired as far as this member knows, but may have been used on
+//! another.
 
 pub(crate) mod exchange;
 pub(crate) mod file;

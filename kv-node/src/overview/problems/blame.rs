@@ -26,6 +26,7 @@ impl<'a> LinkBlame<'a> {
                 .iter()
                 .filter(|edge| edge.from == *id)
                 .map(|edge| edge.to);
+            // Only members that have just responded have evidence, which is their own observations.
             input.evidence.contains_key(id) && input.is_majority(reached.chain([*id]))
         };
 

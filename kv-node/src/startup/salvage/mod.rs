@@ -81,6 +81,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 fn salvage(args: &Args) -> Result<ExitCode, Error> {
+    // Make the files that are created from now on accessible only to this user.
     private::keep_all();
     let write_error = |error| Error::Write(args.to.clone(), error);
     if args.to.symlink_metadata().is_ok() {
@@ -97,6 +98,8 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
     let mut progress = Progress::visible();
     let log = source.read_log(&mut progress)?;
     let mut best = search::find_best_attempt(&source, log.as_ref(), scratch.path(), &mut progress)?;
+    // The origin is what a backup records about its cluster, such as that the cluster lacked data
+    // even before the damage.
     if let Some(problem) = best.origin().incomplete {
         best.losses.problems.push(problem);
         best.losses.has_unknown_keys = true;
@@ -107,6 +110,8 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
 
     let metadata = auth::backup_metadata(&best.salvage, &mut best.losses, args.without_auth)?;
     let report = SalvageReport::new(&best, &args.to);
+    // A lineage is one continuous sequence of revisions. If the attempt does not know its ID, the
+    // identity file of the node may.
     let identity_lineage = source
         .identity
         .as_ref()

@@ -1,4 +1,7 @@
 //! A simulated process, from the start of its node to its exit.
+//!
+//! A machine is *supervised* if it has an `ExitSlot`, through which the simulation reacts to an
+//! exit. Otherwise a failure goes to the `Verdict`, which collects the violations of a run.
 
 use std::sync::Arc;
 
@@ -14,6 +17,7 @@ use crate::{
 };
 
 /// Parts of the messages of a running node after which the program restarts it instead of exiting.
+/// They mean that its log has diverged from the cluster's, or that its disk was rolled back.
 const RESTART_MESSAGES: [&str; 2] = ["the history of this member has forked", "older copy"];
 
 /// Why a process on a supervised machine has ended by itself.
@@ -34,6 +38,7 @@ pub(super) enum StopMode {
 
 /// Starts a node, runs it until it is stopped or fails, and reports its exit.
 pub(super) struct ProcessLifecycle {
+    /// Starts and stops the node. `abandon` ends it at once, as in a crash.
     pub(super) running: Running,
     pub(super) env: Env,
     pub(super) node: Arc<Mutex<Option<Node>>>,
@@ -58,6 +63,8 @@ impl ProcessLifecycle {
     async fn run_until_exit(mut self) -> Option<Exit> {
         let is_supervised = self.exit_slot.is_some();
         let host = self.process.host;
+        // After an exit, the kernel still runs and closes the sockets.
+        let closes_connections = true;
         let started = tokio::select! {
             biased;
             _ = &mut self.stop_receiver => Err(None),
@@ -70,7 +77,7 @@ impl ProcessLifecycle {
                     self.verdict
                         .record_node_failure(host, &format!("it does not start: {reason}"));
                 }
-                self.net.detach(self.process, true);
+                self.net.detach(self.process, closes_connections);
                 self.running.abandon(None).await;
                 return exit;
             }
@@ -80,6 +87,7 @@ impl ProcessLifecycle {
         let (stop_mode, failure) = tokio::select! {
             biased;
             stop_mode = &mut self.stop_receiver => (stop_mode, None),
+            // Does the work of the store's background thread.
             () = drive_store(node.store().clone(), &self.disk) => (Ok(StopMode::Abrupt), None),
             // The program shuts down in this case as well.
             reason = node.failed() => (Ok(StopMode::Graceful), Some(reason)),
@@ -92,7 +100,7 @@ impl ProcessLifecycle {
         match stop_mode {
             Ok(StopMode::Graceful) => {
                 self.running.stop(&node).await;
-                self.net.detach(self.process, true);
+                self.net.detach(self.process, closes_connections);
             }
             Ok(StopMode::Abrupt) | Err(_) => self.running.abandon(Some(node)).await,
         }

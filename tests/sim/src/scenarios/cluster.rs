@@ -1,4 +1,7 @@
 //! The machines of a scenario and the network between them.
+//!
+//! A scenario is a scripted test in the simulation. Its `Trace` records the events, and its
+//! `Verdict` collects the violations. *Founders* are the initial members of a cluster.
 
 use std::{
     cell::{RefCell, RefMut},
@@ -28,7 +31,7 @@ use crate::{
     verdict::Verdict,
 };
 
-/// A local network that loses nothing.
+/// The delay and packet loss ("weather") of a local network that loses nothing.
 const LOSSLESS_NETWORK: Weather = Weather {
     delay_ms_min: 0,
     delay_ms_max: 1,
@@ -46,7 +49,8 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64, temp_dir: &Path) -> World {
-        let trace = Arc::new(Trace::new(true));
+        let is_verbose = true;
+        let trace = Arc::new(Trace::new(is_verbose));
         World {
             seed,
             verdict: Verdict::new(trace.clone()),
@@ -98,8 +102,10 @@ impl TestCluster {
             weather: LOSSLESS_NETWORK,
             flags: String::new(),
             standby_flags: None,
+            // Peer URLs have addresses instead of host names.
             has_names: false,
             has_large_values: false,
+            // Nodes probe their links.
             diagnoses: true,
         };
 

@@ -1,5 +1,8 @@
 //! The shape of an item (see [`crate::shapes`]). It comes from rustdoc's own types, because
 //! `public-api` tells neither whether members are hidden nor whether they have a default.
+//!
+//! A shape lists all members of an exhaustive type, or the required members of a trait, as in
+//! `struct { x, y }`. Adding such a member breaks the users of the item.
 
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 

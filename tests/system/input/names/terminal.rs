@@ -112,10 +112,12 @@ async fn errors_are_escaped_in_terminal_output() {
 async fn the_settings_of_a_new_member_can_be_pasted() {
     let first_name = "n1$(echo x)";
     let node = TestNode::start(first_name, &[]).await;
-    let members = node.client.member_list(true).await.unwrap().members;
+    let linearizable = true;
+    let members = node.client.member_list(linearizable).await.unwrap().members;
     let peer = format!("http://127.0.0.1:{}", free_ports(1));
 
-    for name in random_names(1, 16) {
+    let (seed, name_count) = (1, 16);
+    for name in random_names(seed, name_count) {
         let printed = node.output(&[
             "member",
             "add",
@@ -151,7 +153,8 @@ async fn commas_in_names_do_not_split_the_member_list() {
     let add = |name| ["member", "add", name, "--learner", "--peer-urls", &peer];
 
     assert_eq!(node.run(&add("a,b")).status.code(), Some(2));
-    let members = node.client.member_list(true).await.unwrap().members;
+    let linearizable = true;
+    let members = node.client.member_list(linearizable).await.unwrap().members;
     assert_eq!(members.len(), 1);
 
     let printed = node.output(&add("Zoë 2"));

@@ -1,5 +1,9 @@
 //! Forms of certificates that Go accepts, each with every fault that must be noticed. etcd and
 //! etcdctl must agree.
+//!
+//! A `CertForm` is a way to write a certificate: plain, as X.509 version 1, marked as a CA, valid
+//! for any usage, with a critical policy, or with the last three together (`Mixed`). `oracle`
+//! locates the real etcd programs, and a `Shell` runs commands in a temporary directory.
 
 use std::{
     io::{Read, Write},
@@ -51,8 +55,8 @@ enum ChainVariant {
     /// The signature is that of the same certificate with another name.
     Renamed,
     /// The signature is that of the same certificate in the plain form.
-    Reformed,
-    ReformedIntermediate,
+    FormChangedAfterSigning,
+    IntermediateFormChangedAfterSigning,
     Expired,
     NotYetValid,
     ExpiredIntermediate,
@@ -77,8 +81,8 @@ const CHAIN_VARIANTS: [ChainVariant; 21] = {
         OtherCa,
         OtherCaOfSameName,
         Renamed,
-        Reformed,
-        ReformedIntermediate,
+        FormChangedAfterSigning,
+        IntermediateFormChangedAfterSigning,
         Expired,
         NotYetValid,
         ExpiredIntermediate,
@@ -109,7 +113,7 @@ impl TestCase {
             for variant in CHAIN_VARIANTS {
                 // Version 1 has no extensions that could be wrong.
                 let is_possible = match variant {
-                    ChainVariant::Reformed => form != CertForm::Plain,
+                    ChainVariant::FormChangedAfterSigning => form != CertForm::Plain,
                     ChainVariant::WrongUsage => matches!(
                         form,
                         CertForm::Plain | CertForm::Ca | CertForm::CriticalPolicy
@@ -130,7 +134,7 @@ impl TestCase {
     fn new(ca: &CertSubject, form: CertForm, variant: ChainVariant) -> TestCase {
         let mut leaf = CertSubject::new(
             "leaf",
-            if variant == ChainVariant::Reformed {
+            if variant == ChainVariant::FormChangedAfterSigning {
                 CertForm::Plain
             } else {
                 form
@@ -145,7 +149,8 @@ impl TestCase {
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning]
             }
             ChainVariant::UnknownCriticalExtension => {
-                leaf.add_critical_extension(&[1, 2, 3, 4], &[5, 0])
+                let (unknown_oid, der_null) = ([1, 2, 3, 4], [5, 0]);
+                leaf.add_critical_extension(&unknown_oid, &der_null)
             }
             _ => {}
         }
@@ -157,7 +162,7 @@ impl TestCase {
                 .params
                 .distinguished_name
                 .push(rcgen::DnType::CommonName, "root"),
-            ChainVariant::Reformed => leaf.apply_form(form),
+            ChainVariant::FormChangedAfterSigning => leaf.apply_form(form),
             _ => {}
         }
 
@@ -225,7 +230,7 @@ fn build_issuer_chain(
             let chain = vec![other.issued_by(&other)];
             return Some((other, chain));
         }
-        ChainVariant::ReformedIntermediate => {
+        ChainVariant::IntermediateFormChangedAfterSigning => {
             let mut issuer = CertSubject::new("intermediate", CertForm::Ca);
             let signed = issuer.issued_by(ca);
             issuer.apply_form(CertForm::CriticalPolicy);

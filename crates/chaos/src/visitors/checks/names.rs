@@ -1,5 +1,8 @@
 //! Compares what visitors were told with the names in the store. Each check returns one line per
 //! violation.
+//!
+//! Visitors are simulated users of the web app, on which each name can be registered once. The app
+//! stores an entry for each name, and a row in an index from which it lists the names.
 
 use std::collections::{BTreeMap, BTreeSet};
 

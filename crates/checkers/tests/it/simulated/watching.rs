@@ -13,11 +13,12 @@ const DELAY_NS_MAX: u64 = 3_000_000;
 pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) -> Vec<Record> {
     let mut records = Vec::new();
     if plan.has_global_watch {
+        let (watch, start_revision, end_revision) = (0, 1, u64::MAX);
         records.extend(watch_record(
-            0,
+            watch,
             &Keys::Prefix(String::new()),
-            1,
-            u64::MAX,
+            start_revision,
+            end_revision,
             store,
             random,
         ));

@@ -1,4 +1,8 @@
 //! The directories `index-N`. The last one that is marked as complete is the live index.
+//!
+//! An index is a sled database that maps keys to their values, or to their places in the value
+//! files. `record_if_failed` notes an I/O error for the node's status, and returns the result
+//! unchanged.
 
 use std::{
     fs::{self, File},
@@ -256,6 +260,7 @@ impl IndexDirs for SledIndexDirs {
     }
 
     fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
+        // The reserve is disk space that must stay free.
         check_space(&self.dir, self.options.reserve_bytes + bytes)
     }
 }

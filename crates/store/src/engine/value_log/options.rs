@@ -1,8 +1,12 @@
 //! The settings of the engine.
+//!
+//! The engine appends large values to *value files*, and keeps their locations in an *index*. The
+//! *manifest* is a second record of what the index holds. *Cleaning* copies the live values out of
+//! a file, so that the file can be deleted.
 
 use crate::engine::Engine;
 
-/// Values up to this many bytes are stored in the index. These are mostly the applied point and
+/// Values up to this many bytes are stored in the index. These are mostly the applied index and
 /// leases.
 pub(super) const INLINE_BYTES_MAX: usize = 256;
 /// The inline limit for critical values. Inline values are stored twice: in the index and in the

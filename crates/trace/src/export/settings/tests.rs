@@ -1,3 +1,5 @@
+//! Tests of how the settings for exporting traces are read from OpenTelemetry's variables.
+
 use super::*;
 
 /// Reads variables in the form `NAME=VALUE NAME=VALUE`. `OTEL_` is left out, and `*` stands for
