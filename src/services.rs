@@ -1,5 +1,8 @@
 //! `quorate announce` and `quorate services`: the balancer's commands, with the flags, tables and
 //! errors of the client's.
+//!
+//! An *announcement* is a leased key that tells balancers the address of one instance of a service.
+//! A service can also *reserve* URL paths, which then belong to it even while it has no instance.
 
 use std::process::ExitCode;
 
@@ -45,11 +48,12 @@ pub(crate) async fn announce(
     let announcer = Announcer::new(args).map_err(|error| UsageError(error.into()))?;
     let client = match global.client().await {
         Ok(client) => client,
-        Err(exit) => return Ok(exit.into()),
+        Err(exit_code) => return Ok(exit_code.into()),
     };
 
     match Box::pin(announcer.run(client)).await {
         Ok(code) => Ok(code.into()),
+        // `report` prints the error and returns its exit code.
         Err(Failure::Refused(error)) => Ok(global.report(error).into()),
         Err(failure) => Err(failure.into()),
     }
@@ -71,7 +75,7 @@ pub(crate) async fn list(
     let probe = Probe::new(args).map_err(|error| UsageError(error.into()))?;
     let client = match global.client().await {
         Ok(client) => client,
-        Err(exit) => return Ok(exit.into()),
+        Err(exit_code) => return Ok(exit_code.into()),
     };
     let listing = match Box::pin(services::list(&client, &probe)).await {
         Ok(listing) => listing,

@@ -109,8 +109,9 @@ fn wait_for_leader(
     timeouts: Timeouts,
     deadline: Instant,
 ) -> BoxFuture<'_, bool> {
+    let needs_leader = true;
     // Every user may ask this, and standbys answer it, too.
-    let request = EncodedRequest::new(&MemberListRequest { linearizable: true }, true);
+    let request = EncodedRequest::new(&MemberListRequest { linearizable: true }, needs_leader);
     let call = move |channel| request.clone().send(channel);
     Box::pin(async move {
         let response = timeout_at(deadline, read(pool, timeouts, call)).await;

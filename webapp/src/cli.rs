@@ -1,4 +1,7 @@
 //! The command line of `quorate web`, and its startup and shutdown.
+//!
+//! The web app lets visitors register names. `Registry` reads and writes them in the store, and
+//! `Names` passes new ones from a watch to the open pages.
 
 use crate::app::App;
 use crate::clock::SystemClock;
@@ -179,6 +182,7 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
     let mut deadline = None;
     let graceful_shutdown = async {
         shutdown.await;
+        // This guard ends the process unless it is dropped soon after the drain timeout.
         deadline = Some(shutdown_deadline(DRAIN_TIMEOUT));
         // First, no new requests should arrive here, and open pages should connect to another
         // instance.

@@ -44,6 +44,7 @@ pub(crate) async fn destroy_and_restore(
 
     let fault = Fault {
         kind: FaultKind::LoseCluster,
+        // The fault has no planned duration.
         hold_ms: 0,
     };
     let at_ns = recorder.now_ns();
@@ -63,6 +64,7 @@ pub(crate) async fn destroy_and_restore(
         start_ns,
         end_ns: recorder.now_ns(),
         elections: None,
+        // No findings of `quorate status` are collected during this fault.
         diagnosis: Vec::new(),
     });
     Ok(ClusterLoss { at_ns, revision })

@@ -1,4 +1,6 @@
 //! Chooses the next fault. The choice depends only on the seed and the state of the cluster.
+//!
+//! A fault's `hold_ms` is how long it lasts before it is undone.
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -298,6 +300,7 @@ fn random_clock_fault(victim: Victim, rng: &mut StdRng) -> FaultKind {
         } else {
             -CLOCK_OFFSET_S
         },
+        // Whether the clock jumps back and forth.
         strobe: rng.random(),
     }
 }

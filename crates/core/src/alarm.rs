@@ -105,9 +105,11 @@ impl Command {
             })
         }
 
+        // `bare` is the command without the wrapper that names its caller.
         match self.bare() {
             Command::Put(_) | Command::LeaseGrant(_) => true,
-            // A standby that is full can still take over by force.
+            // A standby cluster grows by copying revisions from its primary. The start of an era
+            // only skips revisions for a forced promotion, which a full standby must allow.
             Command::Standby(StandbyChange::Copy(copied)) => !copied.is_era_start(),
             Command::Txn(txn) => contains_put(&txn.success) || contains_put(&txn.failure),
             _ => false,
@@ -137,6 +139,11 @@ mod tests {
         Compact, DeleteRange, KeyValue, LeaseGrant, LeaseRenew, Outcome, Put, Range, Restorer,
         Revision, State, Txn, Values,
     };
+
+    const BY_MEMBER: bool = true;
+    const BY_CLIENT: bool = false;
+    const RAISE: bool = true;
+    const CLEAR: bool = false;
 
     /// A store whose values are never read.
     struct NoValues;
@@ -206,7 +213,7 @@ mod tests {
     fn without_space_only_growing_commands_are_rejected() {
         let mut state = State::new();
         apply(&mut state, put()).unwrap();
-        change_alarm(&mut state, 7, AlarmKind::NoSpace, false, true).unwrap();
+        change_alarm(&mut state, 7, AlarmKind::NoSpace, BY_CLIENT, RAISE).unwrap();
 
         let nested = Op::Txn(Txn {
             failure: vec![Op::Put(Put::default())],
@@ -236,7 +243,7 @@ mod tests {
             apply(&mut state, command).unwrap();
         }
 
-        change_alarm(&mut state, 7, AlarmKind::NoSpace, false, false).unwrap();
+        change_alarm(&mut state, 7, AlarmKind::NoSpace, BY_CLIENT, CLEAR).unwrap();
         apply(&mut state, put()).unwrap();
     }
 
@@ -244,7 +251,7 @@ mod tests {
     fn with_a_corrupt_member_data_cannot_be_changed() {
         let mut state = State::new();
         apply(&mut state, put()).unwrap();
-        change_alarm(&mut state, 7, AlarmKind::Corrupt, false, true).unwrap();
+        change_alarm(&mut state, 7, AlarmKind::Corrupt, BY_CLIENT, RAISE).unwrap();
 
         let delete_op = Op::DeleteRange(DeleteRange {
             key: "a".into(),
@@ -272,19 +279,19 @@ mod tests {
     fn alarm_raised_by_a_client_never_becomes_automatic() {
         let mut state = State::new();
         let raise = |state: &mut State, by_itself| {
-            change_alarm(state, 7, AlarmKind::NoSpace, by_itself, true).unwrap()
+            change_alarm(state, 7, AlarmKind::NoSpace, by_itself, RAISE).unwrap()
         };
 
-        assert!(raise(&mut state, true).by_itself);
-        assert!(!raise(&mut state, false).by_itself);
-        assert!(!raise(&mut state, true).by_itself);
+        assert!(raise(&mut state, BY_MEMBER).by_itself);
+        assert!(!raise(&mut state, BY_CLIENT).by_itself);
+        assert!(!raise(&mut state, BY_MEMBER).by_itself);
 
         assert_eq!(
-            change_alarm(&mut state, 8, AlarmKind::NoSpace, false, false),
+            change_alarm(&mut state, 8, AlarmKind::NoSpace, BY_CLIENT, CLEAR),
             None
         );
         assert_eq!(
-            change_alarm(&mut state, 7, AlarmKind::Corrupt, false, false),
+            change_alarm(&mut state, 7, AlarmKind::Corrupt, BY_CLIENT, CLEAR),
             None
         );
         assert_eq!(state.alarms().count(), 1);
@@ -294,7 +301,7 @@ mod tests {
     fn the_number_of_alarms_is_limited() {
         let mut state = State::new();
         for id in 0..ALARMS_MAX as u64 {
-            change_alarm(&mut state, id, AlarmKind::NoSpace, false, true).unwrap();
+            change_alarm(&mut state, id, AlarmKind::NoSpace, BY_CLIENT, RAISE).unwrap();
         }
 
         let alarm = Alarm {
@@ -304,15 +311,15 @@ mod tests {
         };
         let over_limit = Command::Alarm(AlarmChange { alarm, raise: true });
         assert_eq!(apply(&mut state, over_limit), Err(Error::TooManyAlarms));
-        assert!(change_alarm(&mut state, 3, AlarmKind::NoSpace, false, true).is_some());
+        assert!(change_alarm(&mut state, 3, AlarmKind::NoSpace, BY_CLIENT, RAISE).is_some());
     }
 
     #[test]
     fn alarms_are_restored_from_metadata() {
         let mut state = State::new();
-        change_alarm(&mut state, 7, AlarmKind::NoSpace, true, true);
-        change_alarm(&mut state, 7, AlarmKind::Corrupt, false, true);
-        change_alarm(&mut state, 3, AlarmKind::NoSpace, false, true);
+        change_alarm(&mut state, 7, AlarmKind::NoSpace, BY_MEMBER, RAISE);
+        change_alarm(&mut state, 7, AlarmKind::Corrupt, BY_CLIENT, RAISE);
+        change_alarm(&mut state, 3, AlarmKind::NoSpace, BY_CLIENT, RAISE);
 
         let mut restorer = Restorer::new();
         for entry in state.metadata() {

@@ -146,7 +146,8 @@ mod tests {
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     fn full_server() -> (Clients, RequestGuard) {
-        let clients = Clients::new(1, 100);
+        let (connections_max, requests_max) = (1, 100);
+        let clients = Clients::new(connections_max, requests_max);
         let request = clients.connect(ADDRESS).unwrap().begin_request().unwrap();
         (clients, request)
     }
@@ -169,6 +170,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn goaway_names_the_cause_and_is_delayed_only_for_third_party_clients() {
         let (clients, _request) = full_server();
+        // Quorate's own clients are recognized by asking for the largest window.
         for (window_bytes, wait) in [
             ((1 << 31) - 1, Duration::ZERO),
             (1 << 20, CONNECTION_WAIT_MAX),

@@ -1,4 +1,7 @@
 //! Internal API for the other crates of Quorate. It can change in any release.
+//!
+//! `erase` removes compacted values from all files of a store. A *block* is a group of records
+//! under one key of the storage engine.
 
 use std::path::Path;
 
@@ -92,13 +95,14 @@ pub fn is_driven_by_caller(store: &Store) -> bool {
     store.inner.options.drive == Drive::Caller
 }
 
-/// [`Store::apply`] for every kind of command.
+/// [`Store::apply`] for every kind of command. `raft` is Raft's encoded state after these entries.
 pub fn apply(store: &Store, entries: &[LogEntry<'_>], raft: Bytes) -> Result<Applied, StoreFault> {
     store.apply_entries(entries, raft)
 }
 
 /// [`Store::apply_may_block`] for every kind of command.
 pub fn apply_may_block(store: &Store, entries: &[LogEntry<'_>]) -> bool {
+    // `CopyLarge` carries a large revision that a standby cluster replicates from its primary.
     let has_large_copy = entries
         .iter()
         .any(|(_, command)| matches!(command, Some(LogCommand::CopyLarge { .. })));

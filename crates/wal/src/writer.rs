@@ -7,6 +7,11 @@
 //!
 //! The log does not use `O_DIRECT` or `O_DSYNC`, which are not measurably faster on a disk without
 //! FUA (`crates/wal/examples/floor.rs`).
+//!
+//! A *spare* is a file that is prepared to become the next segment. A *recycled* segment reuses the
+//! file of a purged one, so its old contents are *cleared* with zeros. A *durability mark* is an
+//! empty record which proves that the records before it were synced, and a *committed mark* stores
+//! Raft's commit position. The *watermark* notes in a separate file how far the log is durable.
 
 mod maintenance;
 
@@ -205,6 +210,7 @@ impl Writer {
             if let Record::Entry { ticket, entry } = record {
                 progress.entries.push(WrittenEntry {
                     index: entry.position.index,
+                    // Distinguishes the entry from one with the same index after a truncation.
                     ticket: *ticket,
                     location,
                 });
@@ -252,6 +258,7 @@ impl Writer {
                 let active = self.segments.len() - 1;
                 let active = &mut self.segments[active];
                 active.max_index = active.max_index.max(Some(entry.position.index));
+                // Clients choose the payload, so a part of it may look like the start of a record.
                 active.has_fake_record |= contains_fake_record(&entry.payload);
             }
             Record::Vote(vote) => {

@@ -1,5 +1,8 @@
 //! The goods in memory. Watches keep them up to date, so reading them needs no request to the
 //! store.
+//!
+//! A `Mirror` is the client library's in-memory copy of a collection of documents, and `Mirrored`
+//! holds its contents at one moment, by ID. A `Problem` is an HTTP error response.
 
 use std::time::Duration;
 

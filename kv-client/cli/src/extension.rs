@@ -1,4 +1,7 @@
 //! For commands in other crates that should connect, print and fail like those of the client.
+//!
+//! `client` builds the client that the global flags describe. `report` prints an error with a hint,
+//! and returns its exit code.
 
 use kv_process::plain::plain;
 

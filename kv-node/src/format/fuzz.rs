@@ -1,5 +1,8 @@
 //! What the fuzz targets do with decoded messages: as much as is possible without a node. They are
 //! validated, encoded again, and applied to a state.
+//!
+//! The trait `Record` marks a type with a binary encoding, whereas `kv_core::Record` is a stored
+//! put or deletion.
 
 use std::collections::BTreeMap;
 
@@ -66,6 +69,7 @@ fn apply_and_check_outcome(state: &mut State, values: &mut MemoryValues, command
     let outcome = state.apply(values, command, &mut effects);
     values.0.extend(effects.records);
     let outcome = outcome.expect("every record was kept");
+    // `Attempt` is the result of a proposal, in the form that nodes send to each other.
     assert_round_trip(&Attempt::Done(outcome));
 }
 

@@ -1,4 +1,9 @@
 //! Combines the responses of all members. No I/O and no clock.
+//!
+//! The result is what `quorate status` shows. The *diagnosis* derives its problems, called
+//! *findings*, from the members' measurements (`evidence`). *Autopilot* is the leader's task that
+//! tracks the health of members and replaces failed ones. In a *fork*, members have committed
+//! different histories.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -79,6 +84,7 @@ pub(super) struct MergedReport {
     pub(super) cluster: Cluster,
     /// The problems of `cluster`, with all their fields.
     pub(super) findings: Vec<Finding>,
+    /// The state of the archive and of standby replication.
     pub(super) copies: Copies,
 }
 
@@ -125,15 +131,7 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
         .map(|finding| finding.problem.clone())
         .collect();
 
-    let impairing = findings
-        .iter()
-        .filter(|finding| finding.code.impairs_health());
-    let impaired: Vec<&String> = impairing.flat_map(|finding| &finding.culprits).collect();
-    for member in &mut cluster.members {
-        if member.health == "healthy" && impaired.contains(&&member.id) {
-            "impaired".clone_into(&mut member.health);
-        }
-    }
+    mark_impaired_members(&mut cluster, &findings);
     if let Some(fork) = findings
         .iter()
         .find(|finding| finding.code == Code::HistoryForked)
@@ -145,6 +143,19 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
         cluster,
         findings,
         copies,
+    }
+}
+
+/// Marks the otherwise healthy members that a finding blames.
+fn mark_impaired_members(cluster: &mut Cluster, findings: &[Finding]) {
+    let impairing = findings
+        .iter()
+        .filter(|finding| finding.code.impairs_health());
+    let impaired: Vec<&String> = impairing.flat_map(|finding| &finding.culprits).collect();
+    for member in &mut cluster.members {
+        if member.health == "healthy" && impaired.contains(&&member.id) {
+            "impaired".clone_into(&mut member.health);
+        }
     }
 }
 

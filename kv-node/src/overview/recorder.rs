@@ -1,5 +1,9 @@
 //! Records cluster events in the timeline by comparing the cluster's state at intervals. Also
 //! samples the ages of revisions.
+//!
+//! The *timeline* is the node's list of recent events, which the web console shows. It belongs to
+//! the node's *instruments*, the measurements for the console. Those that cost time are disabled
+//! while nobody asks for them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,16 +67,7 @@ pub(crate) async fn record_events(node: Node, name: String) {
         await_quorum(&node, &mut won_term).await;
         node.instruments().disable_if_idle();
 
-        // A node that is behind gets revisions late, which would make them look newer. So it must
-        // have applied what the cluster had committed at the previous sample.
-        let is_ready = node.checks().iter().all(|check| check.failure.is_none());
-        let (now_committed, applied) = committed_and_applied(&node);
-        if is_ready && committed.is_some() && applied >= committed {
-            node.instruments()
-                .revision_ages()
-                .record(Instant::now(), node.store().revision());
-        }
-        committed = if is_ready { now_committed } else { None };
+        committed = sample_revision_age(&node, committed);
 
         let mut after = observe(&node);
         match after.leader {
@@ -115,6 +110,20 @@ pub(crate) async fn record_events(node: Node, name: String) {
         }
         before = after;
     }
+}
+
+/// Records the current revision with the time. Returns the commit index to pass to the next call.
+fn sample_revision_age(node: &Node, committed: Option<u64>) -> Option<u64> {
+    // A node that is behind gets revisions late, which would make them look newer. So it must
+    // have applied what the cluster had committed at the previous sample.
+    let is_ready = node.checks().iter().all(|check| check.failure.is_none());
+    let (now_committed, applied) = committed_and_applied(node);
+    if is_ready && committed.is_some() && applied >= committed {
+        node.instruments()
+            .revision_ages()
+            .record(Instant::now(), node.store().revision());
+    }
+    if is_ready { now_committed } else { None }
 }
 
 /// If this node has won an election since the term in `won_term`, waits until a quorum has answered

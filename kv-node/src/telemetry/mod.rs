@@ -15,6 +15,10 @@
 //!
 //! Metrics that need the types of the API are in `api::metrics`: calls by gRPC code, and gauges
 //! that are read from the node when the page is requested.
+//!
+//! `overview` builds the report about the whole cluster for `quorate status` and the web console.
+//! Its *diagnosis* derives problems, called findings, from the state of the members. The *timeline*
+//! lists recent events, such as elections.
 
 pub(crate) mod archive_status;
 pub(crate) mod audit;

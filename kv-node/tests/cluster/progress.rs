@@ -10,8 +10,12 @@ use super::*;
 async fn first_member_list_includes_the_local_client_urls() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 4);
+    let bootstrap_expect = 3;
     let start_and_list = async |i: usize| {
-        let mut config = machines[i].config(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
+        let mut config = machines[i].config(
+            &format!("n{i}"),
+            dynamic_bootstrap(&machines, bootstrap_expect),
+        );
         config.limits.request_timeout = TEST_TIMEOUT;
         config.election_timeout_ms = 2000;
         let test_node = start(config).await;

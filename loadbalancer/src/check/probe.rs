@@ -230,6 +230,7 @@ impl Probe {
             .map_err(CheckError::Tls)?;
 
         // A backend that rejects the balancer's certificate sends the reason instead of a response.
+        // `heard` wraps the stream to report the result of its first read.
         let (stream, first_read) = heard(stream);
         let result = if is_http1 {
             self.send_http1(stream).await

@@ -1,5 +1,9 @@
 //! Answers one request: finds its route, and responds from a folder, from the cache or through
 //! [`crate::forward`].
+//!
+//! `Kind::Node` is the listener in front of the storage nodes, and `Kind::Web` the one in front of
+//! web apps and other services. The *visitor* is the original client of a request, even if a
+//! trusted proxy has forwarded it.
 
 mod startup;
 mod target;
@@ -227,9 +231,10 @@ impl Proxy {
         visitor: &ClientInfo,
     ) -> Option<Response<ProxyBody>> {
         if self.is_secure && !visitor.is_secure {
+            let https_port = None;
             return Some(match visitor.forwarded_host() {
-                Some(host) => redirect_to_https_host(Some(host.as_bytes()), &parts.uri, None),
-                None => redirect_to_https(&parts.uri, &parts.headers, None),
+                Some(host) => redirect_to_https_host(Some(host.as_bytes()), &parts.uri, https_port),
+                None => redirect_to_https(&parts.uri, &parts.headers, https_port),
             });
         }
 
@@ -296,6 +301,8 @@ impl Proxy {
         }
 
         let body = ReplayBuffer::new(body, parts.version);
+        // `deliver` tries one backend after another. `Attempt` holds what these tries share, and
+        // `last_attempt` describes the last one for the access log.
         let attempt = Attempt::new(pool, parts, visitor, &body, format, &self.end_streams);
         let is_read_only = attempt.is_read_only;
         let mut last_attempt = None;

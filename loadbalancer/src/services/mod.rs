@@ -58,9 +58,10 @@ async fn apply_updates(
             &update
         {
             _truncation_rejection = (kvs.len() == KEYS_MAX as usize).then(|| {
+                let service = None;
                 rejections.report(
                     RejectedPart::Key,
-                    None,
+                    service,
                     format_args!("{prefix}…"),
                     too_many_keys_message(),
                 )

@@ -3,6 +3,9 @@
 //! This uses the `h2` crate instead of hyper's client: a request goes from the client's task
 //! straight into the connection, without a channel and a task per request, and a stream that was
 //! reset can be distinguished from one that has ended.
+//!
+//! A `ReplayBody` is a request body that is buffered, so that it can be sent again to another
+//! backend.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -85,6 +88,7 @@ impl Http2Connection {
         .await;
         let response = result.map_err(|error| classify_error(&error, self.may_be_stale()))?;
 
+        // With `contained`, a panic ends only this task instead of the process.
         let upload = upload.map(|upload| tokio::spawn(contained(upload)));
         Ok(response.map(|stream| Http2Body {
             stream,
@@ -98,6 +102,7 @@ impl Http2Connection {
 fn classify_error(error: &h2::Error, may_be_stale: bool) -> UpstreamError {
     let message = error.to_string();
     match error.reason() {
+        // The backend has shut down the connection before it processed the request.
         _ if was_cut_off(error) => UpstreamError::Closing(message),
         _ if was_refused(error) => UpstreamError::NotExecuted(message),
         Some(reason) if error.is_reset() && error.is_remote() => UpstreamError::Reset(reason),

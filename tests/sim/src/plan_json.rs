@@ -1,4 +1,6 @@
 //! The layout of plan files: indented JSON, with each event on one line.
+//!
+//! A `Plan` describes one simulated run: the cluster and its schedule of faults.
 
 use crate::plan::Plan;
 
@@ -42,12 +44,15 @@ mod tests {
     use super::*;
     use crate::plan::ScheduledFault;
 
+    const SEED: u64 = 1;
+
     #[test]
     fn a_plan_survives_a_round_trip() {
+        let seconds = 60;
         for mut plan in [
-            Plan::from_seed(1, 60),
-            Plan::for_busy_machine(1, 60),
-            Plan::for_outage(1),
+            Plan::from_seed(SEED, seconds),
+            Plan::for_busy_machine(SEED, seconds),
+            Plan::for_outage(SEED),
         ] {
             plan.cluster.flags = "\"quoted\"\n  {\n  }".to_owned();
 
@@ -58,7 +63,8 @@ mod tests {
 
     #[test]
     fn each_fault_is_on_its_own_line() {
-        let plan = Plan::for_busy_machine(1, 60);
+        let seconds = 60;
+        let plan = Plan::for_busy_machine(SEED, seconds);
         assert!(plan.faults.len() > 1);
 
         let json = plan.to_json().unwrap();

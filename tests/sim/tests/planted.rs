@@ -7,6 +7,11 @@
 //!
 //! Every run of the tests includes the module `every_run`. The other mistakes are left to
 //! `scripts/test nightly`.
+//!
+//! A *planted mistake* is a deliberate bug in the product, which exists only in test builds and is
+//! enabled by its name. A *plan* is the schedule of faults that a seed generates. One seed in
+//! `AIMED_EVERY` has a given kind of *aimed* plan, with faults that random schedules hardly ever
+//! produce.
 
 use std::process::Command;
 

@@ -3,6 +3,9 @@
 //!
 //! A test observes the entries of one [`Kind`], and passes them to [`check`]. The README of this
 //! package says where these tests are, and how to write the listing of a release.
+//!
+//! An *entry* is one line of text for something that users can rely on, such as a command, a flag
+//! or an environment variable. Each of these categories is a `Kind`.
 
 mod command_line;
 mod folding;

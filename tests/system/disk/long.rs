@@ -1,4 +1,8 @@
 //! The full disk sweep: runs all cases, and prints a line for each and a summary.
+//!
+//! A case either corrupts a file, or injects a fault at a `Point`: the nth operation of one kind on
+//! one kind of file, during a `Phase` of the node's activity such as its start.
+//! `sweep_setting("X")` reads the variable `QUORATE_SWEEP_X`.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -47,15 +51,24 @@ impl Case {
     async fn run(&self, fixture: &mut SweepFixture) -> CaseResult<Outcome> {
         match &self.kind {
             CaseKind::Operation(phase, point) => {
-                // About as many as a start has.
+                // The second fault hits the next start, which has about this many operations.
                 let operations = if point.fault == Fault::Io { 200 } else { 30 };
+                let (any_operation, any_file) = ("*", "*");
                 let second_fault = Point::new(
                     point.fault,
-                    "*",
-                    "*",
+                    any_operation,
+                    any_file,
                     1 + seeded_random(self.name()) % operations,
                 );
-                Box::pin(operations::run(fixture, *phase, point, &second_fault, None)).await
+                let grace_period = None;
+                Box::pin(operations::run(
+                    fixture,
+                    *phase,
+                    point,
+                    &second_fault,
+                    grace_period,
+                ))
+                .await
             }
             CaseKind::Damage(damage) => Box::pin(damage::run(fixture, damage)).await,
         }

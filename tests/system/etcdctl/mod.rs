@@ -3,6 +3,9 @@
 //! Each script in this directory runs against a new etcd, a new node (or three), and the same
 //! behind a balancer. The transcripts must be equal, except for IDs, times, sizes and hashes, which
 //! [`mask`] replaces.
+//!
+//! `oracle` locates the installed binaries of etcd, etcdctl and etcdutl. A `Target` is a running
+//! cluster of either kind.
 
 mod backups;
 mod mask;
@@ -183,11 +186,8 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
         );
         let actual = status(Path::new(quorate_path()), file);
         // Later releases count only current keys, and add their version.
-        let columns = if oracle::is_at_least(6) {
-            2
-        } else {
-            usize::MAX
-        };
+        let is_etcd_3_6_or_later = oracle::is_at_least(6);
+        let columns = if is_etcd_3_6_or_later { 2 } else { usize::MAX };
         let compared_columns = |line: &str| line.split(", ").take(columns).collect::<String>();
         assert_eq!(compared_columns(&actual), compared_columns(&expected));
     }

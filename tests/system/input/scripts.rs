@@ -1,5 +1,8 @@
 //! What `txn`, `repl`, `watch -i` and `put` read from standard input, and what `watch` and `lock`
 //! pass to a command.
+//!
+//! `capped` runs `quorate` with limits on its memory and file sizes. A `Target` is a running
+//! cluster. `assert_failure` takes the expected exit code and a part of the error message.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 

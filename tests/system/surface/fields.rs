@@ -1,4 +1,7 @@
 //! The fields of JSON, written as in jq: `.kvs[].key`.
+//!
+//! `Entries` is a set of text lines, here one for each field. The tests compare it with what
+//! earlier releases offered, so that no field disappears unnoticed.
 
 use quorate_harness::eventually;
 use quorate_surface::Entries;

@@ -38,6 +38,7 @@ impl Server {
 
         let url = server.url("/readyz?exclude=standby");
         eventually(&url, || {
+            // Panics if the process has exited.
             server.process.check();
             let response = server.http.get(&url).send();
             async { require_success(response.await).map(drop) }

@@ -65,6 +65,7 @@ pub(crate) struct Cluster {
     guests: Vec<GuestNode>,
     /// The balancer and the web apps, if the run includes them.
     servers: Option<FrontendServers>,
+    /// The URLs at which clients reach the balancer.
     frontend: Frontend,
     endpoints: watch::Sender<Vec<Endpoint>>,
 }

@@ -3,6 +3,9 @@
 //! Each client is a task that sends one request at a time, at a steady pace. Most clients switch to
 //! another node when theirs fails, as real programs do. Some use only one node, so that isolated
 //! and stopped nodes receive requests too. Others connect through the balancer, if there is one.
+//!
+//! A *set* is a key prefix below which clients add unique elements, so that a lost write shows as a
+//! missing element. Each *epoch*, a period of a few seconds, has its own set.
 
 mod clients;
 mod execute;
@@ -15,7 +18,7 @@ mod watcher;
 use std::time::Duration;
 
 use kv_client::Client;
-use quorate_checkers::history::{ANY, Keys, Outcome, Request};
+use quorate_checkers::history::{ANY as ANY_ENDPOINT, Keys, Outcome, Request};
 use quorate_checkers::internals::BALANCER_ENDPOINT;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -134,11 +137,11 @@ impl Workload {
         clients.tasks.spawn(lease_client);
 
         let mut watchers = ClientGroup::new();
-        for pinned in [None, Some(0)] {
+        for pinned_node in [None, Some(0)] {
             let watch_client = watcher::run(
                 recorder.clone(),
                 endpoints.clone(),
-                pinned,
+                pinned_node,
                 watchers.stop.subscribe(),
             );
             watchers.tasks.spawn(watch_client);
@@ -244,7 +247,7 @@ impl ClientSession {
             }
             TargetNodes::Any(first) => {
                 endpoints.rotate_left(first % count);
-                ANY.to_owned()
+                ANY_ENDPOINT.to_owned()
             }
             TargetNodes::Only(index) => {
                 endpoints = vec![endpoints.swap_remove(index % count)];
@@ -320,7 +323,13 @@ pub(crate) async fn read_sets(endpoints: &[Endpoint], recorder: &Recorder) -> an
         loop {
             let start_ns = recorder.now_ns();
             let outcome = execute::execute(&client, &request).await;
-            recorder.record(client_id, ANY, start_ns, request.clone(), outcome.clone());
+            recorder.record(
+                client_id,
+                ANY_ENDPOINT,
+                start_ns,
+                request.clone(),
+                outcome.clone(),
+            );
 
             match outcome {
                 Outcome::Ok(_) => break,
@@ -365,6 +374,12 @@ pub(crate) async fn read_all_at(
         }
     }
 
-    recorder.record(recorder.next_client_id(), ANY, start_ns, request, outcome);
+    recorder.record(
+        recorder.next_client_id(),
+        ANY_ENDPOINT,
+        start_ns,
+        request,
+        outcome,
+    );
     Ok(())
 }

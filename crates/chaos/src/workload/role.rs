@@ -1,5 +1,8 @@
 //! How the demo's checker marks its writes and leases, so that they can be told from those of the
 //! visitor.
+//!
+//! The *checker* is a workload that runs inside `quorate demo` and verifies the cluster's
+//! guarantees. The *visitor* is the person who uses the demo at the same time.
 
 use kv_client::Client;
 use kv_client::internals::set_forwarded_for;

@@ -1,4 +1,6 @@
 //! A client that watches all keys of a run and records the events.
+//!
+//! `wire` converts between etcd's protobuf messages and the types of the recorded history.
 
 use std::time::Duration;
 
@@ -6,9 +8,9 @@ use kv_client::{Client, Error, Watch, WatchItem};
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{self, event::EventType};
 use quorate_checkers::history::{
-    ANY, Answer, Event, Keys, Outcome, Reply, Request, WatchEnd, WatchResponse,
+    ANY as ANY_ENDPOINT, Answer, Event, Keys, Outcome, Reply, Request, WatchEnd, WatchResponse,
 };
-use quorate_checkers::wire::{key_value, span, text};
+use quorate_checkers::wire;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -71,7 +73,7 @@ impl Watcher {
     async fn watch_once(&mut self, start_revision: Option<u64>) -> anyhow::Result<Option<u64>> {
         let (client, endpoint) = self.client()?;
         let start_ns = self.recorder.now_ns();
-        let (key, range_end) = span(&self.keys());
+        let (key, range_end) = wire::span(&self.keys());
         let create = WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -218,7 +220,7 @@ impl Watcher {
     fn client(&mut self) -> anyhow::Result<(Client, String)> {
         let endpoints = self.endpoints.borrow_and_update().clone();
         match self.pinned_node {
-            None => Ok((workload_client(&endpoints)?, ANY.to_owned())),
+            None => Ok((workload_client(&endpoints)?, ANY_ENDPOINT.to_owned())),
             Some(index) => {
                 let endpoint = endpoints[index % endpoints.len()].clone();
                 Ok((
@@ -233,17 +235,17 @@ impl Watcher {
 fn to_history_event(event: mvccpb::Event) -> Event {
     let deleted = event.r#type() == EventType::Delete;
     let kv = event.kv.unwrap_or_default();
-    let prev = event.prev_kv.map(key_value);
+    let prev = event.prev_kv.map(wire::key_value);
 
     if deleted {
         Event::Delete {
-            key: text(&kv.key),
+            key: wire::text(&kv.key),
             revision: kv.mod_revision.cast_unsigned(),
             prev,
         }
     } else {
         Event::Put {
-            kv: key_value(kv),
+            kv: wire::key_value(kv),
             prev,
         }
     }

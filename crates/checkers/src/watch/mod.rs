@@ -1,4 +1,8 @@
 //! Checks the guarantees of watches, one per file.
+//!
+//! A `WatchSession` is one watch on one node, from its creation to its end. The *replay* executes
+//! the history's writes on a model of the store, and so yields the events that watches must
+//! deliver.
 
 mod atomic;
 mod bookmarkable;

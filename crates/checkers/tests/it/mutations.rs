@@ -1,4 +1,7 @@
 //! After one change to a correct history, the checker for that property reports it.
+//!
+//! `run` produces the correct history by simulating clients of a model store. Its watch 0 covers
+//! all keys, and its watch 3 is interrupted and resumed.
 
 use quorate_checkers::history::*;
 use quorate_checkers::{Settings, Verdict, check};

@@ -1,4 +1,6 @@
 //! Compares the key map with a `BTreeMap`, and checks the shape of its tree.
+//!
+//! The map is a B-tree in which each node keeps a `Summary`, an aggregate of the values below it.
 
 use std::collections::BTreeMap;
 
@@ -134,6 +136,8 @@ proptest! {
             let expected: Vec<_> = entries.filter(|(key, _)| range.contains(key)).collect();
 
             let mut actual = Vec::new();
+            // The first closure selects the subtrees to enter. The second returns whether to
+            // continue.
             map.visit_mut(range, |_| true, |key, value| {
                 actual.push((key.to_vec(), *value));
                 true

@@ -3,6 +3,10 @@
 //! Values are brought into the form that clap expects before it parses them, so that no flag has to
 //! care. clap reads variables itself, and a process cannot safely change its own, so a variable
 //! that needs a change is passed as a flag instead.
+//!
+//! `clean` strips spaces and quotes from a value. `doubts` returns a warning if a value seems to
+//! include what follows it in an env file. `similar` finds the known name closest to a mistyped
+//! one.
 
 mod command_line;
 mod names;

@@ -6,6 +6,11 @@
 //! may use the old dictionaries again.
 //!
 //! On a full disk, each of these jobs may run several times.
+//!
+//! The dictionaries are for compression, and can contain parts of compacted values. A *sweep*
+//! removes compacted records from their *blocks*, the groups of records under one engine key. The
+//! *walk* then recompresses all blocks, in short *slices*. A *job* prepares one batch for the
+//! writer of the store's current data, the `LiveGeneration`. The `EraseLedger` stores the progress.
 
 use std::{
     collections::{BTreeSet, BinaryHeap},
@@ -41,6 +46,7 @@ pub(super) fn choose_retirement(
     compacted: i64,
 ) -> Result<DictionaryRetirement, StoreFault> {
     live.run_job(move |edit| {
+        // Leftovers are compacted records that a sweep could not remove from a damaged block.
         if !leftover::list_all(edit.engine)?.is_empty() {
             return Err(Damage(leftover::DAMAGE_REASON).into());
         }

@@ -4,6 +4,11 @@
 //! sample for the next one, their keys in the saved index, and all of it in the garbage of the
 //! engine's files. A pass replaces each of these in turn (`stages`). That can rewrite the whole
 //! store, so it happens on request, or long after a compaction for all that have followed.
+//!
+//! A *sweep* follows each compaction. A *block* is a group of records under one engine key,
+//! compressed with a dictionary. A *generation* is one complete copy of the store's data:
+//! installing a snapshot replaces the live one. The `EraseLedger` is the persistent state of
+//! erasure.
 
 mod dictionary_rotation;
 mod stages;
@@ -122,6 +127,8 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
         }
     }
 
+    // `Drive` says who writes to the engine: the store's own thread, or the caller, as in a
+    // simulation.
     let pace = match store.inner.options.drive {
         Drive::Thread => ErasePace::Background,
         Drive::Caller => ErasePace::Foreground,

@@ -28,6 +28,10 @@
 //! | `blocks` | steps 2 and 4 |
 //! | `non_blocks` | dictionaries, metadata and other pieces, which are repaired without a peer |
 //! | `unloaded` | a store whose key index cannot be built at startup |
+//!
+//! `store.live()` is the store's current data: its engine, key index and caches. The *scrub* is a
+//! background scan that verifies checksums. `was_distrusted` tells whether an earlier run has asked
+//! for a full verification at this start.
 
 mod blocks;
 mod non_blocks;

@@ -21,6 +21,10 @@ const CHECKOUTS: u32 = 24;
 const CONCURRENCY: usize = 4;
 /// Pause before a buyer tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+/// For requests without a login.
+const ANONYMOUS: Option<&Customer> = None;
+/// Makes `Shop::payments_leader` accept any instance, instead of waiting for a successor.
+const NO_PREVIOUS_LEADER: &str = "";
 
 /// Orders as a program would. True if the order was placed, false if the hats are sold out, and
 /// none without a clear answer.
@@ -109,10 +113,10 @@ async fn nothing_is_sold_or_charged_twice() {
     confirmed.extend(buy_while_killing(&shop, &customers, 0..16, &[&node]).await);
     confirmed
         .extend(buy_while_killing(&shop, &customers, 16..32, &["storefront-1", "orders-1"]).await);
-    let payments = shop.payments_leader("").await;
+    let payments = shop.payments_leader(NO_PREVIOUS_LEADER).await;
     confirmed.extend(buy_while_killing(&shop, &customers, 32..BUYERS, &[&payments]).await);
     assert_eq!(confirmed.len(), HATS_IN_STOCK);
-    shop.poll_until("/products/straw-hat", None, |hat| hat["quantity"] == 0)
+    shop.poll_until("/products/straw-hat", ANONYMOUS, |hat| hat["quantity"] == 0)
         .await;
 
     // Every answer was true: exactly the confirmed orders exist, and exactly they are charged.
@@ -166,7 +170,7 @@ async fn pause_payments_leader_during_charge(shop: &Shop, customer: &Customer) -
         shop.provider_has_unread_request()
     })
     .await;
-    let paused = shop.payments_leader("").await;
+    let paused = shop.payments_leader(NO_PREVIOUS_LEADER).await;
     shop.signal(&paused, Signal::STOP);
     assert_eq!(
         shop.get(&path, Some(customer)).await.unwrap().1["status"],
@@ -193,7 +197,7 @@ async fn pause_payments_leader_during_charge(shop: &Shop, customer: &Customer) -
 async fn check_checkouts_survive_a_crash(shop: &Shop, customer: &Customer) {
     let kill = async {
         // The first of them are buying by now.
-        shop.poll_until("/products/straw-hat", None, |hat| {
+        shop.poll_until("/products/straw-hat", ANONYMOUS, |hat| {
             hat["quantity"] != HATS_IN_STOCK
         })
         .await;
@@ -208,7 +212,7 @@ async fn check_checkouts_survive_a_crash(shop: &Shop, customer: &Customer) {
         assert_eq!(*path, format!("/my-orders/hat-{number}"), "{page}");
     }
     let remaining = HATS_IN_STOCK - CHECKOUTS as usize;
-    shop.poll_until("/products/straw-hat", None, |hat| {
+    shop.poll_until("/products/straw-hat", ANONYMOUS, |hat| {
         hat["quantity"] == remaining
     })
     .await;

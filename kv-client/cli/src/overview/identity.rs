@@ -7,10 +7,13 @@
 //! - Each leader draws an ID for its term, and one cluster has only one leader in a term.
 //! - Once a leader is elected, no member of its cluster serves a linearizable read in an earlier
 //!   term.
+//!
+//! A *lineage* is one continuous sequence of revisions, with a random ID. A restore or a forced
+//! promotion starts a new one. A `Finding` is a problem that `quorate status` reports.
 
 use std::collections::BTreeMap;
 
-use kv_process::words::list;
+use kv_process::words;
 use kv_proto::diagnosis::Finding;
 
 const REMEDY: &str = "Give clients and balancers the endpoints of only one cluster. If there should be only one, stop the other's nodes, \
@@ -128,7 +131,7 @@ fn describe_cluster(
 
     format!(
         "{}: cluster {id:x}{history}, at revision {revision}, {state}",
-        list(&endpoints)
+        words::list(&endpoints)
     )
 }
 

@@ -1,4 +1,9 @@
 //! Builds the requests of a rewrite command: a single one, or one for each part.
+//!
+//! A *rewrite* (`undo`, `revert` or `import`) changes many keys in one revision. If it is too large
+//! for that, it is split into key ranges, called *parts*. A `Spool` holds the sorted keys to
+//! import, with large data in a temporary file, and a `Dump` is the share of them in one request's
+//! body.
 
 use bytes::Bytes;
 use kv_client::Rewrite;
@@ -14,6 +19,7 @@ pub(super) enum RewriteJob {
     Undo {
         revision: i64,
         conflict_policy: ConflictPolicy,
+        /// Whether to undo all parts of the rewrite that wrote the revision.
         all_parts: bool,
     },
     Revert {
@@ -24,6 +30,7 @@ pub(super) enum RewriteJob {
     /// since.
     Import {
         spool: Spool,
+        /// The keys that are deleted unless the import contains them.
         pruned: Option<KeySelector>,
         is_restore: bool,
     },
@@ -61,7 +68,8 @@ impl RewriteJob {
             ),
             RewriteJob::Import { spool, .. } if spool.size_bytes() > DUMP_BYTES_MAX => None,
             RewriteJob::Import { spool, .. } => {
-                let (dump, _) = spool.dump(&[], usize::MAX)?;
+                let (start_key, bytes_max) = (b"", usize::MAX);
+                let (dump, _) = spool.dump(start_key, bytes_max)?;
                 let request = self.build_request(dump);
                 (request.body_bytes() <= DUMP_BYTES_MAX).then_some(request)
             }

@@ -1,5 +1,7 @@
 //! The flags of `snapshot restore` that describe the member, with the defaults and checks of
 //! etcdutl.
+//!
+//! They result in a `Founder`: one of the initial members of the restored cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::ToSocketAddrs;

@@ -40,6 +40,7 @@ pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
         );
     }
 
+    // Warn if the backup is incomplete, or may be behind its cluster.
     print_origin_warning(&checked.origin);
     print_status(global, &checked)
 }
@@ -81,6 +82,7 @@ async fn save_to_url(client: &Client, endpoint: &str, url: &str) -> Result<Check
     let object = crate::archive::ReadFlags::default().open(url)?;
     let dir = std::env::temp_dir();
 
+    // A URL with timelines, the histories that clusters have uploaded, is a continuous archive.
     // Credentials for backups need not allow a list, so an error does not stop the backup.
     if object
         .timelines()

@@ -32,7 +32,9 @@ use crate::{
 pub(super) struct CallerInfo {
     pub(super) metadata: MetadataMap,
     pub(super) certificate: Option<PeerCertificate>,
+    /// The network address that the request comes from.
     pub(super) source: Source,
+    /// Decides whether the request waits or fails while the node has no leader.
     pub(super) policy: HoldPolicy,
 }
 
@@ -69,6 +71,7 @@ impl LocalServices {
 
         let mut grpc = self.0.clone();
         let call = std::pin::pin!(grpc.streaming(request, path, DynamicCodec(method.output())));
+        // `body_failure` resolves only if the request body turns out to be invalid.
         match future::select(call, body_failure).await {
             Either::Left((response, body_failure)) => {
                 let mut response = response?;
@@ -141,6 +144,7 @@ impl Decoder for DynamicDecoder {
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
         let mut message = DynamicMessage::new(self.0.clone());
+        // A large message is decoded on a thread that serves no other request.
         run_conversion(bytes.remaining(), || message.merge(bytes))
             .map_err(|error| Status::internal(error.to_string()))?;
         Ok(Some(message))

@@ -4,6 +4,9 @@
 //! bytes. The value is the body.
 //!
 //! `../openapi/node.yaml` specifies the parameters, headers, responses and errors.
+//!
+//! `single` serves one key, `list` a range, and `level` one level of keys up to a delimiter.
+//! `rewrite` serves undo, revert and import. A `Problem` is an error response.
 
 mod cursor;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -58,6 +61,8 @@ async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     api.metrics().count_rest_response(response.status());
 
     if is_event_source {
+        // A browser's `EventSource` gives up after an error status, so a transient error becomes an
+        // empty stream.
         return event_source::prompt_reconnect(response);
     }
     response

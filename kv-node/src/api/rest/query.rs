@@ -60,16 +60,26 @@ pub(super) struct Query {
 /// The parameters of undo, revert and import, by their names.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RewriteQuery {
+    /// The revision of a dry run. The request fails if a key to be written has changed since.
     pub(super) previewed: Option<i64>,
     pub(super) dry_run: bool,
+    /// Also undo keys that have changed since.
     pub(super) force: bool,
+    /// Skip keys that have changed since.
     pub(super) keep_later: bool,
+    /// Ignore conflicts on keys that are already restored.
     pub(super) resume: bool,
+    /// Undo all parts of the operation that wrote the revision.
     pub(super) all_parts: bool,
+    /// Also delete the other keys with the import's prefix.
     pub(super) prune: bool,
+    /// With `prune`, treat the prefix as a single key.
     pub(super) exact: bool,
     pub(super) glob: bool,
+    /// Replace the keys' leases with those in the import.
     pub(super) restore: bool,
+    /// Marks one part of a large change, with the revision before its first part. The part has the
+    /// keys in `from..before`, up to about `part_bytes`.
     pub(super) part_of: Option<i64>,
     pub(super) from: Option<Bytes>,
     pub(super) before: Option<Bytes>,
@@ -221,7 +231,8 @@ pub(super) fn is_watch_request(uri: &Uri) -> bool {
 }
 
 fn parse_revision_or_time(name: &str, text: &str) -> Result<When, Problem> {
-    let parsed = When::read(text, false).or_else(|error| {
+    let use_local_zone = false;
+    let parsed = When::read(text, use_local_zone).or_else(|error| {
         // The plus of an offset that was not percent-encoded has become a space.
         text.rsplit_once(' ')
             .and_then(|(time, offset)| When::parse(&format!("{time}+{offset}")))
@@ -273,6 +284,7 @@ fn parse_number<N>(name: &str, text: &str, min: N, max: N) -> Result<N, Problem>
 where
     N: std::str::FromStr + PartialOrd + std::fmt::Display + Copy,
 {
+    // Thousands separators are allowed, as in `1,433`.
     match kv_process::numbers::ungrouped(text).parse::<N>() {
         Ok(number) if number >= min && number <= max => Ok(number),
         _ => Err(bad_query(format!(

@@ -1,5 +1,10 @@
 //! Reads the body of an import. As values in memory, small keys take ten times the size of their
 //! JSON. So a first pass, which keeps nothing, checks the caller's permissions and the limits.
+//!
+//! The body is a `Dump`, the JSON that `quorate export` writes. It becomes a `Rewrite`, a change of
+//! many keys in one revision. A larger import is sent as several key ranges, each a `Part`.
+//! *Pruning* also deletes the selected keys that the dump lacks. A `Problem` is an HTTP error
+//! response.
 
 use std::{borrow::Cow, fmt};
 

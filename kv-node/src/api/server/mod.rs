@@ -12,6 +12,10 @@
 //! | `memory` | how much memory they may use, and memory that is reserved for a response |
 //! | `switch` | routes requests, even before the node is up |
 //! | `request_span` | the span of a request |
+//!
+//! A `Room` is a pool of memory that clients share fairly, and a `Place` is a reservation in it.
+//! `Clients` limits the connections and requests of ports. A `Sender` describes the remote end of a
+//! connection.
 
 pub(crate) mod memory;
 mod request_body;
@@ -255,6 +259,7 @@ pub async fn serve<S>(
     let new_connection_handler = move |sender: Sender| {
         let service = service.clone();
         let memory = memory.clone();
+        // Limits apply per IPv4 address, or per IPv6 /64 network.
         let client = client_of(sender.address.ip());
         move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(ConnectionInfo {

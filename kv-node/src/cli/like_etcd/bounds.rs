@@ -14,6 +14,7 @@ const PROGRESS_INTERVAL_MIN: &str = "100ms";
 /// leave 0 where they want the default.
 pub(super) fn replacement_value(arg: &Arg, value: &str) -> Option<String> {
     let default = || arg.get_default_values().first()?.to_str();
+    // Strip the spaces and quotes that env files leave around a value.
     let value = settings::clean(value);
 
     let replacement = match (arg.get_long()?, settings::integer(value)) {

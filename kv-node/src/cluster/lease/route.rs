@@ -3,6 +3,10 @@
 //!
 //! Between nodes, these requests are control calls on a persistent connection. Unlike writes, they
 //! are safe to repeat, so a call that fails is sent again to the current leader.
+//!
+//! The keeper holds the leases' deadlines in the leader's memory. A *control call* is a named JSON
+//! request on the peer port. A `TermAck` states that its sender has voted in no later term, which
+//! helps the leader to confirm its quorum.
 
 use std::{
     sync::{
@@ -39,7 +43,7 @@ pub(super) const IDS_MAX: usize = 4096;
 /// Pause before looking for the leader again, unless it changes earlier.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The request of the call. The response is an [`LeaseResponse`], or `null` from a node that has
+/// The request of the call. The response is a [`LeaseResponse`], or `null` from a node that has
 /// done nothing, such as one that does not lead.
 #[derive(Serialize, Deserialize)]
 struct LeaseRequest {
@@ -146,8 +150,9 @@ impl LeaseRouter {
         let attempt = |leader| async move {
             let response = match leader {
                 Leader::Local => {
+                    let term_ack = None;
                     self.keeper
-                        .handle_request(operation, ids, None, deadline)
+                        .handle_request(operation, ids, term_ack, deadline)
                         .await
                 }
                 Leader::Remote(id, member) => {
@@ -183,6 +188,7 @@ impl LeaseRouter {
         })?;
 
         assert_eq!(response.values.len(), ids.len(), "each lease has one value");
+        // All leases were renewed, which no entry that is still to be applied can change.
         if response.is_final {
             return Ok(response.values);
         }

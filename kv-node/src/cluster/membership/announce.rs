@@ -1,5 +1,10 @@
 //! Registers this node's current name and addresses with the cluster, and detects when the node was
 //! removed. Other members no longer contact a removed member, so it has to ask.
+//!
+//! Two logs have *forked* if they have committed different entries at the same index, for example
+//! after disks were replaced by older copies. A *rival* is a member with such a log that has not
+//! given way. A *duplicate* is a second process that runs as the same member. A *hello* asks a node
+//! who it is, and `seen` in the response has its ID, addresses and cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -188,6 +193,7 @@ impl Announcer {
                     .next_peer_url(attempt)
                     .await
                     .ok_or(AnnounceError::NoKnownPeer)?;
+                // A non-member with the same cluster ID would claim that this node was removed.
                 if self.survey.has_outsider_at(&url).await? {
                     return Err(AnnounceError::NotMember);
                 }

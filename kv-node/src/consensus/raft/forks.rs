@@ -9,6 +9,10 @@
 //! Two sides with different voters can each have a quorum. A node that has yielded to the leader of
 //! such a side stores that verdict, because it cannot tell whether a silent rival was given up or
 //! still serves behind a partition.
+//!
+//! Two logs have *forked* if they have committed different entries at the same index, for example
+//! after disks were replaced by older copies. A *rival* is a member whose log has forked from this
+//! node's, and an *ally* is one on the same side of the fork.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -438,6 +442,7 @@ mod tests {
     use super::*;
     use crate::format::types::log_summary::tests::summary;
 
+    /// The term and term ID of each entry. `summary` takes such entries and the commit index.
     const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
 
     fn report(member_id: u64, voters: u64, log: Option<LogSummary>) -> LogReport {

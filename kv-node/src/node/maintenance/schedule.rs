@@ -10,6 +10,9 @@
 //!
 //! The directory can be on another machine. A hung one must not block the node, so no file in it is
 //! accessed on a worker thread.
+//!
+//! A *lineage* is one continuous sequence of revisions, with a random ID. A restore or a forced
+//! promotion starts a new one.
 
 mod files;
 
@@ -140,6 +143,7 @@ pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, wr
 struct BackupScheduler {
     node: Node,
     schedule: Schedule,
+    /// The flags for archives, standbys and encryption. Only the encryption matters here.
     options: CopyOptions,
     writes: WriteStats,
     last_success: Gauge,
@@ -223,6 +227,7 @@ impl BackupScheduler {
             return Ok(());
         };
         let file = backups.dir.join(&entry.name);
+        // `is_passed_on` means that the command has already succeeded for this backup.
         let command = self
             .schedule
             .command
@@ -323,7 +328,8 @@ impl BackupScheduler {
 
     /// When a revision was written, unless it has been compacted.
     fn revision_unix_ms(&self, revision: i64) -> Result<Option<u64>, StoreFault> {
-        let authors = block_in_place(|| self.node.store().authors(revision..=revision, 1))?;
+        let limit = 1;
+        let authors = block_in_place(|| self.node.store().authors(revision..=revision, limit))?;
         Ok(authors.first().map(|author| author.unix_ms))
     }
 
@@ -361,6 +367,7 @@ impl BackupScheduler {
     }
 
     async fn save_backup(&self, backups: &BackupDir) -> Result<(), ScheduleError> {
+        // On a full disk, release the reserved space and wait until the store can write again.
         self.node.inner.space.make_room().await;
 
         // The store is compressed, but a backup is not.
@@ -401,7 +408,7 @@ impl BackupScheduler {
     }
 
     async fn write_backup(&self, mut file: File) -> Result<BackupPoint, ScheduleError> {
-        let mut pace = RateLimiter::new(self.writes.clone());
+        let mut rate_limiter = RateLimiter::new(self.writes.clone());
         let mut unsynced_bytes = 0;
         let mut is_first = true;
         let (position, chunks) = backup::stream_from_node(&self.node).await;
@@ -423,7 +430,7 @@ impl BackupScheduler {
                 timeout(STALL_TIMEOUT, checked).await???;
             }
 
-            pace.acquire(chunk.bytes.len()).await;
+            rate_limiter.acquire(chunk.bytes.len()).await;
             unsynced_bytes += chunk.bytes.len();
             let should_sync = unsynced_bytes >= SYNC_BYTES;
             let bytes = encryptor.push(chunk.bytes)?;
@@ -438,10 +445,11 @@ impl BackupScheduler {
             }
         }
 
+        let should_sync = true;
         let trailer = encryptor.finish()?;
         timeout(
             STALL_TIMEOUT,
-            spawn_blocking(move || write_chunk(file, &trailer, true)),
+            spawn_blocking(move || write_chunk(file, &trailer, should_sync)),
         )
         .await???;
         point.ok_or(ScheduleError::Interrupted)

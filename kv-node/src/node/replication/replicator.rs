@@ -6,6 +6,13 @@
 //! copies nothing until the source shows the standby's last revision with the same timestamp, which
 //! means that the right disks are back. A full backup cannot prove that. `source_log` finds the
 //! rollbacks that revisions do not show.
+//!
+//! This cluster is a *standby*, and its *source* is another cluster or that cluster's archive, in
+//! which each writer has its own *timeline*. A *lineage* is one continuous sequence of revisions,
+//! with a random ID. A restore or a forced promotion starts a new one. A forced promotion also
+//! skips to a later range of revisions, the next `Epoch`. *Seeding* copies a full backup. A
+//! *fenced* primary has stopped its writes so that its standby can take over. An *amendment*
+//! changes the replicated configuration, and `StandbyChange::redirect` sets the source.
 
 use std::{path::Path, time::Duration};
 
@@ -113,19 +120,9 @@ impl<'a> Replicator<'a> {
             lineage: local_lineage.as_ref(),
         };
 
-        // Interrupted seeding must finish from a backup. The stream may reach back far enough, but
-        // lacks the leases that are copied last.
-        let next = match role {
-            Role::Seeding { .. } => {
-                self.check_source_while_seeding(expected, revision).await?;
-                FetchOutcome::NeedsBackup
-            }
-            _ => {
-                self.upstream
-                    .fetch_changes(&mut cursor, expected, revision, self.transfer)
-                    .await?
-            }
-        };
+        let next = self
+            .fetch_next(&mut cursor, expected, role, revision)
+            .await?;
         self.leader.check_source_log(cursor.source.as_ref()).await?;
 
         let mut status = SourceStatus {
@@ -176,6 +173,30 @@ impl<'a> Replicator<'a> {
         Ok(status)
     }
 
+    /// Asks the source for what follows `revision`.
+    async fn fetch_next(
+        &self,
+        cursor: &mut StreamCursor,
+        expected: ExpectedSource<'_>,
+        role: Role,
+        revision: i64,
+    ) -> Result<FetchOutcome, ReplicationError> {
+        // Interrupted seeding must finish from a backup. The stream may reach back far enough, but
+        // lacks the leases that are copied last.
+        let next = match role {
+            Role::Seeding { .. } => {
+                self.check_source_while_seeding(expected, revision).await?;
+                FetchOutcome::NeedsBackup
+            }
+            _ => {
+                self.upstream
+                    .fetch_changes(cursor, expected, revision, self.transfer)
+                    .await?
+            }
+        };
+        Ok(next)
+    }
+
     /// Notes which cluster a new standby follows.
     async fn identify_source(&self) -> Result<(), ReplicationError> {
         let source_id = self.upstream.cluster_id().await?;
@@ -203,7 +224,12 @@ impl<'a> Replicator<'a> {
             return Ok(Evidence::Contradicts);
         }
 
-        let local = self.leader.node.store().authors(revision..=revision, 1)?;
+        let limit = 1;
+        let local = self
+            .leader
+            .node
+            .store()
+            .authors(revision..=revision, limit)?;
         // A source that is behind gives the time of its own last revision.
         let remote_ms = changes
             .from_ms
@@ -292,8 +318,10 @@ impl<'a> Replicator<'a> {
         };
 
         if disputed != current_config.disputed {
-            let amendment = current_config
-                .prepare_amendment(None, |cluster_config| cluster_config.disputed = disputed);
+            let no_command = None;
+            let amendment = current_config.prepare_amendment(no_command, |cluster_config| {
+                cluster_config.disputed = disputed
+            });
             node.apply_in_term(term, &LogCommand::Amend(amendment))
                 .await?;
         }
@@ -358,9 +386,10 @@ impl<'a> Replicator<'a> {
             || (current_config.history.is_some() && !current_config.has_followed))
             && node.can_amend_config()
         {
+            let no_command = None;
             node.apply_in_term(
                 term,
-                &LogCommand::Amend(current_config.prepare_amendment(None, adopt)),
+                &LogCommand::Amend(current_config.prepare_amendment(no_command, adopt)),
             )
             .await?;
         }
@@ -404,7 +433,10 @@ impl<'a> Replicator<'a> {
         {
             self.leader.store_position(source).await?;
         }
-        self.leader.apply_copy(copied, &authors, 0).await
+        let compacted_revision = 0;
+        self.leader
+            .apply_copy(copied, &authors, compacted_revision)
+            .await
     }
 
     async fn seed_from_backup(
@@ -460,6 +492,7 @@ impl<'a> Replicator<'a> {
         } = self.pending_backup.as_ref().expect("it has been fetched");
         self.leader.check_source_log(source.as_ref()).await?;
         let summary = block_in_place(|| database.check())?;
+        // Count one byte, so that the finished check shows as progress.
         self.transfer.record_progress(1);
 
         let local_revision = node.store().revision();

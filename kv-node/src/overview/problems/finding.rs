@@ -1,7 +1,9 @@
-//! A finding, and its kinds.
+//! A finding is a problem of the cluster that `quorate status` reports, with its remedy.
+//! `docs/operating/findings.md` describes each kind.
 
 use kv_proto::{cluster::Problem, diagnosis};
 
+// Defines `Code` from pairs of a variant and its public name.
 macro_rules! codes {
     ($($variant:ident $name:literal)*) => {
         /// The kind of a finding. Scripts and alerts depend on the names, so none may change.
@@ -22,6 +24,9 @@ macro_rules! codes {
     };
 }
 
+// A *thin* link has too little bandwidth. A *forked* history means that members have committed
+// different entries. Votes are *withheld* by starting members that lack another member's entries.
+// Formats are *held back* by `--compatible-with`.
 codes! {
     NoLeader "no-leader"
     NotAMember "not-a-member"
@@ -107,13 +112,16 @@ impl Code {
     }
 }
 
-/// See [`diagnosis::Finding`] for the fields.
+/// The internal form of [`diagnosis::Finding`], which the API returns.
 #[derive(Debug, Clone)]
 pub(in crate::overview) struct Finding {
     pub code: Code,
     pub problem: Problem,
+    /// The IDs of the members that the evidence points to.
     pub culprits: Vec<String>,
+    /// The IDs of the members among which the cause lies, if the evidence fits several.
     pub suspects: Vec<String>,
+    /// The faulty links, each as the IDs of the connecting member and of its peer.
     pub links: Vec<[String; 2]>,
     pub evidence: Vec<String>,
 }

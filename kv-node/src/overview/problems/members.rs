@@ -1,7 +1,12 @@
 //! Findings that follow from what the leader sees of the members, and from their checks of
 //! readiness.
+//!
+//! A *finding* is a problem that `quorate status` reports. Its *culprits* are the members that
+//! cause it, and its *suspects* those that may. In `DiagnosisInput`, `evidence` has the
+//! measurements of each member that has just responded, and `edges` are the network links between
+//! members. *Autopilot* is the leader's task that replaces failed members.
 
-use kv_proto::cluster::{Member, duration};
+use kv_proto::cluster::{Member, duration as format_duration};
 
 use super::{
     finding::{Code, Finding},
@@ -69,7 +74,7 @@ pub(super) fn describe_silence(input: &DiagnosisInput<'_>, id: &str, cause: &str
     };
     format!(
         "{name} has not responded for {at_least}{}{cause}{}",
-        duration(ms),
+        format_duration(ms),
         describe_autopilot_plan(input, member)
     )
 }
@@ -165,7 +170,7 @@ fn check_stalled(
     let text = format!(
         "{} responds, but has not stored new entries for {}{}",
         member.name,
-        duration(report.for_ms),
+        format_duration(report.for_ms),
         describe_autopilot_plan(input, member)
     );
     let fix = "The cause may be its disk, an older copy of its data, or the leader's link to it: see its log and the leader's.";

@@ -6,6 +6,9 @@
 //!
 //! These tokens have the layout of simple tokens, but another key, so no release accepts them for
 //! other requests. Using one does not extend its lifetime.
+//!
+//! *Simple* tokens are the ordinary login tokens of `--auth-token simple`. A `Bearer` is the user
+//! that a token was issued to.
 
 use std::time::Duration;
 

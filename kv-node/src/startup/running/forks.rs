@@ -1,5 +1,10 @@
 //! Compares the log with those of the other members before Raft starts, see
 //! [`crate::consensus::raft::forks`].
+//!
+//! Two logs have *forked* if they have committed different entries at the same index, for example
+//! after disks were replaced by older copies. A member with a forked log is a *rival*, and the side
+//! that must stop serving is *outvoted*. A member's *promise* is the highest term and log index
+//! that its peers have seen it acknowledge. A `LogSurvey` asks the peers about their logs.
 
 use std::{collections::BTreeSet, io};
 
@@ -42,6 +47,7 @@ impl Running {
         wal: &Wal,
         store: &Store,
     ) -> Result<LogSurvey, RunError> {
+        // The store's last applied entry, and the membership at that entry.
         let point = RaftPoint::from_store(store).map_err(StorageError::from)?;
         if let Some(applied) = &point.last_applied {
             self.history.record_applied(position(applied));
@@ -59,7 +65,8 @@ impl Running {
         if is_outvoted || !survey.peers.conflicting_reports().is_empty() {
             let voters =
                 block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
-            survey.peers.update_outvoted(&voters, false);
+            let has_leader = false;
+            survey.peers.update_outvoted(&voters, has_leader);
         }
         Ok(survey)
     }

@@ -2,6 +2,11 @@
 //!
 //! The stored membership outranks the flags, which may name machines that have long been given to
 //! another cluster. So a node of another cluster stops this one only if it is its successor.
+//!
+//! A *successor* is a cluster that has replaced this node's cluster. `fence` records that in the
+//! data directory, and returns the error with which the node stops. A *hello* asks a node who it
+//! is: in the response, `seen` has its ID, addresses and cluster, and `instance` is a random ID of
+//! its process. A node of another *lineage* has the same IDs, but unrelated data.
 
 use super::{Running, error::RunError, fencing::fence};
 use crate::{
@@ -36,9 +41,10 @@ impl Running {
         let (_, election_timeout) = self.settings.raft_timing();
         let urls = self.settings.bootstrap.discovery_urls().await;
         let duplicate_check = self.duplicate_check(client);
+        let all_members = |_: u64| true;
         let (listed_peers, mut responses, duplicate_result) = tokio::join!(
             discover::send_hellos(client, &urls),
-            fencing::query_members(client, &identity, |_| true, election_timeout),
+            fencing::query_members(client, &identity, all_members, election_timeout),
             duplicate_check.check_stored_address(),
         );
 

@@ -1,4 +1,7 @@
 //! Permissions for everything but keys: the cluster, leases, watches, locks.
+//!
+//! `enable_auth` returns the tokens of root and alice. Alice's role `app` may read and write the
+//! keys that begin with `a`, and read those that begin with `r`.
 
 use kv_proto::{
     v3electionpb::{

@@ -1,4 +1,8 @@
 //! The flags of `quorate announce`, and the announcement that follows from them.
+//!
+//! An *announcement* is a key that tells balancers the address of one instance of a service. That
+//! address, once parsed, is a `Seed`. A *reservation* is a key without an address, which only
+//! claims URL paths for the service.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -50,6 +54,7 @@ pub struct Args {
 }
 
 fn parse_service_name(text: &str) -> Result<String, &'static str> {
+    // Strip the spaces and quotes that scripts leave around a value.
     let name = kv_process::settings::clean(text);
     if !services::is_service_name(name) {
         return Err("use letters, digits, '-', '.' and '_'");

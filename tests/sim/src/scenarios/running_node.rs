@@ -16,9 +16,13 @@ use crate::{
     net::{Host, Net, Process},
 };
 
+/// Only the process ends, so its kernel closes the connections instead of letting them time out.
+const CLOSES_CONNECTIONS: bool = true;
+
 /// A running node. If it fails, it keeps running until the script stops it.
 pub(super) struct RunningNode {
     pub node: Node,
+    /// Owns the node's background tasks, and stops them.
     pub running: Box<Running>,
     process: Process,
     net: Arc<Net>,
@@ -35,15 +39,18 @@ impl RunningNode {
         let node = match running.start(prepared.env).await {
             Ok(node) => node,
             Err(error) => {
-                net.detach(prepared.process, true);
+                net.detach(prepared.process, CLOSES_CONNECTIONS);
                 prepared.killed.cancel();
-                Box::pin(running.abandon(None)).await;
+                // `abandon` stops all tasks without using the network or the disk.
+                let started_node = None;
+                Box::pin(running.abandon(started_node)).await;
                 return Err(error);
             }
         };
 
         let store = node.store().clone();
         let disk = prepared.disk;
+        // A simulation has no threads, so this task does the work of the store's writer thread.
         let store_driver = async move { drive_store(store, &disk).await };
         tokio::spawn(
             prepared
@@ -64,13 +71,13 @@ impl RunningNode {
     /// Shuts the node down as an operator does.
     pub(super) async fn stop(self) {
         Box::pin(self.running.stop(&self.node)).await;
-        self.net.detach(self.process, true);
+        self.net.detach(self.process, CLOSES_CONNECTIONS);
         self.killed.cancel();
     }
 
     /// Ends the node as if its process were killed.
     pub(super) async fn kill(self) {
-        self.net.detach(self.process, true);
+        self.net.detach(self.process, CLOSES_CONNECTIONS);
         self.killed.cancel();
         Box::pin(self.running.abandon(Some(self.node))).await;
     }

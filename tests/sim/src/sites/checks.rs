@@ -1,4 +1,9 @@
 //! Checks of the guarantees that hold whatever the operator does.
+//!
+//! The `World` simulates several *sites*, each with one cluster. *Production* is the one that
+//! clients should write to, and the *ledger* records the writes that it has acknowledged. An
+//! *audit* is the leader's periodic check that its archive can be restored; a new backup repairs
+//! what is missing.
 
 use std::time::Duration;
 
@@ -42,8 +47,9 @@ impl World {
     pub(super) async fn check_archive(&self) -> CheckResult<i64> {
         let archived_revision = self.wait_until_archived().await?;
         let check_restore = async || {
+            let default_timeline = None;
             let restored = self
-                .read_archive(None, Point::Newest)
+                .read_archive(default_timeline, Point::Newest)
                 .await
                 .map_err(|error| error.to_string())?;
             let contents = Contents::from_restore(&restored).map_err(|error| error.to_string())?;
@@ -82,7 +88,8 @@ impl World {
         self.check_archive().await?;
 
         self.wait_for_catch_up(self.standby()).await?;
-        self.request_promotion(self.standby(), false).await?;
+        let is_forced = false;
+        self.request_promotion(self.standby(), is_forced).await?;
         let old_primary = self.primary();
         if !self.finish_promotion().await? {
             return Err(format!(

@@ -1,5 +1,10 @@
 //! Reads the directory of an engine without changing it. sled writes whenever it opens, so indexes
 //! are read from copies.
+//!
+//! This serves a *salvage*, which makes a backup from the readable parts of a damaged store. The
+//! engine's index maps each key to a `Slot`: the value itself, or its `Extent` in a value file. The
+//! index is stored twice, in sled and in the file `MANIFEST`. An `IndexImage` is one loaded copy,
+//! and its digest is a checksum over all entries.
 
 use std::{
     fs::{self, File},
@@ -95,7 +100,10 @@ impl ReadOnlyLog {
         let result = if *copy == IndexCopy::Manifest {
             copy_file(&original, &scratch.join(MANIFEST))?;
             IndexImage::from_manifest(&RealDisk::new(scratch)?).and_then(|image| match image {
-                Some(image) => Ok((image, true)),
+                Some(image) => {
+                    let is_complete = true;
+                    Ok((image, is_complete))
+                }
                 None => Err(EngineError::Corrupt(
                     "its first records cannot be read".into(),
                 )),
@@ -290,6 +298,7 @@ fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
         {
             bytes += copy_file(&entry.path(), &target)?;
             if name == "db" && target.exists() {
+                // Correct single flipped bits, because sled stops at the first wrong checksum.
                 sled_bits::correct_file(&target)?;
             }
         }

@@ -1,3 +1,5 @@
+//! The tips for mistyped commands and flags, on the command line and in `quorate repl`.
+
 use std::ffi::OsString;
 
 use crate::args::Cli;
@@ -16,8 +18,9 @@ fn parse_errors(line: &str) -> [String; 2] {
         panic!("the prompt accepts {line}");
     };
 
+    let (program, version) = ("q", "1");
     [
-        Cli::read("q", "1", &words).unwrap_err().to_string(),
+        Cli::read(program, version, &words).unwrap_err().to_string(),
         prompt_error.to_string(),
     ]
 }

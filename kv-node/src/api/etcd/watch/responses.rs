@@ -1,4 +1,7 @@
 //! Divides the events of a watch into responses.
+//!
+//! A `WatchView` decides how a watch's events are encoded, such as with or without their previous
+//! values. `event.at.main` is the revision of an event.
 
 use std::sync::Arc;
 

@@ -3,6 +3,10 @@
 //! Further requests are read only after the responses to earlier ones have been sent. A client that
 //! does not read its responses is therefore not served either, and only events in its inbox can
 //! queue up.
+//!
+//! The `Feed` is that inbox: it receives the notifications for all watches of the stream. It
+//! identifies a watch by a `WatchKey`, a handle that is unrelated to the watched keys (the
+//! `Interest`). `Feed::published` is the latest revision that the node has passed to watches.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -38,7 +42,7 @@ use crate::{
         request::session::Session,
     },
     consensus::read_index::ReadBarrierError,
-    telemetry::durations::WATCHES,
+    telemetry::durations::WATCHES as WATCH_DURATIONS,
     watch::{Feed, Filter, Interest, Notification, WatchKey, WatchSpec},
 };
 
@@ -64,6 +68,7 @@ enum CreateWatchError {
 
 /// The format of errors inside etcd's responses. Clients compare the whole text.
 fn format_like_grpc_go(error: &ApiError) -> String {
+    // The error's row in the table of API errors has its gRPC code and etcd's message.
     let row = error.row();
     format!(
         "rpc error: code = {} desc = {}",
@@ -122,6 +127,7 @@ pub(super) struct WatchStream<R> {
     termination: BoxFuture<'static, ApiError>,
     /// Whether the node had already fallen behind when the stream was opened.
     was_lagging_at_open: bool,
+    /// Counts the stream in the gRPC metrics.
     call: StreamCall,
     has_ended: bool,
     /// Why the stream has ended, until that is returned.
@@ -174,7 +180,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             match event {
                 StreamEvent::Request(request) => {
                     self.handle_requests(request).await;
-                    WATCHES.control.record(started_at.elapsed());
+                    WATCH_DURATIONS.control.record(started_at.elapsed());
                 }
                 StreamEvent::Notifications(Ok(notifications)) => {
                     for notification in notifications {
@@ -183,11 +189,11 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     is_lagging = self.feed.is_late();
                     self.answer_progress_request();
                     let event_counts = self.responses.iter().map(|response| response.events.len());
-                    WATCHES.record_batch(started_at, event_counts.sum());
+                    WATCH_DURATIONS.record_batch(started_at, event_counts.sum());
                 }
                 StreamEvent::ProgressDue => {
                     self.report_progress();
-                    WATCHES.progress.record(started_at.elapsed());
+                    WATCH_DURATIONS.progress.record(started_at.elapsed());
                 }
                 StreamEvent::Notifications(Err(fault)) => {
                     self.report_final_progress(|_| true);
@@ -234,8 +240,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// Answers a request for progress, if there is one and the watches have received all their
     /// events.
     fn answer_progress_request(&mut self) {
+        let all_watches = None;
         if self.is_progress_requested
-            && let Some(revision) = self.feed.progress(None)
+            && let Some(revision) = self.feed.progress(all_watches)
         {
             self.is_progress_requested = false;
             // As in etcd, the request is dropped otherwise: clients apply the response to all

@@ -1,4 +1,8 @@
 //! Throttles a bulk transfer to the rate that [`super::rate`] permits, with a token bucket.
+//!
+//! The rate falls when client writes become slow compared with their usual latency, the *baseline*.
+//! The baseline is measured only while transfers run near their minimum rate, the *floor*, so that
+//! it excludes the delay that they cause.
 
 use std::time::Duration;
 

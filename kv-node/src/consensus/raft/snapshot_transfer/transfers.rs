@@ -4,6 +4,8 @@
 //! same view when it asks for a snapshot again. Resuming with a newer view would miss deletions
 //! that were compacted since. While a snapshot is being sent or can be resumed, the log is not
 //! purged, unless the disk is nearly full: the receiver needs the entries that follow the snapshot.
+//!
+//! Progress is measured with `SnapshotView::made`, the number of chunks read from a view so far.
 
 use std::{
     sync::{Arc, OnceLock},

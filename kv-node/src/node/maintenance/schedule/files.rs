@@ -4,6 +4,9 @@
 //! has too. Its contents may be encrypted. So each lineage keeps an index of the backups that it
 //! has saved, and counts, replaces and deletes only those. A file that is not in the index, for
 //! whatever reason, is left alone: it may be the last copy of other data.
+//!
+//! A *lineage* is one continuous sequence of revisions, with a random ID. A restore or a forced
+//! promotion starts a new one. `private` creates files that other users of the machine cannot read.
 
 use std::{
     fs::{self, File},
@@ -186,6 +189,7 @@ impl BackupDir {
         let now = SystemTime::now();
         let set_time_result = partial.set_modified(now);
         let saved_at = set_time_result.is_err().then_some(now);
+        // Some mounts do not allow setting a file's time, which is not an error.
         private::ignore_refusal(set_time_result)?;
 
         let entry = IndexEntry {
