@@ -1,4 +1,6 @@
 //! Misbehaving clients lose their own calls, but do not affect ordinary clients.
+//!
+//! An `Attacker` is a raw HTTP/2 client that can leave requests unfinished and responses unread.
 
 mod large_reads;
 
@@ -20,6 +22,8 @@ use tokio::net::TcpStream;
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+const NO_METADATA: &[(&str, &str)] = &[];
 
 /// Timeout for the balancer to notice that calls were cancelled.
 const CANCELLATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,7 +65,8 @@ fn range_frame(key: &str) -> Bytes {
 /// not optimized needs more than the default for thousands of calls. The balancer would then take
 /// it for frozen, and close the connection that all clients share.
 async fn start_system() -> System {
-    System::start_with_balancer_flags(1, &["--check-timeout", "60s"]).await
+    let node_count = 1;
+    System::start_with_balancer_flags(node_count, &["--check-timeout", "60s"]).await
 }
 
 /// An ordinary client. These tests are about whether it is served: how soon depends on the machine.
@@ -109,8 +114,14 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
     let mut attacker = Attacker::connect_from(ANOTHER_HOST, &address).await;
     let mut open_calls = Vec::new();
     for _ in 0..60 {
-        open_calls.push(attacker.call(WATCH, watch_frame("large/", 1), &[]).await);
-        let mut read = attacker.call(RANGE, range_frame("large/1"), &[]).await;
+        open_calls.push(
+            attacker
+                .call(WATCH, watch_frame("large/", 1), NO_METADATA)
+                .await,
+        );
+        let mut read = attacker
+            .call(RANGE, range_frame("large/1"), NO_METADATA)
+            .await;
         read.end();
         open_calls.push(read);
     }
@@ -122,7 +133,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
                 .call(
                     PUT,
                     without_last_byte(&framed(&put_of_size("half", LARGE_VALUE_BYTES))),
-                    &[],
+                    NO_METADATA,
                 )
                 .await,
         );
@@ -130,10 +141,12 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
     assert_served(&ordinary_client, "with incomplete puts").await;
 
     // Without events: the node may cancel a large response that is not read.
-    let idle_watch = attacker.call(WATCH, watch_frame("nothing", 0), &[]).await;
+    let idle_watch = attacker
+        .call(WATCH, watch_frame("nothing", 0), NO_METADATA)
+        .await;
     for _ in 0..3_000 {
         attacker
-            .call(RANGE, range_frame("small"), &[])
+            .call(RANGE, range_frame("small"), NO_METADATA)
             .await
             .cancel();
     }
@@ -177,7 +190,11 @@ async fn too_many_watches_of_one_client_do_not_affect_others() {
                     "{address} must accept {accepted_min} watches"
                 );
             }
-            watches.push(attacker.call(WATCH, watch_frame("nothing", 0), &[]).await);
+            watches.push(
+                attacker
+                    .call(WATCH, watch_frame("nothing", 0), NO_METADATA)
+                    .await,
+            );
         }
 
         let error = read_error(&mut attacker).await;
@@ -197,7 +214,7 @@ async fn too_many_watches_of_one_client_do_not_affect_others() {
 
 /// The error of a small read, or an empty string if it succeeds.
 async fn read_error(client: &mut Attacker) -> String {
-    let mut read = client.call(RANGE, range_frame("small"), &[]).await;
+    let mut read = client.call(RANGE, range_frame("small"), NO_METADATA).await;
     read.end();
     read.answer().await.0
 }
@@ -226,7 +243,11 @@ async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
     let mut attacker = Attacker::connect(&address).await;
     let mut unread = Vec::new();
     for _ in 0..1_000 {
-        unread.push(attacker.call(WATCH, watch_frame("large/", 1), &[]).await);
+        unread.push(
+            attacker
+                .call(WATCH, watch_frame("large/", 1), NO_METADATA)
+                .await,
+        );
     }
     assert_served(client, "with 1,000 unread watches").await;
 
@@ -261,7 +282,7 @@ async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
                 .call(
                     PUT,
                     without_last_byte(&framed(&put_of_size("half", LARGE_VALUE_BYTES))),
-                    &[],
+                    NO_METADATA,
                 )
                 .await,
         );
@@ -331,7 +352,8 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
     }
     let new_client = long_timeout_client(url(client_port));
     assert_served(&new_client, "with 2,400 silent connections").await;
-    assert!(node.check());
+    let is_running = node.check();
+    assert!(is_running);
     println!(
         "{:?} for 100 large puts\n{}",
         started.elapsed(),

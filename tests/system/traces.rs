@@ -77,9 +77,10 @@ impl Collector {
             address: listener.local_addr().unwrap().to_string(),
             spans: Arc::default(),
         };
+        let (connections_max, requests_max) = (100, 100);
         let port = Port {
             security,
-            clients: Clients::new(100, 100),
+            clients: Clients::new(connections_max, requests_max),
             timing: Timing::default(),
             window_bytes: 1 << 20,
             stop: CancellationToken::new(),

@@ -12,9 +12,11 @@ use quorate_harness::{
     DEADLINE, Execute, Launcher, Outcome, System, eventually, put, quorate_path,
 };
 
+const NODE_COUNT: usize = 3;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kv_client_stores_a_key_and_undoes_its_deletion() {
-    let system = System::start(3).await;
+    let system = System::start(NODE_COUNT).await;
     let kv_client = |line: &str| {
         Command::new(env!("CARGO_BIN_EXE_kv-client"))
             .args(line.split(' '))
@@ -36,7 +38,7 @@ async fn kv_client_stores_a_key_and_undoes_its_deletion() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_form_registers_a_name_that_survives_the_leader() {
-    let mut system = System::start(3).await;
+    let mut system = System::start(NODE_COUNT).await;
     let browser = system.browser();
     assert_eq!(browser.register("Ada").await, Outcome::Registered);
     assert_eq!(browser.register("Ada").await, Outcome::Taken);
@@ -53,7 +55,11 @@ async fn the_form_registers_a_name_that_survives_the_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_join_and_leave() {
     let flags = ["--leave-on-terminate", "--min-voters=3"];
-    let mut cluster = Launcher::new(5).joining(3).flags(flags).prepare();
+    let (initial_size, full_size) = (3, 5);
+    let mut cluster = Launcher::new(full_size)
+        .joining(initial_size)
+        .flags(flags)
+        .prepare();
     let client = cluster.client_of(0..3);
     for node in &mut cluster.nodes[..3] {
         node.start_again();
@@ -78,8 +84,9 @@ async fn wait_for_voters(client: &kv_client::Client, size: usize) {
     eventually(
         &format!("the cluster consists of {size} voters"),
         || async {
+            let is_linearizable = true;
             let list = client
-                .member_list(true)
+                .member_list(is_linearizable)
                 .await
                 .map_err(|error| error.to_string())?;
             let is_complete =

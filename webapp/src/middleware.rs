@@ -61,7 +61,9 @@ pub(crate) async fn reject_cross_origin_writes(
     request: Request,
     next: Next,
 ) -> Response {
-    if !request.method().is_safe() && origin::is_another(request.uri(), request.headers()) {
+    let is_cross_origin_write =
+        !request.method().is_safe() && origin::is_another(request.uri(), request.headers());
+    if is_cross_origin_write {
         return app.problem_response(request.uri(), &Problem::CrossSite);
     }
     next.run(request).await

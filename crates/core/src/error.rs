@@ -63,6 +63,7 @@ pub enum Error {
     /// Transactions are nested deeper than [`crate::NESTING_MAX`] allows.
     #[error("quorate: transactions are nested too deeply")]
     NestedTooDeep,
+    // A standby is a cluster that replicates another one.
     /// An error about a standby.
     #[error(transparent)]
     Standby(#[from] StandbyError),

@@ -16,6 +16,9 @@
 //! the timestamps in commands, for watches (which follow the records), for checking passwords and
 //! tokens, and for the API.
 //!
+//! A sweep removes the records that a compaction has made obsolete. A standby is a cluster that
+//! replicates another one. A lineage is a continuous sequence of revisions.
+//!
 //! ```
 //! use kv_core::{Command, Effects, KeyValue, Put, Range, Record, Revision, State, Values};
 //! use std::collections::BTreeMap;
@@ -44,6 +47,7 @@
 //! # Ok::<(), Revision>(())
 //! ```
 
+// Deliberate bugs, with which tests show that they can fail.
 #[macro_use]
 mod planted;
 

@@ -173,8 +173,8 @@ impl ClientTls {
     /// Performs the handshake with the server `host` (a name, or an address without brackets),
     /// within [`HANDSHAKE_TIMEOUT`].
     ///
-    /// With TLS 1.3, the server may check the client's certificate only after this returns: see
-    /// [`crate::heard()`].
+    /// With TLS 1.3, the server may check the client's certificate only after this returns.
+    /// [`crate::heard()`] reports whether the server then sends anything.
     ///
     /// # Errors
     /// If the handshake fails or the server's certificate is rejected. The message says why.
@@ -197,6 +197,7 @@ impl ClientTls {
             Alpn::Http2 => &configs.http2,
             Alpn::Http1 => &configs.http1,
         };
+        // The verifier puts the name of an unknown CA into this task-local variable.
         let handshake = UNKNOWN_ISSUER.scope(RefCell::default(), async {
             let connected = TlsConnector::from(config.clone())
                 .connect(name, stream)

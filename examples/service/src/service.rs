@@ -1,4 +1,6 @@
 //! Starts a service, announces it in the store, and shuts it down.
+//!
+//! An announcement is a leased key from which balancers learn the service's address.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -237,6 +239,7 @@ impl Service {
 
         let router = router
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+            // Traces and logs each request.
             .layer(middleware::from_fn(observe))
             // After the layers, so that health checks are neither traced nor logged.
             .route(

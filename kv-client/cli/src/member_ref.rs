@@ -56,11 +56,16 @@ impl Session {
 
         // A stale list could have the predecessor of a member that was replaced under the same
         // name.
-        resolve_name(&self.client.member_list(true).await?.members, &name)
+        let is_linearizable = true;
+        resolve_name(
+            &self.client.member_list(is_linearizable).await?.members,
+            &name,
+        )
     }
 
     async fn should_treat_as_id(&self, id: u64, name: &str) -> Result<bool, Error> {
-        let members = match self.client.member_list(false).await {
+        let is_linearizable = false;
+        let members = match self.client.member_list(is_linearizable).await {
             Ok(response) => response.members,
             // The command itself gets the server's verdict, and is audited.
             Err(Error::Rejected { .. }) => return Ok(true),

@@ -201,10 +201,12 @@ impl Session {
         id: u64,
         mut outcome: Result<T, Failure>,
     ) -> Result<T, Failure> {
+        let is_linearizable = false;
         if let Err(failure) = &mut outcome
             && failure.exit == Exit::Other
             && let Some(decimal_id) = numbers::id_if_decimal(id)
-            && let Ok(MemberListResponse { members, .. }) = self.client.member_list(false).await
+            && let Ok(MemberListResponse { members, .. }) =
+                self.client.member_list(is_linearizable).await
             && members.iter().all(|member| member.id != id)
             && members.iter().any(|member| member.id == decimal_id)
         {
@@ -426,6 +428,7 @@ impl Session {
     pub(super) async fn defrag(&self, args: EndpointArgs) -> CommandResult {
         let mut last_error = None;
         for endpoint in self.defrag_endpoints(args).await? {
+            // `Plain` escapes terminal control characters.
             match self.client.defragment(&endpoint).await {
                 Ok(_) => print(format!(
                     "Finished defragmenting etcd member[{}]\n",
@@ -492,9 +495,11 @@ impl Session {
             alarm,
         };
 
+        let all_members = 0;
+        let all_types = 0;
         let active = self
             .client
-            .alarm(alarm_request(AlarmAction::Get, 0, 0))
+            .alarm(alarm_request(AlarmAction::Get, all_members, all_types))
             .await?;
         let response = match command {
             AlarmCommand::List => active,

@@ -114,6 +114,7 @@ impl Program {
         };
 
         if let Some(group) = group {
+            // Processes that the program has left behind may continue.
             group.release();
         }
         self.exit_code(status, &variables)

@@ -1,4 +1,6 @@
 //! Derives a member's data directory, name, advertised URLs and bootstrap method from the flags.
+//!
+//! `LastStart` is a node's description of itself, which is saved for its next start.
 
 use std::{
     collections::BTreeMap,
@@ -49,11 +51,13 @@ impl Args {
         } else {
             persisted::DEFAULT_NAME
         };
+        // `clean` removes surrounding spaces and quotes.
         let name = self
             .name
             .as_deref()
             .map(clean)
             .filter(|name| !name.is_empty());
+        // `doubts` warns if the name seems to include trailing text from an env file.
         if let Some(warning) = name.and_then(|name| doubts("--name", name)) {
             tracing::warn!("{warning}");
         }

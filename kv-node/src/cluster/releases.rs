@@ -155,6 +155,7 @@ impl VersionTracker {
     /// `None` if the member does not respond.
     async fn fetch_version(&self, id: u64, member: &Member) -> Option<u32> {
         for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
+            // `seen` is the responding node's identity, and `speaks` its range of versions.
             if let Ok(hello) = self.client.hello(url).await
                 && hello.seen.cluster_id == Some(self.cluster_id)
                 && hello.seen.node_id == id

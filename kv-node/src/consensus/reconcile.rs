@@ -1,4 +1,7 @@
 //! Reconciles the store with the log before Raft starts, if necessary with a peer's snapshot.
+//!
+//! The nodes exchange summaries of their logs' terms to detect diverged histories. `SALVAGE_HINT`
+//! tells the operator how to back up what is still readable.
 
 use std::time::Duration;
 
@@ -148,6 +151,7 @@ async fn fetch_and_install(
         FetchSnapshotRequest {},
         network.history().summary().as_ref(),
     );
+    // A packed snapshot carries blocks instead of single records.
     let enabled = tonic::metadata::MetadataValue::from_static("1");
     request.metadata_mut().insert(send::PACKED_HEADER, enabled);
 

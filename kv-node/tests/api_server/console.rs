@@ -1,5 +1,7 @@
 //! The console, and the public API from which it gets its data. tests/system/console.rs uses it in
 //! a browser.
+//!
+//! A `Trace` lists the stages of a test write. An `Age` says how old a revision is.
 
 use std::time::Duration;
 

@@ -220,7 +220,9 @@ async fn token_is_valid_on_all_nodes_and_auth_changes_apply_in_order() {
 async fn joining_node_gets_users_from_the_snapshot() {
     let root_dir = tempfile::tempdir().unwrap();
     let machines = create_machines(root_dir.path(), 2);
-    let first = start(machines[0].config("n0", dynamic_bootstrap(&machines[..1], 1))).await;
+    let expected_nodes = 1;
+    let first =
+        start(machines[0].config("n0", dynamic_bootstrap(&machines[..1], expected_nodes))).await;
     first.put("first", "").await;
 
     let client = Client::new(&machines[0]);

@@ -1,4 +1,6 @@
 //! Members that speak different versions of the protocol, and `--compatible-with`.
+//!
+//! A standby is a cluster that replicates another one, its source.
 
 use kv_node::internals::{self, Formats};
 use kv_process::words::with_causes;
@@ -49,8 +51,9 @@ async fn start_partly_upgraded(flags: &[String]) -> (Launcher, Vec<TestNode>) {
     wait_until_ready(&launcher.machines[0].client_address).await;
 
     nodes.remove(0).stop().await;
+    let ignored_node = None;
     wait_until("an upgraded node leads", || {
-        find_leader(&nodes, None).is_some()
+        find_leader(&nodes, ignored_node).is_some()
     })
     .await;
 

@@ -1,4 +1,7 @@
 //! `quorate services`: what is announced, and whether it is healthy.
+//!
+//! An announcement is a key with the paths of a service and the address (`seed`) of one instance. A
+//! reservation claims paths without an address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! The addresses of the names that a pool uses. If a name cannot be resolved, its previous
 //! addresses remain in use.
+//!
+//! A `Seed` is a host and port. It is announced if a service has registered it in the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,6 @@
 //! The state of a balancer at one point in time.
+//!
+//! Services register their addresses and URL paths in leased keys, called announcements.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -252,6 +254,7 @@ fn backend_snapshot(backend: &Backend) -> BackendSnapshot {
         errors: counters.errors.load(Relaxed),
         retries: counters.retries.load(Relaxed),
         ejections: counters.ejections.load(Relaxed),
+        // The second pool gives an unresponsive node a grace period.
         connections: backend.http2.connections()
             + backend.http2_with_grace.connections()
             + backend.http1.connections(),

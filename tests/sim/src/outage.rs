@@ -10,7 +10,7 @@ use crate::{
     random::Random,
 };
 
-/// The observers work for this long before the faults begin.
+/// Clients run for this long before the faults begin.
 pub(crate) const WARM_UP: Duration = Duration::from_secs(2);
 /// The duration of the faults, within which the status must report them.
 pub(crate) const FAULT_DURATION: Duration = Duration::from_secs(15);
@@ -30,6 +30,7 @@ pub(crate) struct Outage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OutageFault {
+    /// A degraded link. `LinkFault::Far` adds latency.
     Flawed(Link, LinkFault),
     Cut(Link),
     Killed(usize),
@@ -37,6 +38,7 @@ pub(crate) enum OutageFault {
     Frozen(usize),
     LogStalls(usize),
     StoreStalls(usize),
+    /// DNS lookups are slow or fail.
     Lookups(DnsBehavior),
 }
 

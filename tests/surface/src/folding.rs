@@ -1,5 +1,5 @@
-//! The text of a listing. It has one entry a line, except that the traits of a type share one: they
-//! would be most of the file.
+//! The text that lists a public API. It has one entry a line, except that the traits of a type are
+//! folded into one: they would be most of the file.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,7 @@ use quorate_harness::{Execute, quorate_path};
 use quorate_needs::Need;
 use serde_json::Value;
 
+/// A `Need` is a prerequisite of a test, and its `cure` says how to meet it.
 fn can_cut_power() -> bool {
     let need = Need {
         what: "root, a loop device and Python",

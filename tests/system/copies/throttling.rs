@@ -1,4 +1,6 @@
 //! Commands retry what an object store throttles. The leader's uploads report it instead.
+//!
+//! A site is a test cluster. The archive holds its backups and changes in the object store.
 
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use tokio::net::TcpListener;
 
 use super::TestEnvironment;
 
+const NODE_COUNT: usize = 1;
 /// The number of attempts that a request gets with the brief retries of a leader.
 const LEADER_ATTEMPTS: usize = 4;
 const SLOW_DOWN: &str =
@@ -139,7 +142,7 @@ async fn commands_retry_throttling_but_not_configuration_errors() {
 
     let url = env.url("archive");
     let proxy = Proxy::start(&env).await;
-    let mut site = env.prepare_site("n", 1);
+    let mut site = env.prepare_site("n", NODE_COUNT);
     site.start(&format!("--archive={url}")).await;
     site.wait_until_archived(site.write_keys("a", 1).await)
         .await;
@@ -212,7 +215,7 @@ async fn the_leader_reports_throttling() {
 
     let url = env.url("archive");
     let proxy = Proxy::start(&env).await;
-    let mut site = env.prepare_site_with_variables("n", 1, proxy.variables.clone());
+    let mut site = env.prepare_site_with_variables("n", NODE_COUNT, proxy.variables.clone());
 
     // This request begins the upload of a full backup.
     proxy.reject(
@@ -223,8 +226,8 @@ async fn the_leader_reports_throttling() {
     );
     site.start(&format!("--archive={url}")).await;
 
-    site.wait_for_status("the throttling", |copies| {
-        let error = copies
+    site.wait_for_status("the throttling", |status| {
+        let error = status
             .archive
             .as_ref()
             .and_then(|archive| archive.error.as_ref());

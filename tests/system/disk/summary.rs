@@ -3,6 +3,9 @@
 //! A case whose fault never occurred proves nothing, and one whose I/O error no node reported
 //! proves little. Thread timing causes some of both in every sweep. If they are the majority, the
 //! fault injection or the reporting of errors is broken.
+//!
+//! A sweep injects one disk fault per case. The outcome `Whole` means that all nodes serve all
+//! data.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -13,6 +13,7 @@ use std::{os::unix::fs::symlink, time::Duration};
 
 use quorate_harness::{Process, free_ports, quorate_path};
 use quorate_needs::Need;
+// Locates the real etcd.
 use quorate_oracle as oracle;
 use tempfile::TempDir;
 
@@ -67,6 +68,7 @@ impl ProcedureRun {
     }
 }
 
+/// A `Need` is a prerequisite of a test, and its `cure` says how to meet it.
 fn has_curl() -> bool {
     let need = Need {
         what: "curl",

@@ -4,6 +4,10 @@
 //! The end of the earlier timeline is the correct state only if the next cluster had written
 //! nothing by that time. This is not a given: its first backups may have expired, been taken late,
 //! or been stamped by a fast clock.
+//!
+//! A timeline is the part of an archive that one cluster wrote, and its head is its newest segment.
+//! A lineage is a continuous sequence of revisions: a restore or forced promotion starts a new one.
+//! An author records who wrote a revision, and when.
 
 use std::path::Path;
 
@@ -16,6 +20,7 @@ use crate::{
 /// A time between two timelines.
 pub(super) struct TimelineGap<'a> {
     target_ms: u64,
+    /// The last revision of the earlier timeline, and its time.
     previous_end: Reached,
     next_timeline: &'a Timeline,
     /// The revision with which the next cluster has begun.

@@ -1,4 +1,4 @@
-//! Reads a database. Every number in it is checked before it is used.
+//! Reads a bbolt database. Every number in it is checked before it is used.
 
 use std::{fs::File, io, os::unix::fs::FileExt};
 

@@ -1,5 +1,7 @@
 //! A standby: after it has copied another cluster and was promoted, clients cannot tell the two
 //! apart.
+//!
+//! A cutover is one attempt at a promotion. A sweep deletes compacted records.
 
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]
@@ -37,7 +39,8 @@ impl TestCluster {
             match step {
                 Step::Apply(command) => drop(self.apply(command.clone())),
                 Step::Sweep(max_keys) => {
-                    let swept = self.state.sweep(None, *max_keys);
+                    let cursor = None;
+                    let swept = self.state.sweep(cursor, *max_keys);
                     self.disk.delete_swept(&swept);
                 }
                 Step::Read(_) | Step::InterruptedSweep(..) | Step::Restart => {}
@@ -273,10 +276,12 @@ fn a_standby_accepts_nothing_but_copies() {
     assert_eq!(standby.disk.restore(&standby.state), standby.state);
 }
 
+/// `redirect` replaces a cluster's source. A fenced primary has stopped accepting writes for its
+/// successor, and is succeeded once that has taken over, or diverged if it did so by force.
 #[test]
 fn redirect_to_succeeded_is_rejected_by_a_primary_and_preserves_a_cutover() {
     let mut cluster = TestCluster::default();
-    let mark_succeeded = StandbyChange::redirect(Source::succeeded(7));
+    let mark_succeeded = StandbyChange::redirect(Source::succeeded(SOURCE.cluster_id));
     cluster.apply(put()).unwrap();
     assert_eq!(
         cluster.apply_standby(mark_succeeded.clone()),
@@ -285,7 +290,10 @@ fn redirect_to_succeeded_is_rejected_by_a_primary_and_preserves_a_cutover() {
 
     for token in [0, u32::MAX] {
         cluster
-            .apply_standby(StandbyChange::redirect(Source::fenced(7, token)))
+            .apply_standby(StandbyChange::redirect(Source::fenced(
+                SOURCE.cluster_id,
+                token,
+            )))
             .unwrap();
         assert!(cluster.state.source().unwrap().awaits_successor());
     }

@@ -1,4 +1,7 @@
 //! When to save the index again.
+//!
+//! The in-memory key index is saved so that a start need not replay all records. A swept record has
+//! been deleted after a compaction.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -49,14 +52,14 @@ impl IndexStaleness {
         self.replay_ns.load(Ordering::Relaxed) > tolerated_ns.max(self.threshold_min_ns)
     }
 
-    /// Whether anything has changed since the last copy, and the store has at most this many
+    /// Whether anything has changed since the last save, and the store has at most this many
     /// records.
     pub(crate) fn is_stale_and_small(&self, records_max: u64) -> bool {
         self.replay_ns.load(Ordering::Relaxed) > 0
             && self.record_count.load(Ordering::Relaxed) <= records_max
     }
 
-    /// Called when a copy is begun.
+    /// Called when a save begins.
     pub(crate) fn reset(&self) {
         self.replay_ns.store(0, Ordering::Relaxed);
     }

@@ -1,5 +1,8 @@
 //! Work that the writer does after a batch: recycles purged segments, allocates and clears space
 //! ahead, and writes the mark and the watermark that prove the batch durable.
+//!
+//! The watermark is a separate file that says how far the log is durable. Spares are files that are
+//! kept ready to become segments.
 
 use std::time::Instant;
 

@@ -23,6 +23,7 @@ pub(crate) struct Delivery {
     image_url: Option<String>,
     #[serde(default, deserialize_with = "deserialize_quantity")]
     quantity: Option<u32>,
+    /// What the staff's page showed, to detect concurrent changes. Likewise for the price.
     expected_quantity: Option<u32>,
     expected_price: Option<Cents>,
 }

@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 use crate::goods;
 use crate::shop::{Customer, Shop, wait_until};
 
+const ANONYMOUS: Option<&Customer> = None;
+const EMPTY_CART: &str = "";
+
 fn field_names(value: &Value) -> BTreeSet<&str> {
     value
         .as_object()
@@ -26,7 +29,7 @@ fn field_names(value: &Value) -> BTreeSet<&str> {
 async fn programs_can_buy() {
     let shop = Shop::open().await;
 
-    let (_, hat) = shop.get("/products/straw-hat", None).await.unwrap();
+    let (_, hat) = shop.get("/products/straw-hat", ANONYMOUS).await.unwrap();
     let expected = json!({
         "product_id": "straw-hat", "name": "Straw hat", "category": "Accessories", "price": 29.9,
         "picture": "/pictures/hat.svg", "quantity": 50,
@@ -34,7 +37,7 @@ async fn programs_can_buy() {
     });
     assert_eq!(hat, expected);
 
-    let (_, all) = shop.get("/products", None).await.unwrap();
+    let (_, all) = shop.get("/products", ANONYMOUS).await.unwrap();
     assert_eq!(field_names(&all), BTreeSet::from(["products"]));
     assert!(all["products"].as_array().unwrap().contains(&hat), "{all}");
     wait_for_cache_status(&shop, "hit").await;
@@ -64,8 +67,10 @@ async fn programs_can_buy() {
     assert_eq!(shipped, expected);
 
     check_accounts_are_private(&shop, &path).await;
-    shop.poll_until("/products/straw-hat", None, |hat| hat["quantity"] == 48)
-        .await;
+    shop.poll_until("/products/straw-hat", ANONYMOUS, |hat| {
+        hat["quantity"] == 48
+    })
+    .await;
     let (_, history) = shop.get("/orders", Some(&ada)).await.unwrap();
     assert_eq!(history[0], shipped);
 
@@ -77,7 +82,7 @@ async fn programs_can_buy() {
     let path = format!("/orders/{}", declined["order_id"].as_str().unwrap());
     shop.poll_until(&path, Some(&ada), |order| order["status"] == "cancelled")
         .await;
-    shop.poll_until("/products/leather-shoes", None, |shoes| {
+    shop.poll_until("/products/leather-shoes", ANONYMOUS, |shoes| {
         shoes["quantity"] == 10
     })
     .await;
@@ -93,11 +98,11 @@ async fn check_accounts_are_private(shop: &Shop, order_of_ada: &str) {
     let register = async |name: &str| {
         let account =
             json!({"username": name, "password": "wrong horse", "email": "mallory@example.com"});
-        shop.post("/register", None, account).await.unwrap()
+        shop.post("/register", ANONYMOUS, account).await.unwrap()
     };
     let log_in = async |name: &str| {
         let login = json!({"username": name, "password": "wrong horse"});
-        shop.post("/login", None, login).await.unwrap()
+        shop.post("/login", ANONYMOUS, login).await.unwrap()
     };
 
     let taken = json!({"error": "this name is taken: choose another one", "field": "username"});
@@ -185,7 +190,7 @@ async fn check_price_and_quantity_are_independent(shop: &Shop) {
     };
     let wait_for_jacket = async |price: f64, quantity: u32| {
         let is_saved = |jacket: &Value| jacket["price"] == price && jacket["quantity"] == quantity;
-        shop.poll_until("/products/rain-jacket", None, is_saved)
+        shop.poll_until("/products/rain-jacket", ANONYMOUS, is_saved)
             .await;
     };
 
@@ -305,10 +310,12 @@ async fn check_invalid_forms_change_nothing(shop: &Shop, ada: &Customer) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
     let state = async || {
         let orders = shop.get("/orders", Some(ada)).await.unwrap();
-        (orders, shop.get("/products", None).await.unwrap())
+        (orders, shop.get("/products", ANONYMOUS).await.unwrap())
     };
-    shop.poll_until("/products/straw-hat", None, |hat| hat["quantity"] == 49)
-        .await;
+    shop.poll_until("/products/straw-hat", ANONYMOUS, |hat| {
+        hat["quantity"] == 49
+    })
+    .await;
     let before = state().await;
 
     let assert_rejected =
@@ -424,7 +431,7 @@ async fn check_registration_survives_failed_login(shop: &Shop) {
 
     let form = "username=grace&password=correct+horse&email=grace@example.com";
     let response = shop
-        .submit("/account/register", &Customer::default(), "", form)
+        .submit("/account/register", &Customer::default(), EMPTY_CART, form)
         .await;
 
     let page = response.text().await.unwrap();
@@ -469,7 +476,7 @@ async fn expired_token(shop: &Shop, user_id: &str) -> String {
 async fn check_rejected_requests_change_nothing(shop: &Shop) {
     let ada = shop.log_in("ada", "correct horse").await;
     let eve = shop.register_customer("eve").await;
-    let (_, before) = shop.get("/products", None).await.unwrap();
+    let (_, before) = shop.get("/products", ANONYMOUS).await.unwrap();
 
     let order_with_quantity = |quantity: Value| json!({"user_id": ada.id, "products": [{"product_id": "straw-hat", "quantity": quantity}]});
     for (body, status, field) in [
@@ -562,7 +569,7 @@ async fn check_rejected_requests_change_nothing(shop: &Shop) {
         .unwrap();
     assert_eq!((status, problem["field"].as_str()), (409, Some("name")));
 
-    assert_eq!(shop.get("/products", None).await.unwrap().1, before);
+    assert_eq!(shop.get("/products", ANONYMOUS).await.unwrap().1, before);
     check_price_and_quantity_are_independent(shop).await;
     check_services_cannot_write_foreign_keys(shop).await;
 }
@@ -588,7 +595,7 @@ async fn check_services_cannot_write_foreign_keys(shop: &Shop) {
 async fn check_refresh_and_logout(shop: &Shop) {
     let ada = shop.log_in("ada", "correct horse").await;
     let refresh = async |token: &str| {
-        shop.post("/refresh", None, json!({"refresh_token": token}))
+        shop.post("/refresh", ANONYMOUS, json!({"refresh_token": token}))
             .await
             .unwrap()
     };
@@ -619,7 +626,7 @@ async fn check_refresh_and_logout(shop: &Shop) {
     let ((_, newest), (_, concurrent)) = tokio::join!(refresh(replaced), refresh(replaced));
     assert_eq!(newest["refresh_token"], concurrent["refresh_token"]);
     for token in [newest["refresh_token"].as_str().unwrap(), replaced] {
-        let logout = shop.post("/logout", None, json!({"refresh_token": token}));
+        let logout = shop.post("/logout", ANONYMOUS, json!({"refresh_token": token}));
         assert_eq!(logout.await.unwrap().0, 204);
         assert_eq!(refresh(token).await.0, 401);
         assert_eq!(refresh(replaced).await.0, 401);

@@ -2,7 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::shop::Shop;
+use crate::shop::{Customer, Shop};
+
+const ANONYMOUS: Option<&Customer> = None;
+const EMPTY_CART: &str = "";
 
 pub(crate) async fn check_search(shop: &Shop) {
     for (query, expected) in [
@@ -15,7 +18,10 @@ pub(crate) async fn check_search(shop: &Shop) {
         ("category=Shoe", &[]),
         ("q=.*", &[]),
     ] {
-        let (status, listing) = shop.get(&format!("/products?{query}"), None).await.unwrap();
+        let (status, listing) = shop
+            .get(&format!("/products?{query}"), ANONYMOUS)
+            .await
+            .unwrap();
         let products = listing["products"].as_array().unwrap().iter();
         let ids: Vec<&str> = products
             .map(|product| product["product_id"].as_str().unwrap())
@@ -24,19 +30,21 @@ pub(crate) async fn check_search(shop: &Shop) {
     }
 
     let too_long = format!("/products?q={}", "x".repeat(201));
-    let (status, problem) = shop.get(&too_long, None).await.unwrap();
+    let (status, problem) = shop.get(&too_long, ANONYMOUS).await.unwrap();
     assert_eq!((status, &problem["field"]), (422, &json!("q")));
 }
 
 /// Through the API and through each form of the staff page.
 pub(crate) async fn check_updates_keep_omitted_fields(shop: &Shop) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
-    let (_, mut scarf) = shop.get("/products/silk-scarf", None).await.unwrap();
+    let (_, mut scarf) = shop.get("/products/silk-scarf", ANONYMOUS).await.unwrap();
     let mut expect_changes = async |changed: Value| {
         let changed = changed.as_object().unwrap().clone();
         scarf.as_object_mut().unwrap().extend(changed);
-        shop.poll_until("/products/silk-scarf", None, |current| *current == scarf)
-            .await;
+        shop.poll_until("/products/silk-scarf", ANONYMOUS, |current| {
+            *current == scarf
+        })
+        .await;
     };
 
     let url = "https://example.com/scarf.jpg?w=1&h=2";
@@ -64,7 +72,9 @@ pub(crate) async fn check_updates_keep_omitted_fields(shop: &Shop) {
     ] {
         let form = format!("name=Silk+scarf&{form}");
         assert_eq!(
-            shop.submit("/admin", &staff, "", &form).await.status(),
+            shop.submit("/admin", &staff, EMPTY_CART, &form)
+                .await
+                .status(),
             200,
             "{form}"
         );

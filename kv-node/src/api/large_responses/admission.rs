@@ -10,6 +10,9 @@
 //! that are stalled.
 //!
 //! A request holds no other resource while it waits.
+//!
+//! A `Source` is a client's address. A `Room` is a pool of bytes that clients share fairly, and a
+//! `Place` is an allocation from it.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -246,9 +249,10 @@ impl MemoryLane {
         if self.waiting.load(Relaxed) > 0 || self.is_oversized(claim) {
             return None;
         }
+        let oversized_permit = None;
         Some(Reservation::new(
             self.try_allocate(claim)?,
-            None,
+            oversized_permit,
             self.freed.clone(),
         ))
     }
@@ -261,7 +265,7 @@ impl MemoryLane {
         )
         .await;
         let _front_permit = self.queue_front.acquire(claim.source).await;
-        let exclusive = if self.is_oversized(claim) {
+        let oversized_permit = if self.is_oversized(claim) {
             Some(acquire_permit(self.oversized.clone()).await)
         } else {
             None
@@ -269,7 +273,7 @@ impl MemoryLane {
 
         loop {
             if let Some(allocation) = self.try_allocate(claim) {
-                return Reservation::new(allocation, exclusive, self.freed.clone());
+                return Reservation::new(allocation, oversized_permit, self.freed.clone());
             }
             // Poll, because no event signals that a response has stalled.
             let _ = timeout(STALL_CHECK_INTERVAL, self.freed.notified()).await;

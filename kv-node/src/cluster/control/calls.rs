@@ -1,5 +1,8 @@
 //! The server side of control calls: dispatches each call to the handler that is registered under
 //! its name.
+//!
+//! Control calls are the requests between nodes outside Raft. A caller has another history (a fork)
+//! if its log has committed other entries than this node's.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use crate::consensus::health::limits;
 
 pub(super) struct TransferHistory {
+    /// The interval at which health is measured, and the unit of `limits`.
     tick: Duration,
     /// When the last transfer because of a fault was made, and the cooldown after it.
     last_forced_transfer: Option<(Instant, Duration)>,

@@ -36,7 +36,7 @@ pub(super) const CONNECTIVITY_CALL: &str = "survey";
 pub(super) struct ProbeRequest {
     /// The size of a probe, and of its response.
     bytes: usize,
-    /// See [`Connectivity::limit`]. Probes continue for up to twice as long.
+    /// The time in which a probe should succeed. Probes continue for up to twice as long.
     pub limit: Duration,
     /// The probes end after `limit` if this voter answers no packet at all, and a majority has
     /// answered quickly. A short pause of either process looks the same, so a leader never asks for
@@ -46,6 +46,7 @@ pub(super) struct ProbeRequest {
 }
 
 impl ProbeRequest {
+    /// `tick` is the interval at which health is measured, and the unit of `limits`.
     pub(super) fn new(check: CheckKind, tick: Duration) -> ProbeRequest {
         let (bytes, ticks) = match check {
             CheckKind::Large => (LARGE_PROBE_BYTES, limits::PROBE),
@@ -68,9 +69,9 @@ impl LeaderTransfer {
         voters: Vec<u64>,
         request: ProbeRequest,
     ) -> Connectivity {
-        let deadlines = self.0.network.timeouts();
+        let timeouts = self.0.network.timeouts();
         let started_at = Instant::now();
-        let slack = deadlines.effective_election_timeout() / 8;
+        let slack = timeouts.effective_election_timeout() / 8;
         let mut pending_reports: FuturesUnordered<_> = voters
             .iter()
             .map(|id| self.request_report(*id, &request))
@@ -88,7 +89,7 @@ impl LeaderTransfer {
                 (true, Some(delay)) => started_at + 2 * request.limit + slack + delay,
                 // If most reports are late, the links of this node are slow, and that is when the
                 // reports are needed.
-                (false, _) => started_at + 2 * request.limit + slack + deadlines.call(),
+                (false, _) => started_at + 2 * request.limit + slack + timeouts.call(),
             };
             match timeout_at(deadline, pending_reports.next()).await {
                 Ok(Some(report)) => result.reports.extend(report),
@@ -148,7 +149,8 @@ impl LeaderTransfer {
     /// False for `None`.
     async fn is_silent(&self, voter: Option<u64>, window: Duration) -> bool {
         let Some(id) = voter else { return false };
-        self.probe_voter(id, 0, window / 2).await.is_none()
+        let bytes = 0;
+        self.probe_voter(id, bytes, window / 2).await.is_none()
     }
 
     /// How long it takes until a probe of a voter succeeds on a new connection, within twice the

@@ -1,5 +1,7 @@
 //! Membership changes requested by clients. Any node accepts them; the leader checks them and
 //! carries them out.
+//!
+//! The `Roster` is the leader's view of all members and their health.
 
 use std::time::Duration;
 
@@ -151,7 +153,8 @@ impl Membership {
         let local_id = *self.raft.node_id();
         if matches!(change, Change::Remove { id } | Change::Leave { id } if id == local_id) {
             // The next leader removes this node. The caller retries there.
-            transfer::transfer_to_best_voter(&self.raft, |_| 0).await;
+            let equal_rank = |_| 0;
+            transfer::transfer_to_best_voter(&self.raft, equal_rank).await;
             return ChangeResponse::NotLeader;
         }
 

@@ -19,6 +19,8 @@
 //! | `forked` | records which members have a forked history |
 //! | `moves` | follows members to the addresses that clients have given them |
 //! | `member_cache` | keeps the member list for the network and on disk |
+//!
+//! A history has forked if it has other committed entries than the cluster's.
 
 mod announce;
 pub(crate) mod autopilot;
@@ -112,6 +114,7 @@ pub struct Membership {
 /// Where the leader learns what Raft does not know about the members.
 pub(crate) struct MemberSources {
     pub network: Network,
+    /// Finds out which process runs as a member.
     pub duplicates: DuplicateCheck,
     pub peer_logs: PeerLogs,
     /// Contains the alarms.
@@ -190,7 +193,8 @@ impl Membership {
         })
     }
 
-    /// On the leader: admits a node, or updates its name and addresses.
+    /// On the leader: admits a node, or updates its name and addresses. `Leader(None)` tells the
+    /// node to retry.
     async fn admit(&self, request: MemberRequest) -> MemberResponse {
         if !request.speaks.is_compatible() {
             let remote_versions = request.speaks;
@@ -227,6 +231,7 @@ impl Membership {
             ..
         } = request;
         let change = match self.member(node_id) {
+            // A `claim` is the ID of the member's data directory.
             Some(listed) if listed.is_started() && listed.claim != member.claim => {
                 return MemberResponse::Refused(format!(
                     "member {node_id:x} has been started before, with another data directory: remove the member and \
@@ -332,8 +337,9 @@ impl Membership {
             "a membership change needs the permit"
         );
 
+        let retain = false;
         let result =
-            run_until_shutdown(&self.raft, self.raft.change_membership(change, false)).await;
+            run_until_shutdown(&self.raft, self.raft.change_membership(change, retain)).await;
         match result.ok_or_else(|| ChangeFailure::Unknown("this node is stopping".to_owned()))? {
             Ok(response) => {
                 self.wait_for_metrics(&response.log_id).await;

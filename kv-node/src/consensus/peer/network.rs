@@ -275,7 +275,8 @@ impl Network {
         self
     }
 
-    /// Sets the term history that calls carry for fork detection.
+    /// Sets the term history that calls carry to detect forks: logs that have committed different
+    /// entries, as after a disk was restored.
     pub(crate) fn with_history(mut self, history: TermHistory) -> Network {
         self.history = history;
         self
@@ -589,11 +590,18 @@ pub(super) mod tests {
     /// Nothing listens on this port, and the system never assigns it.
     pub(crate) const CLOSED_PORT: &str = "http://127.0.0.1:1";
 
+    fn plaintext_network() -> Network {
+        let cluster_id = 1;
+        let node_id = 1;
+        let tls = None;
+        Network::new(cluster_id, node_id, Arc::new(dial), tls)
+    }
+
     /// Nothing listens at the address, so the call can safely be retried on another node. The same
     /// applies to repeated attempts.
     #[tokio::test]
     async fn a_call_is_not_executed_if_its_connection_is_refused() {
-        let network = Network::new(1, 1, Arc::new(dial), None);
+        let network = plaintext_network();
         let member = Member {
             peer_urls: vec![CLOSED_PORT.to_owned()],
             ..Member::default()
@@ -624,7 +632,7 @@ pub(super) mod tests {
             tokio::select! { _ = serving => panic!("the client disconnected"), () = called.notified() => {} }
         });
 
-        let network = Network::new(1, 1, Arc::new(dial), None);
+        let network = plaintext_network();
         let member = Member {
             peer_urls: vec![format!("http://127.0.0.1:{port}")],
             ..Member::default()
@@ -638,7 +646,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_round_trip_of_a_removed_member_is_dropped() {
-        let network = Network::new(1, 1, Arc::new(dial), None);
+        let network = plaintext_network();
         network.record_heartbeat(2, Some(Duration::ZERO));
         network.record_heartbeat(3, Some(Duration::ZERO));
 

@@ -62,7 +62,7 @@ struct TimerInput {
     is_candidate: bool,
     /// How much longer than the others this node waits.
     campaign_delay: Duration,
-    /// See [`PeerLogs::may_campaign`].
+    /// False if this node may lack acknowledged writes, or another process may run as this member.
     may_campaign: bool,
 }
 
@@ -334,7 +334,8 @@ pub(crate) async fn run(
                         "lost the connection to the leader; starting an election"
                     );
                 }
-                let end_lease = TransferLeaderRequest::new(vote, NO_NODE, None);
+                let last_log_id = None;
+                let end_lease = TransferLeaderRequest::new(vote, NO_NODE, last_log_id);
                 raft.handle_transfer_leader(end_lease).await.is_err()
             }
             ElectionAction::Campaign => {
@@ -343,7 +344,8 @@ pub(crate) async fn run(
                     "no heartbeat from a leader; starting an election"
                 );
                 delay_leader_requests(&raft, &leader_contact);
-                raft.trigger().elect(true).await.is_err()
+                let with_pre_vote = true;
+                raft.trigger().elect(with_pre_vote).await.is_err()
             }
         };
         if has_stopped {
@@ -376,8 +378,10 @@ pub(crate) fn vote_rejection(
 
     // The last entry is left out: it would only delay the candidate's timer in openraft, which is
     // off.
+    let last_log_id = None;
+    let is_granted = false;
     (should_reject && request.leadership_transfer_from.is_none())
-        .then(|| VoteResponse::new(vote, None, false))
+        .then(|| VoteResponse::new(vote, last_log_id, is_granted))
 }
 
 /// Treats this node's leader as lost if it asks for a pre-vote. It has stepped down then, and its
@@ -422,10 +426,12 @@ pub(crate) fn abandon_leader(raft: &Raft, leader_contact: &LeaderContact, candid
     let vote = raft.server_metrics().borrow_watched().vote;
     if vote.committed && vote.leader_id.term < candidate_term {
         let election_timeout = Duration::from_millis(raft.config().election_timeout_min);
+        // The distrust begins now, however long the leader has been silent.
+        let silence_threshold = Duration::MAX;
         leader_contact.distrust(
             vote.leader_id,
             leader_lease(election_timeout),
-            Duration::MAX,
+            silence_threshold,
         );
     }
 }

@@ -13,6 +13,10 @@
 //! Repairs, hash comparisons and promises are rejected between conflicting logs too. Leaders before
 //! release 0.1.4 send no summary, so only the checks in the log store and the state machine cover
 //! them.
+//!
+//! A summary lists the terms of a log, each with its first index and a random ID. Logs have forked
+//! if they have committed different entries. Promises are the votes and entries that a member has
+//! acknowledged. A standby is a cluster that replicates another one.
 
 #[cfg(test)]
 mod properties;
@@ -69,7 +73,7 @@ struct HistoryState {
     /// The lineage ID in the cluster's configuration. It takes precedence, because a promotion or a
     /// standby's source can change it.
     configured_lineage: Option<u64>,
-    /// See [`LogSummary::has_original_lineage`].
+    /// Whether the cluster has never been a standby.
     has_original_lineage: bool,
     /// The last entry that Raft has applied or called committed. `log` can know of later ones from
     /// before the start.

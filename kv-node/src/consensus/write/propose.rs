@@ -3,6 +3,9 @@
 //! Every error says whether the command may have been executed. "Not executed" is only reported if
 //! it is certain: the proposal never reached a leader, or the leader rejected it before appending
 //! it. Only such proposals are retried here.
+//!
+//! An amendment changes the replicated cluster configuration. A command's origin says who sent it,
+//! and when. Lease commands are also stamped with the cluster clock, which only the leader can do.
 
 use std::{sync::Arc, time::Duration};
 
@@ -161,6 +164,7 @@ impl Proposer {
             .and_then(Command::origin)
             .map(|origin| origin.unix_ms);
 
+        // An `Attempt` is the result of offering the proposal to one presumed leader.
         let attempt = |leader| async move {
             let attempt = match leader {
                 Leader::Local => {
@@ -379,7 +383,7 @@ impl Proposer {
             let command = match log_command {
                 LogCommand::Plain(command) | LogCommand::Write { command, .. } => Some(command),
                 LogCommand::Amend(_) => None,
-                // Copy commands originate on the leader and are never forwarded.
+                // Only the leader proposes data that is replicated from another cluster.
                 LogCommand::Copy { .. } | LogCommand::CopyLarge { .. } => {
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }

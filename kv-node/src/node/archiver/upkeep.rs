@@ -1,4 +1,8 @@
 //! Audits the archive, uploads full backups, merges segments, and deletes what has expired.
+//!
+//! A timeline is the series of segments (batches of changes) that one cluster wrote. Its head is
+//! the newest one, and a span is a run without gaps. An audit checks that the head can be restored.
+//! A lineage is a continuous sequence of revisions, and rivals are conflicting timelines.
 
 use std::time::Duration;
 
@@ -65,6 +69,7 @@ impl Archiver<'_> {
     }
 
     async fn back_up_if_due(&self, auditor: &mut Auditor, head: &Head) -> Result<(), ArchiveError> {
+        // Merging has found damage before the segment `intact_from`.
         let (timeline, intact_from) = self.state.lock().intact_from;
         auditor.intact_from = if timeline == head.timeline {
             intact_from
@@ -126,6 +131,8 @@ impl Archiver<'_> {
             backup::stream_from_store(node.store().clone(), UPLOAD_PAUSE_MAX).await;
         let unix_ms = node.unix_ms();
 
+        // A seeding cluster is still copying another one's backup. A forced failover starts a new
+        // epoch of revisions.
         let position = position.filter(|position| {
             let is_same_epoch = Epoch::from_revision(position.revision)
                 == Epoch::from_revision(head.header.to.revision);
@@ -138,7 +145,7 @@ impl Archiver<'_> {
         // Throttle the stream, and end it after the last chunk.
         let initial_state = Some((Box::pin(chunks), RateLimiter::new(self.writes.clone())));
         let chunks = stream::try_unfold(initial_state, |state| async move {
-            let Some((mut chunks, mut pace)) = state else {
+            let Some((mut chunks, mut limiter)) = state else {
                 return Ok(None);
             };
 
@@ -148,10 +155,10 @@ impl Archiver<'_> {
                 .await
                 .ok_or_else(|| ArchiveError::Cluster("the upload has stalled".to_owned()))?;
             let chunk = chunk.map_err(|fault| ArchiveError::Cluster(fault.to_string()))?;
-            pace.acquire(chunk.bytes.len()).await;
+            limiter.acquire(chunk.bytes.len()).await;
             Ok(Some((
                 chunk.bytes,
-                (chunk.remaining_bytes > 0).then_some((chunks, pace)),
+                (chunk.remaining_bytes > 0).then_some((chunks, limiter)),
             )))
         });
 

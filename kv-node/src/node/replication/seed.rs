@@ -8,6 +8,10 @@
 //! A standby that had a complete state keeps it until the last entry: it compacts nothing, and
 //! changes no user. So if the source is lost meanwhile, a forced promotion can go back to that
 //! state, see `takeover`.
+//!
+//! A standby is a cluster that replicates another one, its source. It is seeding during this copy,
+//! and its fallback is the revision of the state that it keeps. A revision's author is the client
+//! that wrote it.
 
 use std::{collections::HashSet, fs::File, iter::Peekable, ops::Range};
 
@@ -121,6 +125,7 @@ async fn begin_seeding(
     };
     test_only_bug!("seeding-gives-up-old-state" => let fallback = None);
 
+    // `redirect` replaces the stored source, which also encodes the role.
     let seeding = StandbyChange::redirect(
         Role::Seeding {
             of: source_id,
@@ -184,6 +189,7 @@ pub(super) async fn copy_backup(
         .records()
         .filter(|record| !matches!(record, Ok((record_revision, _)) if record_revision.main <= local_revision));
     let mut records = interleave_deletions(records, stale_keys, local_revision + 1..compacted);
+    // Each part has whole revisions. `add` returns one when it is full.
     let mut parts = Parts::default();
     let mut authors = backup
         .authors()

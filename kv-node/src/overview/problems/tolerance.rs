@@ -1,5 +1,8 @@
 //! Computes how many arbitrary voters a cluster can lose. The leader only knows its own links, but
 //! a successor depends on the others.
+//!
+//! `DiagnosisInput` holds the members' health reports. A reporter is a member that has sent its
+//! measurements (`evidence`), and an edge is a probed link from one member to another.
 
 use super::{input::DiagnosisInput, summary::is_responding};
 use crate::{data_dir::quota::FREE_BYTES_MIN, overview::evidence::ProbeFault};

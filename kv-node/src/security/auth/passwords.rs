@@ -2,6 +2,8 @@
 //!
 //! New hashes are made with Argon2id. etcd knows only bcrypt, so nodes that might be replaced by
 //! etcd again can use that.
+//!
+//! The queue is shared fairly among `Source`s, the addresses from which requests come.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -11,7 +13,7 @@ use std::{
 
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 use kv_core::PasswordHash;
-use kv_process::panics::contain;
+use kv_process::panics;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
@@ -131,7 +133,7 @@ impl PasswordService {
             let worker = thread::Builder::new()
                 .name("passwords".into())
                 // A panic only affects the waiting clients: the next password starts a new thread.
-                .spawn(move || contain(|| shared.run()));
+                .spawn(move || panics::contain(|| shared.run()));
             queue.worker = Some(worker.map_err(|_| PasswordError::Unavailable)?);
         }
 

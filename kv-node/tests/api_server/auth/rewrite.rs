@@ -1,5 +1,7 @@
 //! Undo, revert, import and watches over HTTP need the permissions of the reads and writes that
 //! they stand for.
+//!
+//! Undo reverses one revision, and revert restores keys to an earlier one.
 
 use super::enable_auth;
 use crate::api_server::harness::TestServer;
@@ -15,8 +17,8 @@ async fn undo_revert_import_and_watch_require_key_permissions() {
         revisions.push(response.json()["revision"].clone());
     }
 
-    let (_, alice) = enable_auth(&server).await;
-    let as_alice = [("authorization", alice.as_str())];
+    let (_, alice_token) = enable_auth(&server).await;
+    let as_alice = [("authorization", alice_token.as_str())];
 
     let import = r#"{"keys": [{"key": "a", "value": "1"}, {"key": "r", "value": "1"}]}"#;
     for (method, target, body) in [
@@ -62,7 +64,7 @@ async fn undo_revert_import_and_watch_require_key_permissions() {
 #[tokio::test]
 async fn invalid_token_is_challenged_and_import_stops_at_first_forbidden_key() {
     let server = TestServer::start().await;
-    let (_, alice) = enable_auth(&server).await;
+    let (_, alice_token) = enable_auth(&server).await;
 
     for target in ["/v1/import", "/v3/kv/range"] {
         let rejected = server
@@ -81,7 +83,12 @@ async fn invalid_token_is_challenged_and_import_stops_at_first_forbidden_key() {
 
     let import = r#"{"keys": [{"key": "secret", "value": "1"}, this is never parsed"#;
     let rejected = server
-        .request("POST", "/v1/import", &[("authorization", &alice)], import)
+        .request(
+            "POST",
+            "/v1/import",
+            &[("authorization", &alice_token)],
+            import,
+        )
         .await;
     assert_eq!(rejected.status, 403, "{}", rejected.text());
     server.stop().await;

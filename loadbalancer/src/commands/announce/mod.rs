@@ -4,6 +4,8 @@
 //! To stop without losing a request, the order matters: withdraw the announcement, wait until the
 //! balancers have let go (`drain`), and only then ask the server to stop. So the server must not
 //! get a stop signal by any other way (`child`).
+//!
+//! An announcement is a leased key with the server's address. `try_keep` keeps it in the store.
 
 mod args;
 mod child;
@@ -53,6 +55,7 @@ pub enum Failure {
 #[derive(Debug)]
 pub struct Announcer {
     announcement: Announcement,
+    /// The server's host and port.
     seed: Seed,
     instance: Instance,
     probe: Probe,

@@ -1,5 +1,8 @@
 //! The uses of the crate etcd-client, without TLS. `runner.py` describes the variables, the cues
 //! and the reports.
+//!
+//! A use is one kind of call. The drill is the script that causes an outage. It gives a cue, by
+//! creating a file, when the uses should make their next call.
 
 use std::{env, error::Error, path::Path, thread, time::Duration};
 
@@ -17,7 +20,7 @@ const POLL: Duration = Duration::from_millis(100);
 fn main() {
     println!("uses: {USES}");
     for name in USES.split(' ') {
-        thread::spawn(move || match perform(name) {
+        thread::spawn(move || match run_use(name) {
             Ok(()) => println!("@ {name} survived "),
             Err(error) => println!("@ {name} failed {error}"),
         });
@@ -30,10 +33,10 @@ fn main() {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn perform(name: &str) -> Outcome {
+async fn run_use(name: &str) -> Outcome {
     // Only these two begin before the drill's compaction.
     if !matches!(name, "watch" | "lock") {
-        wait_for("before").await?;
+        wait_for_cue("before").await?;
     }
 
     let mut client = Client::connect([env::var("ENDPOINT")?], None).await?;
@@ -141,14 +144,14 @@ fn check_response(is_right: bool) -> Outcome {
 }
 
 async fn on_cue(name: &str, cue: &str, call: impl Future<Output = Outcome>) -> Outcome {
-    wait_for(cue).await?;
+    wait_for_cue(cue).await?;
     println!("@ {name} calls {cue}");
     call.await?;
     println!("@ {name} served {cue}");
     Ok(())
 }
 
-async fn wait_for(cue: &str) -> Outcome {
+async fn wait_for_cue(cue: &str) -> Outcome {
     let file = format!("{}.{cue}", env::var("CUES")?);
     while !Path::new(&file).exists() {
         tokio::time::sleep(POLL).await;

@@ -39,7 +39,8 @@ async fn assert_requests_fail_without_waiting(former: &RunningNode, member: &Run
 #[test]
 fn a_node_that_was_removed_or_has_left_does_not_wait_for_entries() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 5, 5)
+        let (machines, initial_members) = (5, 5);
+        let cluster = TestCluster::new(world, machines, initial_members)
             .with_flags("--heartbeat-interval=200 --election-timeout=2000");
         let mut nodes = cluster.bootstrap().await;
 

@@ -1,4 +1,7 @@
 //! Members that return with empty disks or older copies, beside members that have later entries.
+//!
+//! A founder is an initial member. In a fork, members have committed different histories, and the
+//! minority is outvoted: it stops serving. A lineage is the random ID of a history.
 
 use std::time::Duration;
 
@@ -14,12 +17,16 @@ use super::{
 /// Longer than a starting node waits for entries that are not known to be committed.
 const PAST_GRACE_PERIOD: Duration = Duration::from_secs(6);
 
+const AS_LEARNER: bool = true;
+const AS_VOTER: bool = false;
+
 #[test]
 fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_stopped() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 4, 3);
+        let (machines, founders) = (4, 3);
+        let cluster = TestCluster::new(world, machines, founders);
         let mut nodes = cluster.bootstrap().await;
-        nodes[0].add_member(3, true).await.unwrap();
+        nodes[0].add_member(3, AS_LEARNER).await.unwrap();
         let learner = cluster.start(3).await;
         cluster.wait_until_ready(3).await;
         nodes[0].put("before", "the copy").await;
@@ -50,7 +57,8 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
         let learner = cluster.start(3).await;
         nodes = cluster.start_all(0..3).await;
         sleep(PAST_GRACE_PERIOD).await;
-        assert_eq!(find_leader(&nodes, None), None);
+        let ignored_node = None;
+        assert_eq!(find_leader(&nodes, ignored_node), None);
         let status = cluster
             .wait_for_body(0, "/v1/cluster", |status| status.contains("votes-withheld"))
             .await;
@@ -72,10 +80,11 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
 #[test]
 fn wiped_sole_founder_is_outvoted_by_members_that_joined_later() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 1);
+        let (machines, founders) = (3, 1);
+        let cluster = TestCluster::new(world, machines, founders);
         let mut nodes = cluster.bootstrap().await;
         for host in 1..3 {
-            nodes[0].add_member(host, false).await.unwrap();
+            nodes[0].add_member(host, AS_VOTER).await.unwrap();
             nodes.push(cluster.start(host).await);
             cluster.wait_until_ready(host).await;
         }
@@ -147,10 +156,11 @@ fn wiped_sole_founder_is_outvoted_by_members_that_joined_later() {
 #[test]
 fn wiped_sole_founder_is_outvoted_by_members_that_kept_running() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 1);
+        let (machines, founders) = (3, 1);
+        let cluster = TestCluster::new(world, machines, founders);
         let mut nodes = cluster.bootstrap().await;
         for host in 1..3 {
-            nodes[0].add_member(host, false).await.unwrap();
+            nodes[0].add_member(host, AS_VOTER).await.unwrap();
             nodes.push(cluster.start(host).await);
             cluster.wait_until_ready(host).await;
         }
@@ -176,9 +186,10 @@ fn wiped_sole_founder_is_outvoted_by_members_that_kept_running() {
 #[test]
 fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 1);
+        let (machines, founders) = (3, 1);
+        let cluster = TestCluster::new(world, machines, founders);
         let founder = cluster.bootstrap().await.remove(0);
-        founder.add_member(1, false).await.unwrap();
+        founder.add_member(1, AS_VOTER).await.unwrap();
         let second = cluster.start(1).await;
         wait_until("two voters", || second.node.voters() == 2).await;
         founder.put("a", "1").await;
@@ -188,7 +199,7 @@ fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority()
         let second = cluster.start(1).await;
         cluster.wait_until_ready(1).await;
         cluster.machine(1).set_store_stalled(true);
-        founder.add_member(2, false).await.unwrap();
+        founder.add_member(2, AS_VOTER).await.unwrap();
         let third = cluster.start(2).await;
         wait_until("three voters", || second.node.voters() == 3).await;
         second.kill().await;
@@ -209,9 +220,10 @@ fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority()
 #[test]
 fn a_copy_from_before_the_cluster_grew_is_not_outvoted_by_a_minority() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 1);
+        let (machines, founders) = (3, 1);
+        let cluster = TestCluster::new(world, machines, founders);
         let founder = cluster.bootstrap().await.remove(0);
-        founder.add_member(1, false).await.unwrap();
+        founder.add_member(1, AS_VOTER).await.unwrap();
         let second = cluster.start(1).await;
         wait_until("two voters", || second.node.voters() == 2).await;
         founder.put("a", "1").await;
@@ -221,7 +233,7 @@ fn a_copy_from_before_the_cluster_grew_is_not_outvoted_by_a_minority() {
 
         let second = cluster.start(1).await;
         cluster.wait_until_ready(1).await;
-        founder.add_member(2, false).await.unwrap();
+        founder.add_member(2, AS_VOTER).await.unwrap();
         let third = cluster.start(2).await;
         wait_until("three voters", || third.node.voters() == 3).await;
         stop_all(vec![founder, second, third]).await;
@@ -240,7 +252,8 @@ fn a_copy_from_before_the_cluster_grew_is_not_outvoted_by_a_minority() {
 #[test]
 fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 3);
+        let (machines, founders) = (3, 3);
+        let cluster = TestCluster::new(world, machines, founders);
         let nodes = cluster.start_all(0..2).await;
         nodes[0].put("a", "1").await;
         assert_eq!(nodes[1].get("a").await.unwrap(), "1");
@@ -275,7 +288,8 @@ async fn advance_many_terms(nodes: &[RunningNode]) {
 #[test]
 fn a_fork_is_found_after_many_terms_and_a_restart() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 3);
+        let (machines, founders) = (3, 3);
+        let cluster = TestCluster::new(world, machines, founders);
         stop_all(cluster.bootstrap().await).await;
         let copies = [0, 1].map(|host| cluster.machine(host).copy_disks());
         let mut nodes = cluster.start_all(0..3).await;
@@ -311,7 +325,8 @@ fn a_fork_is_found_after_many_terms_and_a_restart() {
 #[test]
 fn an_intact_member_catches_up_after_many_terms_behind_a_partition() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 3);
+        let (machines, founders) = (3, 3);
+        let cluster = TestCluster::new(world, machines, founders);
         let nodes = cluster.bootstrap().await;
         nodes[2].transfer_leadership(&nodes[0]).await;
         cluster.cut(|from, to| from == 2 || to == 2);

@@ -1,4 +1,9 @@
 //! The operator's procedures, as the manual describes them.
+//!
+//! A site is a cluster. The primary (production) accepts writes, and the standby replicates it,
+//! after seeding itself from a full backup. A promotion (`Cutover`) makes the standby the primary;
+//! a forced one skips to a later `Epoch` of revisions. A timeline is the part of the archive that
+//! one cluster wrote. The ledger tracks acknowledged writes.
 
 use std::{fs::File, time::Duration};
 
@@ -177,7 +182,8 @@ impl World {
 
     /// Promotes without force. Returns whether that has succeeded.
     pub(super) async fn promote(&self) -> CheckResult<bool> {
-        self.request_promotion(self.standby(), false).await?;
+        let is_forced = false;
+        self.request_promotion(self.standby(), is_forced).await?;
         self.finish_promotion().await
     }
 
@@ -205,7 +211,8 @@ impl World {
             )
         });
 
-        self.request_promotion(site, true).await?;
+        let is_forced = true;
+        self.request_promotion(site, is_forced).await?;
         let Some(contents) = self.await_promotion(site).await? else {
             return if was_complete {
                 Err(format!(

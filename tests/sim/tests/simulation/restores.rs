@@ -1,4 +1,7 @@
 //! Short runs of the simulation of emptied and restored disks.
+//!
+//! In a fork, members have committed different histories, and the minority is outvoted. An incident
+//! replaces some disks. A stranger has the disk of another cluster.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -8,6 +11,8 @@ use crate::run_with_flags;
 /// further seeds run.
 const SEEDS: [u64; 2] = [7, 29];
 const FURTHER_SEEDS: Range<u64> = 100..160;
+
+const RUN_SECONDS: u64 = 0;
 
 /// What the runs must reach, or the checks would have nothing to check.
 const CASES: [&str; 8] = [
@@ -25,7 +30,7 @@ const CASES: [&str; 8] = [
 fn seeds_have_no_violations_and_reach_each_case() {
     let mut counts = BTreeMap::from(CASES.map(|case| (case, 0)));
     for seed in SEEDS.into_iter().chain(FURTHER_SEEDS) {
-        let outcome = run_with_flags(seed, 0, &["--restores=disks"]);
+        let outcome = run_with_flags(seed, RUN_SECONDS, &["--restores=disks"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
 
         for (case, count) in &mut counts {
@@ -43,7 +48,7 @@ fn seeds_have_no_violations_and_reach_each_case() {
 #[test]
 fn a_side_with_the_majority_serves() {
     for seed in [430_157, 430_127, 500_898, 500_959] {
-        let outcome = run_with_flags(seed, 0, &["--restores=disks"]);
+        let outcome = run_with_flags(seed, RUN_SECONDS, &["--restores=disks"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
@@ -58,14 +63,17 @@ fn no_situation_leads_to_two_clusters_or_a_false_fork() {
         "missed-terms",
         "second-process",
     ] {
-        let outcome = run_with_flags(0, 0, &[&format!("--restores={situation}")]);
+        let seed = 0;
+        let outcome = run_with_flags(seed, RUN_SECONDS, &[&format!("--restores={situation}")]);
         assert_eq!(outcome.violations, [""; 0], "{situation}: {outcome:?}");
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let [first, second] = [(); 2].map(|()| run_with_flags(11, 0, &["--restores=disks"]));
+    let seed = 11;
+    let [first, second] =
+        [(); 2].map(|()| run_with_flags(seed, RUN_SECONDS, &["--restores=disks"]));
     assert!(first.acknowledged > 0, "{first:?}");
     assert_eq!(
         (first.trace, first.notes, first.counts),

@@ -1,4 +1,7 @@
 //! The commands that the console shows, taken from a real browser and run in a shell.
+//!
+//! `finds` waits for an XPath to match, and `sees` for a text. A test returns early unless its
+//! `Need`, a prerequisite with installation advice (`cure`), is met.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -16,6 +19,8 @@ use serde_json::json;
 
 use super::{SHELLS, TestNode, random_names};
 
+const LEASE_TTL_S: i64 = 3600;
+
 fn has_curl() -> bool {
     let need = Need {
         what: "curl",
@@ -26,7 +31,9 @@ fn has_curl() -> bool {
 
 /// Opens a page, and allows changes.
 async fn open_for_editing(node: &TestNode, page: &str) -> Browser {
-    let browser = Browser::open(1280, true).await;
+    let width = 1280;
+    let has_scripts = true;
+    let browser = Browser::open(width, has_scripts).await;
     browser.go(&format!("{}/console/#/{page}", node.url)).await;
     browser.press("Enable editing").await;
     browser.press("Allow changes").await;
@@ -103,18 +110,27 @@ async fn commands_change_exactly_their_key() {
         b"k\n",
         b"k\0'",
     ];
+    let (seed, count) = (2, 8);
     let mut keys: Vec<Vec<u8>> = special_keys.map(Vec::from).into();
     keys.extend(
-        random_names(2, 8)
+        random_names(seed, count)
             .into_iter()
             .map(|name| (name + "g").into_bytes()),
     );
 
-    node.client.lease_grant(3600, 7).await.unwrap();
+    let lease_id = 7;
+    node.client
+        .lease_grant(LEASE_TTL_S, lease_id)
+        .await
+        .unwrap();
     for (index, key) in keys.iter().enumerate() {
         // The page cannot edit a value with a carriage return, so it shows a command.
-        node.put(key, &format!("{index}\r"), if index == 0 { 7 } else { 0 })
-            .await;
+        node.put(
+            key,
+            &format!("{index}\r"),
+            if index == 0 { lease_id } else { 0 },
+        )
+        .await;
     }
     std::fs::write(node.dir.path().join("FILE"), "new").unwrap();
     let mut expected = read_all_keys(&node).await;
@@ -213,7 +229,8 @@ async fn commands_change_exactly_their_user_or_role() {
 
     let node = TestNode::start("n1", &[]).await;
     let client = &node.client;
-    let mut names = random_names(3, 9);
+    let (seed, count) = (3, 9);
+    let mut names = random_names(seed, count);
     names.extend(["-ann", "two  spaces", "a\0b"].map(str::to_owned));
     add_accounts(&node, &names).await;
 
@@ -347,12 +364,15 @@ async fn commands_for_members_and_leases_can_be_pasted() {
         .await;
     browser.press("Remove the member").await;
     node.run_in_shell("sh", &read_dialog_command(&browser).await);
-    assert_eq!(
-        node.client.member_list(true).await.unwrap().members.len(),
-        1
-    );
+    let is_linearizable = true;
+    let list = node.client.member_list(is_linearizable).await.unwrap();
+    assert_eq!(list.members.len(), 1);
 
-    node.client.lease_grant(3600, -5).await.unwrap();
+    let lease_id = -5;
+    node.client
+        .lease_grant(LEASE_TTL_S, lease_id)
+        .await
+        .unwrap();
     browser.go(&format!("{}/console/#/leases", node.url)).await;
     browser.press("Revoke").await;
     node.run_in_shell("sh", &read_dialog_command(&browser).await);

@@ -1,4 +1,7 @@
 //! Damages each file of a store other than its value files, using real sled and real files.
+//!
+//! The index of the values exists twice: in sled's `db` and in `MANIFEST`. A generation is a
+//! directory with a complete store, and `CURRENT` names the live one.
 
 use std::{
     collections::BTreeMap,
@@ -72,8 +75,9 @@ fn open_and_apply(dir: &Path, entry_count: u64) -> Result<(u64, HashKv), OpenErr
     let store = Store::open(dir, Options::default())?;
     let applied = store.applied().map_or(0, |point| point.index);
     for index in applied + 1..=applied + entry_count {
+        let raft_metadata = vec![7; 400];
         store
-            .apply(&[(index, Some(command_at(index)))], vec![7; 400].into())
+            .apply(&[(index, Some(command_at(index)))], raft_metadata.into())
             .unwrap();
         store.sync().unwrap();
     }

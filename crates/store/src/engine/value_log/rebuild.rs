@@ -1,5 +1,8 @@
 //! Rebuilds an index that is in memory, or overgrown: sled reuses free space, but hardly ever
 //! returns it to the file system.
+//!
+//! The index maps keys to values or their locations in the value files. `index_bytes` is the size
+//! of its entries, and `sled_bytes` its size on disk.
 
 use std::{ops::Bound, sync::Arc};
 

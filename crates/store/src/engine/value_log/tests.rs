@@ -1,4 +1,7 @@
 //! Compares the engine with a map, on a disk that can lose power at any write.
+//!
+//! The engine keeps large values in files, and has an index of which the manifest is a second copy.
+//! Upkeep is one step of its background work, such as garbage collection.
 
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use proptest::prelude::*;
@@ -17,7 +20,9 @@ const OPTIONS: ValueLogOptions = ValueLogOptions {
     pending_entries_max: 12,
     entries_per_slice: 5,
     schema: EngineSchema {
+        // Normally a number that grows with the batches.
         progress: |_| 1,
+        // Marks keys whose loss would cost more than their own value.
         is_critical: |key| key == [23],
     },
 };

@@ -56,7 +56,9 @@ pub(super) struct WatchBody {
     /// Encoded events that are in no frame yet.
     pending_slice: Bytes,
     encoder: EventEncoder,
+    /// Tracks whether watches lag behind the writes.
     priority: Arc<WatchPriority>,
+    /// Tells the server the size of each response, for its memory limit.
     next_message: NextMessageSize,
     unwritten: Arc<UnwrittenFrames>,
 }

@@ -1,5 +1,8 @@
 //! A cluster moves to new machines, whose flags still list the old ones. Those are wiped and
 //! bootstrap another cluster, which must not affect the real one.
+//!
+//! Founders are the initial members. An `Intact` machine is a member with all its data, and an
+//! `Outsider` is no member. A practice recovery starts a separate cluster from a member's backup.
 
 use crate::{
     host::Disks,
@@ -40,7 +43,11 @@ impl World {
             let oldest = group[0];
             for _ in group {
                 let host = self.add_machine(Role::Intact);
-                self.set_flags(host, self.setup.flags_for_hosts(oldest..host + 1, false));
+                let is_founder = false;
+                self.set_flags(
+                    host,
+                    self.setup.flags_for_hosts(oldest..host + 1, is_founder),
+                );
                 self.add_member(oldest, host).await?;
             }
             for host in group {
@@ -71,7 +78,8 @@ impl World {
         };
 
         for host in 0..self.setup.cluster.nodes {
-            self.set_flags(host, format!("{} {token}", self.setup.flags(true)));
+            let is_founder = true;
+            self.set_flags(host, format!("{} {token}", self.setup.flags(is_founder)));
             self.start(host);
         }
         self.wait_until_outsider_serves(0).await

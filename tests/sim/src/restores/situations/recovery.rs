@@ -3,6 +3,10 @@
 //!
 //! `quorate recover` reads real directories. Here the survivor's backup comes from its API instead,
 //! and only the new identity from the code of that command.
+//!
+//! A recovery creates a new cluster, the successor, from one surviving member. A fenced member
+//! refuses to run. An `Intact` machine is a member with all its data, and an `Outsider` is no
+//! member.
 
 use std::fs;
 
@@ -124,7 +128,9 @@ impl World {
         self.inject(|| self.replace_disks(survivor, recovered))?;
         self.set_role(survivor, Role::Intact);
 
-        self.ledger.borrow_mut().begin_incident(false);
+        // The ledger tracks acknowledged writes. An unprotected incident may lose some.
+        let is_protected = false;
+        self.ledger.borrow_mut().begin_incident(is_protected);
         self.start_members().await?;
         let history = self.contents(survivor)?.all;
         self.ledger.borrow_mut().end_incident(&history);
