@@ -71,7 +71,8 @@ impl Client {
     /// Those of [`Client::range`] or [`Client::put`].
     pub async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Error> {
         if request.action() == AlarmAction::Get {
-            self.read(&request, true).await
+            let needs_leader = true;
+            self.read(&request, needs_leader).await
         } else {
             self.write(&request).await
         }

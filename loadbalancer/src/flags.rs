@@ -1,4 +1,6 @@
 //! The command line of `quorate balancer`, and the settings that it results in.
+//!
+//! A seed is a configured host and port from which the balancer discovers backends.
 
 use std::sync::Arc;
 
@@ -113,6 +115,7 @@ impl AllFlags {
                 timeout: args.check_timeout,
             },
             thresholds: Thresholds {
+                // Consecutive health checks after which a backend counts as up (`rise`) or down.
                 rise: args.rise,
                 fall: args.fall,
                 eject_after: args.eject_after,

@@ -235,6 +235,7 @@ impl Supervisor {
                     self.report(EventKind::Console(command)).await;
                 }
                 status = process.wait() => {
+                    // Kills any processes that the child has left behind.
                     process.kill_rest();
                     if is_killed {
                         return Some(RunOutcome::KilledFromConsole);

@@ -1,5 +1,7 @@
 //! Passes the name that is typed in the tour on to the web apps. The console cannot ask them
 //! itself: they have another origin.
+//!
+//! The tour is the demo's guided introduction in the console, the cluster's web UI.
 
 use std::time::Duration;
 

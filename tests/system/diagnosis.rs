@@ -11,6 +11,9 @@ use quorate_harness::{
 };
 use serde_json::{Value, json};
 
+const WINDOW_WIDTH: u32 = 1280;
+const HAS_SCRIPTS: bool = true;
+
 /// Both outputs of `quorate WORDS`, whatever its exit code.
 async fn run_client(dir: &Path, endpoint: &str, args: &str) -> String {
     let mut command = quorate();
@@ -269,7 +272,8 @@ async fn permission_error_names_the_permission_and_the_grant_command() {
     let dir = tempfile::tempdir().unwrap();
     let (_node, client) = single_node(dir.path()).await;
     let url = eventually("the node's URL", || async {
-        let mut members = client.member_list(true).await.unwrap().members;
+        let linearizable = true;
+        let mut members = client.member_list(linearizable).await.unwrap().members;
         members[0]
             .client_ur_ls
             .pop()
@@ -347,7 +351,7 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
     let leader = cluster.agreed_leader().await;
     let first_follower = (leader + 1) % 3;
     let second_follower = (leader + 2) % 3;
-    let browser = Browser::open(1280, true).await;
+    let browser = Browser::open(WINDOW_WIDTH, HAS_SCRIPTS).await;
     browser
         .go(&format!("{}/console/", cluster.members[leader].client_url))
         .await;
@@ -364,7 +368,8 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
     wait_for_fault_labels(&browser, json!(["cut"])).await;
     browser.sees("cannot lose a node").await;
 
-    let load = Load::start(cluster.members[leader].address(), 1);
+    let client_count = 1;
+    let load = Load::start(cluster.members[leader].address(), client_count);
     inject_faults(&cluster, first_follower, json!({ "sync_delay_ms": 400 })).await;
     inject_faults(&cluster, second_follower, json!({})).await;
     wait_for_fault_labels(&browser, json!(["disk slow"])).await;
@@ -390,7 +395,7 @@ async fn the_console_of_a_balancer_shows_the_health_of_services() {
     })
     .await;
 
-    let browser = Browser::open(1280, true).await;
+    let browser = Browser::open(WINDOW_WIDTH, HAS_SCRIPTS).await;
     browser
         .go(&format!("http://{endpoint}/console/#/services"))
         .await;

@@ -274,7 +274,8 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
 
     let mut system = System::start(3).await;
     let prometheus = Prometheus::start(&system);
-    let load = Load::start(&system.kv_address(), 1);
+    let client_count = 1;
+    let load = Load::start(&system.kv_address(), client_count);
 
     // Three nodes and a balancer. Before, the variables of the dashboard would not name them all.
     prometheus.wait_for_data("count(up == 1) == 4").await;

@@ -4,6 +4,8 @@
 //! primary keys in order. After each read, the last key shows where the next match can be at the
 //! earliest, and the next read starts there. The cost therefore depends on the number of spellings
 //! of the text, not on the number of names.
+//!
+//! A comparison key is the normalized form of a name, under which it is stored.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, key_after, name_key, prefix_end};

@@ -38,6 +38,8 @@
 //! | `log`, `restore`, `restore_point` | read segments in order; the state at a point |
 //! | `parent` | tells a restored cluster which history it continues |
 //! | `digest` | a hash of the keys of a state |
+//! | `head`, `spool` | the newest segment of a timeline; temporary files |
+//! | `planted` | deliberate bugs that the simulation must detect |
 //! | `successor` | fencing through the archive |
 
 #[macro_use]

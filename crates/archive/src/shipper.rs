@@ -1,4 +1,10 @@
 //! Uploads the changes of a cluster, one segment at a time.
+//!
+//! A timeline is the part of an archive that one cluster wrote. A span is a run of its segments
+//! without missing changes. A lineage is one continuous sequence of revisions; a restore or forced
+//! promotion starts a new one. A forced promotion also skips to the next epoch, a range of
+//! revisions. An incarnation is a random number that tells clusters with the same ID apart. Only a
+//! standby has a `source`.
 
 use kv_backup::internals::LogTerms;
 use kv_core::{
@@ -86,6 +92,9 @@ pub struct Shipper {
 
 /// Why a leader uploads nothing.
 pub const MISSING_ENCRYPTION_KEY: &str = "this cluster encrypts its archive and backups, but its leader lacks --encrypt-to: give all members the flag, or --encrypt-to none to stop encrypting";
+
+/// The number of a timeline's first segment.
+const FIRST_SEQUENCE: u64 = 0;
 
 /// A position beyond any cluster's. The changes after it have no records, and all metadata.
 const END_POSITION: Position = Position {
@@ -225,7 +234,11 @@ impl Shipper {
         self.same_id_timeline = None;
 
         for &timeline in numbers.iter().rev() {
-            let objects = without_redundant(self.archive.list_log_objects(timeline, 0).await?);
+            let objects = without_redundant(
+                self.archive
+                    .list_log_objects(timeline, FIRST_SEQUENCE)
+                    .await?,
+            );
             let (header, hash) = match self.archive.read_newest_segment(timeline, &objects).await {
                 Ok(Some(Segment { header, hash, .. })) if header.cluster_id == cluster.id() => {
                     (header, hash)
@@ -271,7 +284,11 @@ impl Shipper {
         cluster: &impl Cluster,
         timeline: u32,
     ) -> Result<i64, ArchiveError> {
-        let objects = without_redundant(self.archive.list_log_objects(timeline, 0).await?);
+        let objects = without_redundant(
+            self.archive
+                .list_log_objects(timeline, FIRST_SEQUENCE)
+                .await?,
+        );
 
         // Binary search for the point at which the histories diverge.
         let mut shared_revision = State::FIRST_REVISION;
@@ -319,7 +336,8 @@ impl Shipper {
         let timelines = self.archive.timelines().await?;
         cluster.catch_up().await?;
         let initial_changes = read_current_state(cluster).await?;
-        let header = self.build_header(None, true, &initial_changes, cluster);
+        let begins_span = true;
+        let header = self.build_header(None, begins_span, &initial_changes, cluster);
 
         let abandoned = timelines
             .iter()

@@ -130,6 +130,7 @@ impl<L: LeaseKeys> PermissionChecker<'_, L> {
             | Command::Auth(_)
             | Command::Alarm(_)
             | Command::Standby(_) => false,
+            // `Command::As` wraps a command with its caller, and `bare` unwraps it.
             Command::As { .. } => self.allows_command(command.bare()),
         }
     }

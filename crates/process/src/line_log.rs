@@ -69,7 +69,8 @@ impl LineLog {
 
     /// Adds a line, which ends with its line feed. Never waits for the disk.
     pub fn push(&self, line: &[u8]) {
-        if !self.shared.queue.push(line, Duration::ZERO) {
+        let flush_timeout = Duration::ZERO;
+        if !self.shared.queue.push(line, flush_timeout) {
             (self.shared.on_loss)(1);
         }
     }

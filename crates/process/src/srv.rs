@@ -120,9 +120,10 @@ async fn query_server(server: SocketAddr, name: &str) -> Result<Vec<String>> {
     let name = Name::new(name).map_err(Error::other)?;
     let kind = QTYPE::TYPE(TYPE::SRV);
     let class = CLASS::IN.into();
+    let unicast_response = false;
     query
         .questions
-        .push(Question::new(name, kind, class, false));
+        .push(Question::new(name, kind, class, unicast_response));
     let bytes = query.build_bytes_vec().map_err(Error::other)?;
 
     let response = exchange_udp(server, &bytes).await?;

@@ -225,7 +225,8 @@ mod tests {
     use crate::Clients;
 
     fn new_connection() -> Arc<Connection> {
-        let clients = Clients::new(1, 100);
+        let (connections_max, requests_max) = (1, 100);
+        let clients = Clients::new(connections_max, requests_max);
         clients.connect(IpAddr::from([127, 0, 0, 1])).unwrap()
     }
 

@@ -1,4 +1,6 @@
 //! Misbehaving and ordinary clients on a real port.
+//!
+//! `Clients::new` takes the limits on connections and on concurrent requests, in that order.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -422,10 +424,11 @@ async fn http2_client_that_ignores_pings_is_closed_only_after_the_timeout() {
     stream.write_all(PREFACE_AND_SETTINGS).await.unwrap();
     stream.read_u8().await.unwrap();
 
+    let idle_timeout = Timing::default().next;
     tokio::time::pause();
-    tokio::time::sleep(Timing::default().next * 9 / 10).await;
+    tokio::time::sleep(idle_timeout * 9 / 10).await;
     assert_eq!(clients.connections(), 1);
-    tokio::time::sleep(Timing::default().next).await;
+    tokio::time::sleep(idle_timeout).await;
     assert_eq!(clients.connections(), 0);
 }
 

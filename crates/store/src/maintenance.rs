@@ -1,5 +1,8 @@
 //! Background work that the caller asks for in small steps: sweeping, and saving the index. Only
 //! one of them is under way at a time.
+//!
+//! A sweep removes compacted records, first from the key index and then from the storage engine.
+//! Its backlog is what only the engine still has. An open snapshot pins these records.
 
 use kv_core::Effects;
 

@@ -1,4 +1,7 @@
 //! The thread that writes queued items to the engine. No other thread writes there.
+//!
+//! The meta record holds tallies, by which a start verifies that nothing is missing. A sweep
+//! removes compacted records. `codec::seal` adds a version and a checksum to a value.
 
 use std::{
     collections::BTreeMap,
@@ -208,7 +211,9 @@ impl EngineWriter {
     fn put_records(&mut self, items: &[Arc<QueueItem>], pending: &mut PendingBatch) {
         let PendingBatch { batch, meta, .. } = pending;
         for item in items.iter().filter(|item| !item.records.is_empty()) {
-            pending.replay_ns += estimate_replay_ns(item.records.len(), item.bytes as usize, 0);
+            let swept_count = 0;
+            pending.replay_ns +=
+                estimate_replay_ns(item.records.len(), item.bytes as usize, swept_count);
             for (revision, record) in item.records.iter() {
                 meta.record_tally.add(*revision);
                 if let Some(full_block) = self.builder.push(*revision, record) {
@@ -282,7 +287,8 @@ impl EngineWriter {
     ) -> Result<(), StoreFault> {
         let PendingBatch { batch, meta, .. } = pending;
         let swept_count = saved_index::record_swept(dropped, meta, batch);
-        pending.replay_ns += estimate_replay_ns(0, 0, swept_count);
+        let (new_records, new_bytes) = (0, 0);
+        pending.replay_ns += estimate_replay_ns(new_records, new_bytes, swept_count);
 
         let removal = RecordRemoval {
             damage: &self.damage,
@@ -413,8 +419,15 @@ mod tests {
 
     fn start_writer(engine: &Arc<FaultyEngine>) -> (Arc<WriteQueue>, JoinHandle<()>) {
         let queue = Arc::new(WriteQueue::default());
-        let builder = BlockBuilder::new(StoreFormat::new(true), Arc::default(), usize::MAX);
-        let staleness = Arc::new(IndexStaleness::new(0, 0, 0));
+        let is_current = true;
+        let sample_bytes = usize::MAX;
+        let builder = BlockBuilder::new(StoreFormat::new(is_current), Arc::default(), sample_bytes);
+        let (threshold_min_ns, replay_ns, record_count) = (0, 0, 0);
+        let staleness = Arc::new(IndexStaleness::new(
+            threshold_min_ns,
+            replay_ns,
+            record_count,
+        ));
         let writer = EngineWriter::new(
             queue.clone(),
             engine.clone(),
@@ -461,7 +474,8 @@ mod tests {
                 .is_some()
         );
 
-        queue.close(false);
+        let discard = false;
+        queue.close(discard);
         thread.join().expect("ends");
     }
 

@@ -93,6 +93,7 @@ pub fn title(value: &[u8]) -> Option<String> {
         }
     };
 
+    // `plain` escapes control characters.
     Some(plain(truncate_chars(&title, TITLE_CHARS_MAX)))
 }
 

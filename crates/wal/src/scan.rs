@@ -15,6 +15,7 @@ const WINDOW_BYTES: u32 = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct ScannedRecord<'a> {
     pub(crate) kind: RecordKind,
+    /// The offset up to which the segment was durable when this record was written.
     pub(crate) durable: u32,
     pub(crate) sequence: u64,
     pub(crate) payload: &'a [u8],
@@ -44,7 +45,7 @@ pub(crate) struct TrailingData {
     pub(crate) proof_offset: Option<u32>,
     /// Whether there is any whole record.
     pub(crate) has_records: bool,
-    /// Whether there are only zeros up to [`zeros_end`].
+    /// Whether there are only zeros up to [`zeros_end`], as the writer leaves after its records.
     pub(crate) begins_with_zeros: bool,
     /// End of the last byte that is not zero, or the start of the search if there is none.
     pub(crate) nonzero_end: u32,

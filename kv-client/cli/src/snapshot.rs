@@ -102,6 +102,7 @@ pub(super) async fn open_plain_backup(
 /// Tells the user if a backup is incomplete, or may be behind its cluster.
 fn print_origin_warning(origin: &BackupOrigin) {
     if let Some(warning) = origin.warning() {
+        // `Plain` escapes control characters.
         errln!("warning: {}", Plain(warning));
     }
 }

@@ -177,7 +177,8 @@ impl RepairPeers {
         let pending = FuturesUnordered::new();
         for (id, member) in self.members.clone() {
             pending.push(async move {
-                let offer = match self.call(&member, Vec::new(), false).await {
+                let with_values = false;
+                let offer = match self.call(&member, Vec::new(), with_values).await {
                     Ok(response) => match response.intact_applied_index {
                         Some(index) => RepairOffer::Both(index),
                         None => RepairOffer::Records,

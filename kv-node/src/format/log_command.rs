@@ -1,4 +1,9 @@
 //! The frames of the commands in the log. Reading them does not copy the values of puts.
+//!
+//! A frame is a body with a version and a checksum, which `frame::seal` adds. `Command::by` wraps a
+//! command with its caller in `Command::As`, `sent` also adds its origin (time and client address),
+//! and `bare` removes both. `Copy` is a standby's replicated change; `Amend` changes the cluster's
+//! configuration.
 
 use bytes::Bytes;
 use kv_core::{

@@ -1,4 +1,6 @@
 //! openraft's requests to peers, and their responses.
+//!
+//! A `WireForm` is one version of a type's encoding. `versions!` lists them by version number.
 
 use bytes::Bytes;
 use openraft::raft::{

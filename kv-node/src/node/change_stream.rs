@@ -1,5 +1,8 @@
 //! Code shared by the archiver and standby replication: their options, the change stream, and
 //! support for tasks that run only on the leader.
+//!
+//! The archive (a continuous backup) and a standby cluster are together called copies. A seeding
+//! standby is still copying a full backup.
 
 use std::{panic::AssertUnwindSafe, sync::atomic::AtomicBool, time::Duration};
 
@@ -204,6 +207,7 @@ impl LastFailure {
         operation: &str,
         task: impl Fn() -> F,
     ) {
+        // Outside `contained`, a panic ends the process.
         while contained(AssertUnwindSafe(Box::pin(task())).catch_unwind())
             .await
             .is_err()

@@ -1,4 +1,5 @@
-//! The audit log: a line of JSON for each request that matters. `api::accounting` decides which do.
+//! The audit log: a line of JSON for each request that matters. `api::request::accounting`
+//! decides which do.
 //!
 //! The audit log is not replicated. A separate thread writes it (`kv_process::line_log`), so a slow
 //! disk drops lines instead of delaying requests.

@@ -1,5 +1,7 @@
 //! Lets feeds share the events that they read from the store, so that many watches that stall in
 //! the same part of the history hold it only once.
+//!
+//! A feed delivers the events of the watches on one client stream.
 
 use std::{
     collections::BTreeMap,

@@ -7,6 +7,8 @@ use tonic::{Code, Status};
 use crate::api_server::harness::TestServer;
 use crate::common::{TEST_TIMEOUT, wait_until};
 
+const UNKNOWN_ID: u64 = 77;
+
 fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
@@ -16,10 +18,17 @@ fn failed_precondition(text: &str) -> (Code, String) {
     (Code::FailedPrecondition, text.to_owned())
 }
 
-fn add_request(url: &str, is_learner: bool) -> pb::MemberAddRequest {
+fn add_voter_request(url: &str) -> pb::MemberAddRequest {
     pb::MemberAddRequest {
         peer_ur_ls: vec![url.to_owned()],
-        is_learner,
+        is_learner: false,
+    }
+}
+
+fn add_learner_request(url: &str) -> pb::MemberAddRequest {
+    pb::MemberAddRequest {
+        is_learner: true,
+        ..add_voter_request(url)
     }
 }
 
@@ -39,14 +48,14 @@ async fn membership_changes_and_their_errors_match_etcd() {
     );
 
     assert_eq!(
-        grpc_error(cluster.member_add(add_request("bla", false)).await),
+        grpc_error(cluster.member_add(add_voter_request("bla")).await),
         invalid_urls
     );
     let urls_exist = failed_precondition("etcdserver: Peer URLs already exists");
     assert_eq!(
         grpc_error(
             cluster
-                .member_add(add_request(&local_member.peer_urls[0], false))
+                .member_add(add_voter_request(&local_member.peer_urls[0]))
                 .await
         ),
         urls_exist
@@ -58,13 +67,13 @@ async fn membership_changes_and_their_errors_match_etcd() {
         not_enough_members
     );
     assert_eq!(
-        grpc_error(cluster.member_remove(remove(77)).await),
+        grpc_error(cluster.member_remove(remove(UNKNOWN_ID)).await),
         not_found
     );
 
     let promote = |id| pb::MemberPromoteRequest { id };
     assert_eq!(
-        grpc_error(cluster.member_promote(promote(77)).await),
+        grpc_error(cluster.member_promote(promote(UNKNOWN_ID)).await),
         not_found
     );
     assert_eq!(
@@ -73,7 +82,7 @@ async fn membership_changes_and_their_errors_match_etcd() {
     );
 
     let learner = cluster
-        .member_add(add_request("http://127.0.0.1:1", true))
+        .member_add(add_learner_request("http://127.0.0.1:1"))
         .await
         .unwrap()
         .into_inner();
@@ -93,7 +102,7 @@ async fn membership_changes_and_their_errors_match_etcd() {
     assert_eq!(
         grpc_error(
             cluster
-                .member_add(add_request("http://127.0.0.1:2", true))
+                .member_add(add_learner_request("http://127.0.0.1:2"))
                 .await
         ),
         failed_precondition("etcdserver: too many learner members in cluster")
@@ -106,7 +115,7 @@ async fn membership_changes_and_their_errors_match_etcd() {
     assert_eq!(
         grpc_error(
             cluster
-                .member_update(update(77, "http://127.0.0.1:3"))
+                .member_update(update(UNKNOWN_ID, "http://127.0.0.1:3"))
                 .await
         ),
         not_found
@@ -145,7 +154,7 @@ async fn membership_changes_and_their_errors_match_etcd() {
 
     // While a new voter has not started, no other can be added, but the cluster keeps working.
     let voter = cluster
-        .member_add(add_request("http://127.0.0.1:4", false))
+        .member_add(add_voter_request("http://127.0.0.1:4"))
         .await
         .unwrap()
         .into_inner();
@@ -153,7 +162,7 @@ async fn membership_changes_and_their_errors_match_etcd() {
     assert_eq!(
         grpc_error(
             cluster
-                .member_add(add_request("http://127.0.0.1:5", false))
+                .member_add(add_voter_request("http://127.0.0.1:5"))
                 .await
         ),
         not_enough_members
@@ -190,7 +199,7 @@ async fn member_add_fails_without_quorum() {
     let error = grpc_error(
         server
             .cluster()
-            .member_add(add_request("http://127.0.0.1:1", true))
+            .member_add(add_learner_request("http://127.0.0.1:1"))
             .await,
     );
     assert_eq!(
@@ -212,7 +221,7 @@ async fn maintenance_requests_match_etcd() {
         .await
         .unwrap();
     assert_eq!(
-        grpc_error(maintenance.move_leader(transfer_to(77)).await),
+        grpc_error(maintenance.move_leader(transfer_to(UNKNOWN_ID)).await),
         failed_precondition("etcdserver: bad leader transferee")
     );
 

@@ -13,7 +13,7 @@ use kv_proto::{
 use super::*;
 use crate::common::{POLL_INTERVAL, wait_until_ready};
 
-/// How the timeline mentions a backup.
+/// How the timeline, a node's list of recent cluster events, mentions a backup.
 const BACKUP_EVENT: &str = "A backup of revision";
 
 /// Fetches a backup like a client. Only the last piece may say that no bytes remain.

@@ -1,3 +1,6 @@
+//! Tests of the page cache. A slot is one request's handle for reading, storing or invalidating a
+//! page.
+
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -30,7 +33,8 @@ impl TestRequest {
             request = request.header(*name, *value);
         }
 
-        let visitor = ClientInfo::new([192, 0, 2, 1].into(), false);
+        let is_secure = false;
+        let visitor = ClientInfo::new([192, 0, 2, 1].into(), is_secure);
         let (parts, ()) = request.body(()).unwrap().into_parts();
         TestRequest { parts, visitor }
     }
@@ -47,7 +51,8 @@ impl TestRequest {
             request,
             visitor,
         };
-        cache.slot(lookup, false).unwrap()
+        let has_body = false;
+        cache.slot(lookup, has_body).unwrap()
     }
 
     fn is_hit(&self, cache: &Cache) -> bool {

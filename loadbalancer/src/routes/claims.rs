@@ -66,6 +66,7 @@ impl PathClaims {
 
     /// Decides whose reservation of a path applies. Returns whether that has changed.
     pub(super) fn update_reservation(&mut self, path: &Path, current_owner: Option<&str>) -> bool {
+        // A reservation is an announcement without an address (`seed`).
         // The reservation comes first, because its key is the shortest.
         let reservations = self
             .claimants(path)
@@ -174,14 +175,15 @@ pub(crate) fn rejected_claims(announced: &Announcements) -> Vec<(Bytes, String)>
         });
     }
 
+    let current_owner = None;
     let paths: Vec<Path> = claims.by_path.keys().cloned().collect();
     for path in &paths {
-        claims.update_reservation(path, None);
+        claims.update_reservation(path, current_owner);
     }
 
     let mut rejected = Vec::new();
     for path in &paths {
-        for (_, announcements, reason) in claims.rejections(path, None) {
+        for (_, announcements, reason) in claims.rejections(path, current_owner) {
             rejected.extend(
                 announcements
                     .keys()

@@ -1,4 +1,6 @@
 //! WebSockets, byte by byte.
+//!
+//! In messages, `|` stands for CRLF. `read_until("")` reads until the connection closes.
 
 use std::sync::Arc;
 

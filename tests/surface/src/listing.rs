@@ -1,5 +1,7 @@
 //! The listings in `releases/` and `unreleased/`: reading them, writing them, and comparing them
 //! with what exists now.
+//!
+//! A listing names what users can rely on, such as flags, metrics or public items.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -70,7 +70,8 @@ async fn pages_show_what_a_restricted_user_may_read() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let with_tour = false;
+    let console = ConsoleFixture::open(with_tour).await;
     let browser = &console.browser;
     browser.go("about:blank").await;
     enable_auth(&console.client(), &["root"], &["bob"]).await;

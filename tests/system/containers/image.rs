@@ -1,4 +1,7 @@
 //! The scripts that build the image. These tests start no containers.
+//!
+//! The skeleton is the workspace with empty source files, from which Docker caches the
+//! dependencies.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;

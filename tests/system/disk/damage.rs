@@ -1,5 +1,8 @@
 //! Corrupts files. A cluster of three repairs itself. A single node serves the intact records, or
 //! refuses to run and needs `salvage`. No node may return wrong data.
+//!
+//! A sweep runs every case on one cluster, whose `ledger` has the expected contents. An image is a
+//! saved data directory. `salvage` makes a backup from what is still readable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -100,6 +103,7 @@ pub(super) async fn list_cases(
             .filter(|(kind, _)| kind.starts_with("store"))
         {
             // Whatever the first member loses, the other two have a good copy between them.
+            // `Value(n)` flips a bit in the large value with the number n.
             let number = seeded_random((kind, format!("{corruption:?}"))) % 6;
             cases.push(CorruptionCase::new(
                 node_state,
@@ -132,6 +136,7 @@ fn applicable_corruptions(
     }
 
     if !is_directory && !is_marker {
+        // Positions are in thousandths of the bytes in use.
         corruptions.extend([
             Corruption::Truncated(500),
             Corruption::Truncated(999),

@@ -1,5 +1,7 @@
 //! A real etcd works with the backups of a node: it restores, compacts, writes and defragments
 //! them.
+//!
+//! `oracle` locates the installed etcd binaries. Leaves and branches are pages of bbolt's B+tree.
 
 #[path = "../../../crates/backup/src/bolt/invariants.rs"]
 mod invariants;

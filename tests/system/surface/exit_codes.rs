@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use http::Response;
 use quorate_harness::DEADLINE;
-use quorate_surface::{Entries, Kind, check};
+use quorate_surface::{Entries, Kind};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::program::{self, Invocation};
@@ -258,5 +258,6 @@ async fn exit_codes_match_the_listing() {
         .await,
     );
 
-    check(Kind::ExitCodes, &entries).unwrap();
+    // Compares the entries with the listings in tests/surface.
+    quorate_surface::check(Kind::ExitCodes, &entries).unwrap();
 }

@@ -2,7 +2,7 @@
 //! all.
 
 use quorate_harness::eventually;
-use quorate_surface::{Entries, Kind, check};
+use quorate_surface::{Entries, Kind};
 use regex::Regex;
 
 use super::servers::{Node, Server};
@@ -113,5 +113,6 @@ async fn metrics_match_the_listing() {
     entries.extend(wait_for_metrics(&web, &["quorate_web_http_requests_total"]).await);
     entries.extend(wait_for_metrics(&balancer, &BALANCER_METRICS).await);
     entries.extend(wait_for_metrics(&node.server, &DEAD_LEARNER_METRICS).await);
-    check(Kind::Metrics, &entries).unwrap();
+    // Compares the entries with the listings in tests/surface.
+    quorate_surface::check(Kind::Metrics, &entries).unwrap();
 }

@@ -85,48 +85,9 @@ where
 {
     let mut small_buckets = state.small_buckets();
     small_buckets.push((origin::BUCKET, origin.entries()));
-    let small_entries = |name: &'static str| {
-        let bucket = small_buckets
-            .iter()
-            .filter(move |(bucket, _)| *bucket == name);
-        bucket.flat_map(|(_, entries)| entries)
-    };
-    let author_entries = || authors().map(|group| group.map(|group| authors_entry(&group)));
 
     // The first pass measures all entries, which decides the layout of the file.
-    let mut outlines = Vec::new();
-    for name in ETCD_BUCKETS
-        .into_iter()
-        .chain([AUTHORS_BUCKET, origin::BUCKET])
-    {
-        // Our own buckets are left out if they are empty.
-        let mut outline = ETCD_BUCKETS.contains(&name).then(BucketOutline::default);
-        let mut add =
-            |key: &[u8], value_bytes| outline.get_or_insert_default().add(key, value_bytes);
-
-        for (key, value) in small_entries(name) {
-            add(key, value.len());
-        }
-        if name == "key" {
-            for record in records() {
-                let (revision, record) = record?;
-                add(
-                    &record_key(revision, &record),
-                    stored_record(&record).encoded_len(),
-                );
-            }
-        }
-        if name == AUTHORS_BUCKET {
-            for entry in author_entries() {
-                let (key, value) = entry?;
-                add(&key, value.len());
-            }
-        }
-
-        if let Some(outline) = outline {
-            outlines.push((name, outline));
-        }
-    }
+    let outlines = measure_buckets(&small_buckets, &records, &authors)?;
     let names: Vec<&'static str> = outlines.iter().map(|(name, _)| *name).collect();
     let (layout, buckets) = FileLayout::new(outlines);
 
@@ -143,8 +104,10 @@ where
                 records()
                     .map(|result| result.map(|(revision, record)| record_entry(revision, &record))),
             ),
-            AUTHORS_BUCKET => Box::new(author_entries()),
-            _ => Box::new(small_entries(name).cloned().map(Ok)),
+            AUTHORS_BUCKET => {
+                Box::new(authors().map(|group| group.map(|group| authors_entry(&group))))
+            }
+            _ => Box::new(bucket_entries(&small_buckets, name).iter().cloned().map(Ok)),
         };
         for entry in entries {
             let (key, value) = entry?;
@@ -161,6 +124,59 @@ where
 
     sender.finish();
     Ok(())
+}
+
+/// The sizes of the entries in each bucket that the file will contain.
+fn measure_buckets<I, A, E>(
+    small_buckets: &[(&str, Entries)],
+    records: &impl Fn() -> I,
+    authors: &impl Fn() -> A,
+) -> Result<Vec<(&'static str, BucketOutline)>, E>
+where
+    I: Iterator<Item = Result<(Revision, Record), E>>,
+    A: Iterator<Item = Result<Vec<Authorship>, E>>,
+{
+    let mut outlines = Vec::new();
+    for name in ETCD_BUCKETS
+        .into_iter()
+        .chain([AUTHORS_BUCKET, origin::BUCKET])
+    {
+        // Our own buckets are left out if they are empty.
+        let mut outline = ETCD_BUCKETS.contains(&name).then(BucketOutline::default);
+        let mut add =
+            |key: &[u8], value_bytes| outline.get_or_insert_default().add(key, value_bytes);
+
+        for (key, value) in bucket_entries(small_buckets, name) {
+            add(key, value.len());
+        }
+        if name == "key" {
+            for record in records() {
+                let (revision, record) = record?;
+                add(
+                    &record_key(revision, &record),
+                    stored_record(&record).encoded_len(),
+                );
+            }
+        }
+        if name == AUTHORS_BUCKET {
+            for group in authors() {
+                let (key, value) = authors_entry(&group?);
+                add(&key, value.len());
+            }
+        }
+
+        if let Some(outline) = outline {
+            outlines.push((name, outline));
+        }
+    }
+    Ok(outlines)
+}
+
+fn bucket_entries<'a>(buckets: &'a [(&str, Entries)], name: &str) -> &'a [Entry] {
+    match buckets.iter().find(|(bucket, _)| *bucket == name) {
+        Some((_, entries)) => entries.as_slice(),
+        None => &[],
+    }
 }
 
 fn record_entry(revision: Revision, record: &Record) -> Entry {

@@ -4,6 +4,8 @@
 //! undo and the revocation of a lease all have one, whichever API they came through. A write that
 //! the store loses, repeats or corrupts has no foreign author, and neither has a lease that expires
 //! early, so these remain violations.
+//!
+//! A round is a few seconds of the demo's checked workload, on keys of its own.
 
 use std::fmt;
 

@@ -2,7 +2,7 @@
 //!
 //! Each round has keys of its own, so it can be checked without the earlier ones. The next round
 //! begins before the checks of the last one, and there is always load. A round with which the
-//! visitor has interfered is skipped.
+//! demo's user has interfered is skipped.
 
 pub(crate) mod disturbance;
 
@@ -115,7 +115,8 @@ pub(crate) async fn run_rounds(
             seed: rand::random(),
         };
         let recorder = Recorder::with_prefix(PREFIX, WorkloadRole::DemoChecker, pauses.clone());
-        let workload = Workload::start(load, &endpoints.subscribe(), None, &recorder);
+        let balancer_url = None;
+        let workload = Workload::start(load, &endpoints.subscribe(), balancer_url, &recorder);
 
         let prior_operations = proof.borrow().operations;
         for _ in 0..ROUND_DURATION.as_millis() / COUNT_INTERVAL.as_millis() {
@@ -209,6 +210,7 @@ async fn check_round(client: &Client, recorder: Recorder) -> anyhow::Result<Roun
 
     let settings = Settings {
         operations_min: 0,
+        // Other clients write to the cluster too.
         strangers: true,
         ..Settings::default()
     };

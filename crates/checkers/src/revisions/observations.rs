@@ -93,7 +93,8 @@ impl<'a> Observations<'a> {
                 continue;
             };
             let change = changes.iter().find(|change| change.key == key);
-            if !change.is_some_and(|change| change.matches_event(event, key_index, false)) {
+            let requires_prev = false;
+            if !change.is_some_and(|change| change.matches_event(event, key_index, requires_prev)) {
                 let reason = format!("a watch received {event:?}, which does not match the change");
                 return Some(ObservationMismatch { key, reason });
             }

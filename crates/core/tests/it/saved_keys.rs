@@ -1,4 +1,6 @@
 //! Saved keys, together with the later records, restore the same state as all records.
+//!
+//! Saved keys are the key index, encoded in slices. A sweep removes compacted records.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +21,9 @@ fn put(key: &str, value_bytes: usize, lease: i64) -> Put {
         ..Put::default()
     }
 }
+
+/// The last revision of both the example and the test with large keys.
+const LAST_REVISION: i64 = 5;
 
 fn example_state() -> (State, MemoryStore) {
     let mut state = State::new();
@@ -60,10 +65,12 @@ const EXAMPLE_SLICE: &[u8] = &[
 #[test]
 fn the_bytes_on_disk_never_change() {
     let (state, disk) = example_state();
-    let saved = state.save_keys(None, 5, 3);
+    let cursor = None;
+    let max_keys = 3;
+    let saved = state.save_keys(cursor, LAST_REVISION, max_keys);
     assert_eq!((&saved.bytes[..], saved.next), (EXAMPLE_SLICE, None));
     assert_eq!(
-        disk.restore_from(&state, &[EXAMPLE_SLICE.to_vec()], 5),
+        disk.restore_from(&state, &[EXAMPLE_SLICE.to_vec()], LAST_REVISION),
         state
     );
 }
@@ -111,9 +118,9 @@ fn large_keys_end_a_slice_early() {
         );
     }
 
-    let slices = save_all_keys(&mut state, 5, usize::MAX, |_| {});
+    let slices = save_all_keys(&mut state, LAST_REVISION, usize::MAX, |_| {});
     assert_eq!(slices.len(), 2);
-    assert_eq!(disk.restore_from(&state, &slices, 5), state);
+    assert_eq!(disk.restore_from(&state, &slices, LAST_REVISION), state);
 }
 
 proptest! {
@@ -161,7 +168,8 @@ proptest! {
 
         let (example, mut disk) = example_state();
         example.metadata().for_each(|entry| restorer.push_metadata(entry).unwrap());
-        if let Ok(mut state) = restorer.finish(1000, 3) {
+        let (revision, compacted) = (1000, 3);
+        if let Ok(mut state) = restorer.finish(revision, compacted) {
             disk.apply(&mut state, &Command::LeaseRevoke(LeaseRevoke { id: 0x0102 }));
             state.sweep(None, usize::MAX);
             let all = Range { range_end: "\0".into(), ..Range::default() };

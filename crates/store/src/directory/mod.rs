@@ -195,7 +195,10 @@ impl StoreDir {
     /// What may be written here.
     pub(crate) fn format(&self) -> StoreFormat {
         match self {
-            StoreDir::Memory => StoreFormat::new(true),
+            StoreDir::Memory => {
+                let is_current = true;
+                StoreFormat::new(is_current)
+            }
             StoreDir::Simulated(dir) => dir.format(),
             StoreDir::Disk(disk) => disk.format.clone(),
         }
@@ -270,9 +273,10 @@ impl StoreDir {
         };
 
         let verified = verify(&*engine)?;
+        let is_abandoned = false;
         Ok((
             engine,
-            Generation::in_memory(self.current().generation, false),
+            Generation::in_memory(self.current().generation, is_abandoned),
             verified,
         ))
     }
@@ -282,16 +286,20 @@ impl StoreDir {
     pub(crate) fn create_next_generation(
         &self,
     ) -> Result<(Arc<dyn Engine>, Generation), EngineError> {
+        let is_abandoned = true;
         let disk = match self {
             StoreDir::Memory => {
                 return Ok((
                     Arc::new(MemEngine::default()),
-                    Generation::in_memory(0, true),
+                    Generation::in_memory(0, is_abandoned),
                 ));
             }
             StoreDir::Simulated(dir) => {
                 let number = dir.next_generation();
-                return Ok((dir.engine(number), Generation::in_memory(number, true)));
+                return Ok((
+                    dir.engine(number),
+                    Generation::in_memory(number, is_abandoned),
+                ));
             }
             StoreDir::Disk(disk) => disk,
         };
@@ -307,7 +315,7 @@ impl StoreDir {
         let generation = Generation {
             number,
             dir: Some(dir.clone()),
-            is_abandoned: true.into(),
+            is_abandoned: is_abandoned.into(),
         };
         record_if_failed(&dir, "create", fs::create_dir(&dir))?;
         let (engine, ()) = disk.open_engine(number, &|_| Ok(()))?;

@@ -4,6 +4,9 @@
 //! counts. The new block gets exactly those records, so neither that tally nor the saved index
 //! changes. Compacted records that are not swept yet are needed too. If all peers have swept them,
 //! the repair waits for the local sweep, which knows whether an open snapshot still needs them.
+//!
+//! A sweep removes compacted records. `leftover` marks those that it could not take out of a
+//! damaged block.
 
 use std::{collections::BTreeMap, ops::Bound};
 

@@ -5,6 +5,9 @@
 //! entries. It can still serve records to peers, load its state with the help of their records, or
 //! install a snapshot, which replaces the old data only once it is durable. The caller must not run
 //! these operations concurrently.
+//!
+//! A store is *distrusted* if an earlier run found damage. Its live generation is the subdirectory
+//! with the current data.
 
 use std::{
     cell::RefCell,
@@ -143,7 +146,8 @@ pub(super) fn inspect_engine<T>(
         .inner
         .dir
         .open_live::<std::convert::Infallible>(&|engine| {
-            if load::load_meta(engine, 0)
+            let durable_index = 0;
+            if load::load_meta(engine, durable_index)
                 .is_ok_and(|meta| meta.cluster_id == store.inner.options.cluster_id)
             {
                 result.replace(Some(read(engine)));

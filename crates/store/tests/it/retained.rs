@@ -1,4 +1,6 @@
 //! Tests that compacted revisions are readable for the archive only while they are complete.
+//!
+//! A sweep removes compacted revisions. A checkpoint records which of them are still complete.
 
 use std::path::Path;
 
@@ -16,6 +18,7 @@ const LAST_REVISION: i64 = 1_200;
 
 fn open(dir: &Path) -> Store {
     let options = Options {
+        // No background thread writes.
         drive: Drive::Caller,
         ..options()
     };
@@ -31,6 +34,7 @@ fn compacted_store(dir: &Path) -> Store {
         ..Put::default()
     });
     let puts = (2..=LAST_REVISION).map(|revision| {
+        // `sent` attaches the caller, the time and the client address.
         put.clone()
             .sent(Caller::Anonymous, revision.cast_unsigned(), String::new())
     });

@@ -1,5 +1,8 @@
 //! Salvages real stores with damaged value files, applies further commands, and compares the result
 //! with a store without damage.
+//!
+//! Salvaging recovers what is still readable, from a candidate: a copy of the store's index. A
+//! doubtful key may have a wrong value.
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +22,10 @@ use kv_store::{
 use proptest::prelude::*;
 
 type Records = Vec<(Revision, Record)>;
+
+const INDEX_COPIES_MAX: usize = 1;
+/// No log entries are missing after the last one that is applied.
+const IS_END_CERTAIN: bool = true;
 
 /// An incompressible value that fills a block.
 fn value(number: u8) -> Bytes {
@@ -71,6 +78,7 @@ fn apply(store: &Store, commands: &[Command]) -> Records {
             .apply(&[(index, Some(command.clone()))], Bytes::new())
             .expect("applies");
         records.extend_from_slice(&applied.records);
+        // The store has no writer thread here; `drive` writes one batch.
         while store.drive().expect("writes") {}
     }
     records
@@ -107,7 +115,9 @@ impl Workload {
         fs::write(file, bytes).expect("writes");
 
         let mut search = CandidateSearch::default();
-        search.search(&dir, 1, scratch.path()).expect("searches");
+        search
+            .search(&dir, INDEX_COPIES_MAX, scratch.path())
+            .expect("searches");
         let mut salvage =
             Salvage::read(Some(&search.candidates[0]), scratch.path(), &mut |_, _| {})
                 .expect("reads");
@@ -117,7 +127,7 @@ impl Workload {
                 .expect("applies");
         }
 
-        let losses = salvage.losses(true);
+        let losses = salvage.losses(IS_END_CERTAIN);
         let records = salvage.records(losses.compacted).collect::<Result<_, _>>();
         (losses, records.expect("reads again"))
     }
@@ -249,10 +259,10 @@ fn flipped_bit_in_the_only_index_loses_no_data() {
         let scratch = tempfile::tempdir().expect("a directory");
         let mut search = CandidateSearch::default();
         search
-            .search(dir.path(), 1, scratch.path())
+            .search(dir.path(), INDEX_COPIES_MAX, scratch.path())
             .expect("searches");
         let salvage = Salvage::read(search.candidates.first(), scratch.path(), &mut |_, _| {});
-        let losses = salvage.expect("reads").losses(true);
+        let losses = salvage.expect("reads").losses(IS_END_CERTAIN);
 
         assert!(
             losses.is_lossless() && losses.key_count == 3,

@@ -96,6 +96,8 @@ impl GatePolicy for StartupGatePolicy {
     }
 }
 
+/// `Answer` is for calls that need not wait, `Pass` for those that the client retries after an
+/// error, and `SendAwayAfter` makes the client try another member.
 fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateAction {
     let requirement = Requirement::for_request(path, headers);
     let policy = HoldPolicy::new(method_at(path), headers);
@@ -207,7 +209,8 @@ impl StartupAdmission {
         }
     }
 
-    /// Returns `None` if the node is outvoted, because only an operator can then make it serve.
+    /// Returns `None` if the node is outvoted: the cluster has continued with another history, and
+    /// only an operator can make the node serve.
     async fn wait_until_answerable(&self, requirement: Requirement) -> Option<&ClientPort> {
         let (node, port) = self.startup.running.wait().await;
         while !self.opened.is_cancelled() && !requirement.is_met_by(node) {

@@ -64,18 +64,18 @@ impl<'a> AuditContext<'a> {
         };
 
         let (address, proxy) = self.source.client_and_proxy();
-        let row = error.map(ApiError::row);
+        let error_info = error.map(ApiError::row);
         let mut line = AuditRecord {
             user: self.user,
             address,
             through: proxy,
             action,
-            outcome: match row.as_ref().map(|row| row.executed) {
+            outcome: match error_info.as_ref().map(|info| info.executed) {
                 None => "ok",
                 Some(Executed::No) => "refused",
                 Some(Executed::Unknown) => "unknown",
             },
-            error: row.map(|row| row.name),
+            error: error_info.map(|info| info.name),
             ..AuditRecord::default()
         };
 
@@ -97,7 +97,8 @@ impl<'a> AuditContext<'a> {
             KeyRange::Nothing => (&[][..], &[][..]),
         };
 
-        self.count_request(Some(key).filter(|key| !key.is_empty()), false);
+        let is_write = false;
+        self.count_request(Some(key).filter(|key| !key.is_empty()), is_write);
         if self.should_log_read(error) {
             self.log(action, error, |line| {
                 line.keys = (!key.is_empty()).then(|| AuditKeys::new(key, range_end))
@@ -107,7 +108,8 @@ impl<'a> AuditContext<'a> {
 
     /// Like [`AuditContext::record_read`], for a read-only transaction.
     pub(in crate::api) fn record_read_txn(&self, txn: &Txn, error: Option<&ApiError>) {
-        self.count_request(first_key(txn), false);
+        let is_write = false;
+        self.count_request(first_key(txn), is_write);
         if self.should_log_read(error) {
             self.log("txn", error, |line| list_operations(txn, None, line));
         }
@@ -120,7 +122,8 @@ impl<'a> AuditContext<'a> {
         detail: &str,
         keys: impl Iterator<Item = &'k [u8]>,
     ) {
-        self.count_request(None, false);
+        let is_write = false;
+        self.count_request(None, is_write);
         if self.should_log_read(None) {
             self.log(action, None, |line| {
                 line.detail = Some(detail.to_owned());
@@ -145,13 +148,15 @@ impl<'a> AuditContext<'a> {
         purpose: Option<TxnPurpose<'a>>,
         command: &'a Command,
     ) -> PendingWrite<'a> {
+        // `Command::As` wraps a command with its caller, and `bare` unwraps it.
         let key = match command.bare() {
             Command::Put(put) => Some(&put.key[..]),
             Command::DeleteRange(delete) => Some(&delete.key[..]),
             Command::Txn(txn) => first_key(txn),
             _ => None,
         };
-        self.count_request(key, true);
+        let is_write = true;
+        self.count_request(key, is_write);
 
         PendingWrite(self.node.audit().map(|_| UnloggedWrite {
             context: self,

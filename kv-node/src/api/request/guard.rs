@@ -31,6 +31,7 @@ pub(in crate::api) async fn authorize_call(
     next: Next,
 ) -> Response {
     let method = Method::of_path(request.uri().path());
+    // Tells the method how long the call may wait for a leader.
     let policy = HoldPolicy::new(method, request.headers());
     request.extensions_mut().get_or_insert(policy);
 

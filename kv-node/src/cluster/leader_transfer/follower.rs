@@ -1,6 +1,8 @@
 //! The follower's side of leader transfer. When its calls to the leader are overdue, a follower
 //! probes its own links to decide whether to help elect another leader, and whether to reject
 //! clients.
+//!
+//! The `limits` are numbers of ticks, the interval at which health is measured.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
@@ -59,7 +61,9 @@ impl LeaderTransfer {
             if is_distrusted {
                 tracing::debug!("this member does not reach its leader");
                 // The leader counts as lost until after the next probe.
-                leader_contact.distrust(leader, 3 * request.limit, request.limit / 2);
+                let duration = 3 * request.limit;
+                let silence_threshold = request.limit / 2;
+                leader_contact.distrust(leader, duration, silence_threshold);
             } else if !is_unreachable {
                 sleep(deadlines.effective_election_timeout()).await;
             }

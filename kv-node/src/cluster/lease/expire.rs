@@ -3,6 +3,8 @@
 //! A new leader does not know the renewals that the previous one kept in memory, and while there is
 //! no leader with a quorum, no client can renew its lease. So a new leader, or one that regained
 //! its quorum, first restarts all leases with their full TTL, as in etcd.
+//!
+//! The ledger is the leader's in-memory record of renewals and pending expiries in its term.
 
 use std::time::Duration;
 
@@ -174,9 +176,10 @@ impl LeaseExpirer {
     }
 
     async fn propose(&self, term: u64, command: Command) -> Option<()> {
+        let client_address = String::new();
         let command = self
             .proposer
-            .with_origin(command, Caller::Node, String::new());
+            .with_origin(command, Caller::Node, client_address);
         let deadline = Instant::now() + TIMEOUT;
         let result = self.proposer.propose_in_term(command, term, deadline).await;
         result

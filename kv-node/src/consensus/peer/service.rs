@@ -74,10 +74,12 @@ pub(crate) type GuardedPeerServer = InterceptedService<PeerServer<PeerService>, 
 pub struct PeerService {
     pub(crate) raft: Raft,
     pub(crate) store: Store,
+    /// Delivers events to watches.
     pub(crate) hub: Hub,
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
     pub(crate) leader_contact: LeaderContact,
+    /// The votes and entries that peers have acknowledged, to detect a rolled-back disk.
     pub(crate) promises: Promises,
     pub(crate) peer_logs: PeerLogs,
     pub(crate) space: SpaceMonitor,
@@ -195,7 +197,8 @@ impl PeerService {
         }
 
         let vote = self.raft.server_metrics().borrow_watched().vote;
-        Some(VoteResponse::new(vote, None, false))
+        let is_granted = false;
+        Some(VoteResponse::new(vote, None, is_granted))
     }
 
     /// Answers each heartbeat of a stream.
@@ -401,6 +404,7 @@ impl Peer for PeerService {
 
         self.wait_for_raft().await?;
         let cancel = self.register_append_stream(caller_id(request.metadata().as_ref()));
+        // A notice tells the leader whether clients of this node are waiting for commits.
         let wants_notices = commit_interest::are_notices_requested(&request);
         let leader = LeaderStream::new(self, request.into_inner(), log);
         let space = self.space.clone();
@@ -460,7 +464,9 @@ impl Peer for PeerService {
             None => self.call_raft(self.raft.vote(request)).await?,
         };
 
-        if elections::record_vote_response(&self.leader_contact, candidate_last, &response) {
+        let has_longer_log =
+            elections::record_vote_response(&self.leader_contact, candidate_last, &response);
+        if has_longer_log {
             elections::abandon_leader(&self.raft, &self.leader_contact, candidate.term);
         }
         self.instruments.record_vote(LastVote {
@@ -562,10 +568,11 @@ impl Peer for PeerService {
 
         let header = encode(&view.header_in(encoding));
         let head = futures::stream::once(std::future::ready(header));
+        let resume_from = None;
         let chunks = send::chunk_stream(
             Arc::new(view),
             encoding,
-            None,
+            resume_from,
             self.transfers.rate_limiter(),
         );
         let mut response = Response::new(Box::pin(head.chain(chunks)) as FrameStream);
@@ -607,6 +614,7 @@ impl Peer for PeerService {
         request: Request<ReadIndexRequest>,
     ) -> Result<Response<ReadIndexResponse>, Status> {
         check_follower(&request, self.peer_logs.history())?;
+        // A `TermAck` states that the follower has voted in no later term.
         let index = self
             .read_index
             .confirm_for_follower(TermAck::from_request(&request))

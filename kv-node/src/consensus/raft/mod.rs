@@ -1,5 +1,13 @@
 //! Consensus with openraft: elections, the log, the state machine and snapshots.
 //!
+//! | module | purpose |
+//! | --- | --- |
+//! | `closing` | ends calls into Raft before shutdown |
+//! | `forks`, `term_history` | detect members whose committed logs conflict |
+//! | `guards` | works around a bug in leaders of older releases |
+//! | `promises` | remembers what peers have acknowledged, to detect a rolled-back disk |
+//! | `term_ack` | confirms leadership from a follower's read request, without heartbeats |
+//!
 //! # Reading openraft's metrics
 //!
 //! openraft publishes its metrics between two iterations of its main loop, and an iteration can

@@ -2,6 +2,8 @@
 //!
 //! The file contains a BLAKE3 hash and the encoded table. Without it, clients only have to log in
 //! again, so no error here stops a node.
+//!
+//! A login token is extended when using it postpones its expiry.
 
 use std::{
     io::ErrorKind,

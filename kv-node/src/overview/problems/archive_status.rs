@@ -1,4 +1,7 @@
 //! Findings about the archive and the standby.
+//!
+//! A finding is a problem that `quorate status` reports. A timeline is the part of an archive that
+//! one cluster wrote. Its `rivals` are timelines of other histories that continued beside it.
 
 use kv_proto::{
     cluster::duration,

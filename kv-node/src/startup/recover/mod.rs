@@ -1,5 +1,6 @@
 //! Recovers a cluster that lost its quorum for good: shows the state of the survivors' data
 //! directories, and creates a new cluster from the best one. The nodes must be stopped.
+//!
 //! | file | contents |
 //! | --- | --- |
 //! | `survivor` | reads a data directory |
@@ -89,6 +90,7 @@ const CONFIRMATION: &str = "recover";
 /// When a directory cannot be read, a quorum could come back, or the new directory cannot be
 /// created.
 pub fn run(args: &Args) -> Result<(), RecoverError> {
+    // New files are accessible only to this user.
     private::keep_all();
 
     let mut dirs = Vec::new();
@@ -138,6 +140,7 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
     })?;
     let member = rebuild::rebuild(&dirs[best_index], into, unfinished)?;
 
+    // `Plain` escapes control characters.
     outln!(
         "\nCreated member {name} ({id:x}) of the new cluster {cluster:x} in {dir}, at revision {revision}.\n\
          Start it there with the flags of {name}. Move the data directories of all other nodes aside and let them join it\n\

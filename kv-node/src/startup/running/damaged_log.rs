@@ -4,6 +4,9 @@
 //! its vote or any other entry, because other members count on them. If the damage may hide one of
 //! those, the log is left as it is, and the member has to be replaced like one that was rolled
 //! back.
+//!
+//! Salvaging reads the intact parts of a log. A `RaftPoint` is the store's last applied entry and
+//! membership.
 
 use std::{io, path::Path};
 

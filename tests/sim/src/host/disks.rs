@@ -1,4 +1,6 @@
 //! The disks of a simulated machine, and the work of the threads that write them.
+//!
+//! With `Drive::Caller`, the log and the store start no threads; each `drive` call does one step.
 
 use std::{
     sync::{

@@ -1,4 +1,6 @@
 //! Transient background faults, which occur whatever the operator is doing.
+//!
+//! A site is the set of machines of one simulated cluster.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
 //! A simulated object store with the faults that providers document: errors, throttling, delays,
 //! lost responses, late execution and spurious conflicts.
+//!
+//! A site is one simulated cluster. The `Verdict` collects a run's violations.
 
 use std::{fmt, sync::Arc, time::Duration};
 

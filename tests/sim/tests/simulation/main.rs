@@ -38,6 +38,7 @@ fn the_same_seed_gives_the_same_trace() {
     for seed in [2, 8] {
         let first = run(seed, 20);
         let second = run(seed, 20);
+        // `notes` counts the events of a run, and `trace` is their hash.
         assert!(first.notes > 1000, "{first:?}");
         assert_eq!(
             (first.trace, first.notes),

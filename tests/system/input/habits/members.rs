@@ -6,9 +6,10 @@ use quorate_harness::{Execute, Launcher, client_command};
 async fn a_name_selects_its_member_even_if_it_is_hexadecimal() {
     for prefix in ["node-", "db"] {
         let cluster = Launcher::new(1).named(prefix).start().await;
+        let linearizable = true;
         let member = cluster
             .client()
-            .member_list(true)
+            .member_list(linearizable)
             .await
             .unwrap()
             .members

@@ -2,6 +2,8 @@
 //!
 //! Checking only the final list would miss most errors, because reloading the page repairs it, and
 //! it shows only the newest names.
+//!
+//! A live list is the web app's page of registered names, which the server updates with events.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,9 @@
 //! A member misses more terms than a short log summary holds, catches up, and is killed before its
 //! store is synced. Its store then ends in a term that no header has any more. No disk is replaced,
 //! so any report of a fork is false.
+//!
+//! A log summary lists a log's latest terms. Peers exchange it in headers to detect a fork:
+//! different committed entries at the same index.
 
 use tokio::time::{Instant, sleep};
 
