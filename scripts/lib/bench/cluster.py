@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from launcher.cluster import Cluster
-from launcher.node import Credentials, Node, as_words
+from launcher.node import Credentials, Node, flag_arguments
 from launcher.processes import HOST, Failure, Processes, output_of, temporary_processes
 
 from .load import Row, in_background
@@ -156,7 +156,7 @@ class MeasuredCluster(Cluster):
 
     @staticmethod
     def _flags_of(node: Node) -> list[str]:
-        return as_words(
+        return flag_arguments(
             {"endpoints": node.client_url, **(node.credentials.flags if node.credentials else {})}
         )
 

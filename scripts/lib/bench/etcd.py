@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from launcher import binaries
-from launcher.node import Credentials, Node, as_words
+from launcher.node import Credentials, Node, flag_arguments
 from launcher.processes import HOST, ROOT, Failure, output_of, temporary_folder
 
 from .chart import chart
@@ -114,7 +114,7 @@ def _compare(args: Namespace) -> None:
     quorate = binaries.quorate()
     this = Side("Quorate", [str(quorate), "node", *args.flag], quorate, HOST, args.consoles)
     if args.against or os.environ.get("AGAINST_BINARY"):
-        title, program = binaries.against(args.against)
+        title, program = binaries.baseline_build(args.against)
         other = Side(title, [str(program), "node"], quorate, OTHER_HOST)
     else:
         program = binaries.etcd(version=None)
@@ -173,7 +173,11 @@ def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
         "peer-trusted-ca-file": certs / "peer-ca.pem",
     }
     for side in sides:
-        side.node_command += [*as_words(files), "--client-cert-auth", "--peer-client-cert-auth"]
+        side.node_command += [
+            *flag_arguments(files),
+            "--client-cert-auth",
+            "--peer-client-cert-auth",
+        ]
         side.credentials = Credentials(
             certs / "client-ca.pem", certs / "user-root.pem", certs / "user-root-key.pem"
         )

@@ -5,7 +5,7 @@ from functools import partial
 
 from launcher import binaries
 from launcher.minio import Minio
-from launcher.processes import Failure, say
+from launcher.processes import Failure, log_progress
 
 from .release import Release, Values, variables
 from .trial import Trial
@@ -30,7 +30,7 @@ def archive(trial: Trial) -> None:
     release = trial.install(trial.release(values))
     archived = _wait_until_archived(trial, release)
 
-    say("  deleting the release and its volumes")
+    log_progress("  deleting the release and its volumes")
     namespace.helm("uninstall", release.name, "--wait")
     namespace.kubectl("delete", "pvc", "--all")
     trial.load.stop()
@@ -42,7 +42,7 @@ def archive(trial: Trial) -> None:
     lost = trial.history
     if last < archived:
         raise Failure(f"the archive ends at revision {last}, but the status had said {archived}")
-    say(
+    log_progress(
         f"  the archive ends at revision {last}, "
         f"and the last acknowledged write has {max(lost.acknowledged.values())}"
     )

@@ -6,9 +6,9 @@ from pathlib import Path
 
 from launcher.processes import (
     ROOT,
+    log_progress,
     output_of,
-    printed_by,
-    say,
+    stdout_of,
     temporary_folder,
 )
 
@@ -22,7 +22,7 @@ def export_earlier_release(folder: Path) -> Path:
         'set -o pipefail; . scripts/lib-cluster.sh; git archive "$(revision_of "$1")" Dockerfile '
         'deploy | tar -x -C "$2"'
     )
-    printed_by(["bash", "-c", export, "bash", EARLIER_RELEASE, folder], ROOT)
+    stdout_of(["bash", "-c", export, "bash", EARLIER_RELEASE, folder], ROOT)
     return folder / "deploy/helm/quorate"
 
 
@@ -36,10 +36,10 @@ def build(tag: str, tree: Path, program: Path) -> None:
     if output_of(["docker", "images", "--quiet", f"--filter=label={label}", name]):
         return
 
-    say(f"building the image {name}")
+    log_progress(f"building the image {name}")
     if output_of(["docker", "images", "--quiet", name]):
         output_of(["docker", "rmi", name])
-    base = printed_by([ROOT / "scripts/base-images", "for", program], ROOT)
+    base = stdout_of([ROOT / "scripts/base-images", "for", program], ROOT)
     with temporary_folder("image") as context:
         # That of the earlier release has no argument for its base.
         (context / "Dockerfile").write_text(

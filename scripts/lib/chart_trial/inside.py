@@ -12,7 +12,7 @@ from kube.kubeadm import Kubeadm
 from kube.logs import running
 from kube.store import Store, StoreKind
 from launcher import binaries
-from launcher.processes import ROOT, Processes, say
+from launcher.processes import ROOT, Processes, log_progress
 from launcher.verdict import exit_code
 
 from .namespace import Namespace
@@ -53,13 +53,15 @@ def _run_scenarios(names: list[str]) -> None:
         machine.start()
 
         for name in names:
-            say(f"{name}: {SCENARIOS[name].run.__doc__}")
+            log_progress(f"{name}: {SCENARIOS[name].run.__doc__}")
             Trial(Namespace(name, plane, machine, processes), family).run(SCENARIOS[name].run)
 
 
 def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:
     family = network.family
-    say(f"starting Kubernetes {programs.KUBERNETES_VERSION} with IPv{family.version}, on Quorate")
+    log_progress(
+        f"starting Kubernetes {programs.KUBERNETES_VERSION} with IPv{family.version}, on Quorate"
+    )
     network.create()
     kubeadm = Kubeadm(programs.kubernetes(), processes.folder, processes.reserve_port(), {})
     kubeadm.write_files()

@@ -5,7 +5,7 @@ answer.
 from collections.abc import Callable
 from itertools import count
 
-from launcher.client import encoded
+from launcher.client import to_base64
 from launcher.history import History
 from launcher.load import Workers
 from launcher.processes import Failure
@@ -30,7 +30,7 @@ class Load(Workers):
 
     def add_anonymous_reader(self, gateway: Gateway) -> None:
         def read() -> None:
-            request = {"key": encoded(self._history.prefix), "serializable": True}
+            request = {"key": to_base64(self._history.prefix), "serializable": True}
             if gateway.call("kv/range", request).is_ok:
                 raise Failure(f"{gateway.host} has answered a client without a password")
 

@@ -50,7 +50,7 @@ def _run(names: list[str]) -> int:
     if "upgrade" in names:
         with temporary_folder("release") as tree:
             images.export_earlier_release(tree)
-            images.build("earlier", tree, binaries.against(images.EARLIER_RELEASE)[1])
+            images.build("earlier", tree, binaries.baseline_build(images.EARLIER_RELEASE)[1])
 
     for family in dict.fromkeys(SCENARIOS[name].family for name in names):
         inside.run(python, [name for name in names if SCENARIOS[name].family == family], found)

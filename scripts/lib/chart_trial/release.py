@@ -9,7 +9,7 @@ from typing import Any
 
 from kube.manifests import CHART
 from launcher.client import Response
-from launcher.processes import say
+from launcher.processes import log_progress
 
 from .gateway import PORT, Gateway
 from .images import REPOSITORY
@@ -96,7 +96,7 @@ class Release:
             line = ", ".join(f"{name} {state}" for name, state in states.items()) or "no pods"
             if line != shown:
                 shown = line
-                say(f"    {line}")
+                log_progress(f"    {line}")
             return states == dict.fromkeys(self.pod_names, "ready")
 
         # Each pod of a rolling update may wait for the cache of DNS.

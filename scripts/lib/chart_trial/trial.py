@@ -8,7 +8,7 @@ from functools import partial
 from kube.logs import KEPT_LOGS
 from launcher import binaries
 from launcher.history import History
-from launcher.processes import Failure, say
+from launcher.processes import Failure, log_progress
 
 from .load import Load
 from .namespace import Namespace
@@ -47,7 +47,7 @@ class Trial:
 
         self.processes.checks.remove(self._check)
         self.load.stop()
-        say(verdict)
+        log_progress(verdict)
         (self._results / "verdict.txt").write_text("\n".join([verdict, *self._steps, ""]))
         (self._results / "events.txt").write_text(self.namespace.kubectl("get", "events"))
         self.namespace.delete()
@@ -68,7 +68,7 @@ class Trial:
     @contextmanager
     def step(self, what: str) -> Iterator[None]:
         """Ends once writes succeed again, and prints what the clients have noticed."""
-        say(f"  {what}")
+        log_progress(f"  {what}")
         began = self.history.now()
         yield
 
@@ -82,7 +82,7 @@ class Trial:
             f"longest pause of writes {self.history.longest_pause(fault):.1f} s, "
             f"{errors.total()} calls failed"
         )
-        say(f"    {noticed}")
+        log_progress(f"    {noticed}")
         self._steps += [
             f"{what}: {noticed}",
             *(f"  {number} times {error}" for error, number in errors.most_common()),
@@ -90,7 +90,7 @@ class Trial:
 
     def verify(self, *releases: Release) -> None:
         """Stops the load. The first release is the primary; others are its standbys."""
-        say("  checking")
+        log_progress("  checking")
         self.load.stop()
         self.load.check()
 

@@ -8,8 +8,8 @@ from random import Random
 
 from launcher import arguments, binaries
 from launcher.minio import Minio
-from launcher.processes import Failure, Undecided, say, temporary_processes
-from launcher.verdict import Report, Violation, conclude
+from launcher.processes import Failure, Undecided, log_progress, temporary_processes
+from launcher.verdict import Report, Violation, run_to_verdict
 
 from . import plan
 from .commands import Commands
@@ -24,7 +24,7 @@ def main(description: str) -> int:
     parser.add_argument(
         "--rounds", type=int, default=8, metavar="N", help="number of drills (default: 8)"
     )
-    drills = arguments.some_of(DRILLS, keeps_repeats=True)
+    drills = arguments.list_of(DRILLS, keeps_repeats=True)
     parser.add_argument(
         "--drills",
         type=drills,
@@ -41,7 +41,7 @@ def main(description: str) -> int:
 
     args = arguments.parse_with_seed(parser)
     args.source = args.source or SOURCES[args.seed % len(SOURCES)]
-    return conclude(partial(_run, args))
+    return run_to_verdict(partial(_run, args))
 
 
 def _run(args: argparse.Namespace, report: Report) -> None:
@@ -104,11 +104,13 @@ def _run_drill(pair: Pair, name: str, number: int, seed: int) -> None:
     random = Random(f"{seed}/{number}")
     began = time.monotonic()
     if fault := plan.inject_random_fault(pair, random):
-        say(f"   {fault}")
+        log_progress(f"   {fault}")
 
     pair.wait_for_writes()
     remark = DRILLS[name](pair, random)
     pair.check_replication()
 
     seconds = time.monotonic() - began
-    say(f"{number}. {name} in {seconds:.0f} s: {remark}; {pair.primary.name} is the primary")
+    log_progress(
+        f"{number}. {name} in {seconds:.0f} s: {remark}; {pair.primary.name} is the primary"
+    )

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from launcher import site
-from launcher.client import ALL_KEYS, encoded
-from launcher.node import Node, as_words
+from launcher.client import ALL_KEYS, to_base64
+from launcher.node import Node, flag_arguments
 from launcher.processes import Failure, Process
 
 from .commands import CommandResult, Commands
@@ -25,7 +25,7 @@ StatusSection = dict[str, Any]
 
 def put_request(key: str) -> object:
     """The value is the key, so that it can be checked without a record."""
-    return dict.fromkeys(["key", "value"], encoded(key))
+    return dict.fromkeys(["key", "value"], to_base64(key))
 
 
 class Site(site.Site):
@@ -57,7 +57,9 @@ class Site(site.Site):
                 "initial-advertise-peer-urls": node.peer_url,
                 "initial-cluster": members,
             }
-            outcome = self._commands.run("snapshot", "restore", url, *flags, *as_words(node_flags))
+            outcome = self._commands.run(
+                "snapshot", "restore", url, *flags, *flag_arguments(node_flags)
+            )
             if not outcome.is_ok:
                 break
         return outcome

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from launcher.node import Node
-from launcher.processes import Processes, say
+from launcher.processes import Processes, log_progress
 
 from .control_plane import ControlPlane
 from .load import Churn, Counter
@@ -79,7 +79,7 @@ def _restart_all(target: FaultTarget) -> None:
         target.counter.wait_for_write()
         node.process.start()
         target.store.wait_until_ready()
-        say(f"  {node.name} is back")
+        log_progress(f"  {node.name} is back")
 
 
 @Fault("replace", "leader removed and replaced")
@@ -87,7 +87,7 @@ def _replace_leader(target: FaultTarget) -> None:
     leader = target.store.leader()
     target.store.remove(leader)
     target.counter.wait_for_write()
-    say(f"  {leader.name} is removed")
+    log_progress(f"  {leader.name} is removed")
     target.store.join(leader)
 
 
@@ -118,7 +118,7 @@ def _restore(target: FaultTarget) -> None:
     for node in store.nodes:
         node.process.kill()
         shutil.rmtree(node.data)
-    say("  all nodes are destroyed")
+    log_progress("  all nodes are destroyed")
 
     store.restore(url)
     target.counter.resume(target.plane)
@@ -135,7 +135,7 @@ def _promote(target: FaultTarget) -> None:
 
     target.processes.wait_until("the standby has caught up", follows)
     standby.quorate("standby", "promote")
-    say("  the standby is promoted")
+    log_progress("  the standby is promoted")
     target.store.move_to(standby)
 
 

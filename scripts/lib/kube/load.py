@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from launcher.load import Workers
-from launcher.processes import Failure, Processes, Stuck, say
+from launcher.processes import Failure, Processes, WaitTimeout, log_progress
 
 from .control_plane import ControlPlane
 from .history import Event, History, Outcome, Read, State, Write
@@ -128,7 +128,7 @@ class Counter:
         response = self._writer.call("PUT", COUNTER, self._object | changes)
 
         if response.is_outage or response.status == 409:
-            say(f"  a write failed: {response}")
+            log_progress(f"  a write failed: {response}")
             writes.append(
                 Write(Outcome.UNKNOWN if response.is_outage else Outcome.CONFLICT, time.monotonic())
             )
@@ -212,9 +212,9 @@ class Churn:
             self._processes.wait_until(
                 "all pods are replaced and scheduled", lambda: self.rollouts >= wanted
             )
-        except Stuck as stuck:
-            raise Stuck(
-                f"{stuck}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): "
+        except WaitTimeout as timeout:
+            raise WaitTimeout(
+                f"{timeout}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): "
                 f"{self._seen}"
             ) from None
 
@@ -254,5 +254,5 @@ class Churn:
         marked = {pod["metadata"]["name"] for pod in pods if "deletionTimestamp" in pod["metadata"]}
         for name in marked & self._marked:
             response = self._client.call("DELETE", f"{PODS}/{name}")
-            say(f"  finishing the deletion of the pod {name}: {response.status}")
+            log_progress(f"  finishing the deletion of the pod {name}: {response.status}")
         self._marked = marked

@@ -4,7 +4,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from launcher.processes import ROOT, Processes, say, temporary_folder
+from launcher.processes import ROOT, Processes, log_progress, temporary_folder
 
 KEPT_LOGS = ROOT / "target/kubernetes-logs"
 
@@ -19,7 +19,7 @@ def running(name: str) -> Iterator[Processes]:
         try:
             yield processes
         except Exception:
-            say(f"the logs are in {kept}")
+            log_progress(f"the logs are in {kept}")
             raise
         finally:
             processes.close()

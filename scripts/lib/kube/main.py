@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from launcher import arguments, binaries
-from launcher.processes import ROOT, Failure, say
+from launcher.processes import ROOT, Failure, log_progress
 from launcher.verdict import exit_code
 
 from . import manifests, preflight, programs, shop, trial
@@ -63,10 +63,10 @@ def _parse(description: str) -> argparse.Namespace:
     )
     add(
         "--stores",
-        type=arguments.some_of(STORES),
+        type=arguments.list_of(STORES),
         help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer",
     )
-    add("--faults", type=arguments.some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
+    add("--faults", type=arguments.list_of(FAULTS), help=f"some of {','.join(FAULTS)}")
     add(
         "--rounds",
         type=_number_up_to(100),
@@ -152,7 +152,7 @@ def _variables(cluster: trial.Cluster) -> dict[str, str]:
 
 
 def _run_page(cluster: trial.Cluster, kubernetes: Path) -> None:
-    say(f"running {PAGE}")
+    log_progress(f"running {PAGE}")
     programs_first = {
         "PATH": f"{kubernetes}:{os.environ['PATH']}",
         "QUORATE_BINARY": cluster.store.kind.node_command[0],
@@ -170,5 +170,5 @@ def _keep_running(kind: StoreKind, kubernetes: Path) -> None:
             flush=True,
         )
         print(f'export PATH="{kubernetes}:$PATH"', flush=True)
-        say("running; Ctrl-C stops it, and deletes its data")
+        log_progress("running; Ctrl-C stops it, and deletes its data")
         cluster.processes.sleep(math.inf)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from launcher.processes import ROOT, Failure, Processes, output_of, say
+from launcher.processes import ROOT, Failure, Processes, log_progress, output_of
 
 from . import programs
 from .control_plane import ControlPlane
@@ -97,7 +97,9 @@ def check(plane: ControlPlane, processes: Processes, kubernetes: Path) -> None:
     _create_machines_and_volumes(plane)
     _check_base(base)
     _check_chart(chart)
-    say("base and chart are admitted, spread three and five nodes, and keep them apart in a drain")
+    log_progress(
+        "base and chart are admitted, spread three and five nodes, and keep them apart in a drain"
+    )
 
 
 def _create_machines_and_volumes(plane: ControlPlane) -> None:
@@ -123,7 +125,7 @@ def _create_machines_and_volumes(plane: ControlPlane) -> None:
 
 
 def _check_base(namespace: Namespace) -> None:
-    say("applying the Kustomize base")
+    log_progress("applying the Kustomize base")
     namespace.plane.create_namespace(namespace.name)
     namespace.kubectl(
         "apply",
@@ -165,7 +167,7 @@ def _check_chart(namespace: Namespace) -> None:
         # A deployment without `replicas` begins with one. Only the autoscaler makes it two.
         return parts["balancer"] == parts["webapp"] == 2 and parts["backup"] > 0
 
-    say("installing the Helm chart")
+    log_progress("installing the Helm chart")
     namespace.plane.create_namespace(namespace.name)
     upgrade(3)
     namespace.kubectl("create", "job", "backup", "--from=cronjob/quorate-backup")

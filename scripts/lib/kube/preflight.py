@@ -10,7 +10,7 @@ import struct
 from pathlib import Path
 
 from launcher import binaries, namespaces
-from launcher.processes import Failure, say
+from launcher.processes import Failure, log_progress
 
 from .kubeadm import Kubeadm
 from .logs import running
@@ -52,4 +52,4 @@ def check(programs: Path) -> None:
             line.strip() for line in output.splitlines() if "[WARNING ExternalEtcd" in line
         ]:
             raise Failure("\n".join(["kubeadm refuses Quorate as an external etcd:", *complaints]))
-    say("kubeadm accepts Quorate as an external etcd")
+    log_progress("kubeadm accepts Quorate as an external etcd")

@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from launcher.processes import ROOT, Failure, output_of, say
+from launcher.processes import ROOT, Failure, log_progress, output_of
 
 KUBERNETES_VERSION = "1.34.3"
 HELM_VERSION = "4.2.0"
@@ -38,7 +38,7 @@ def _from_conda(name: str, version: str, packages: list[str], program: str) -> P
         if not shutil.which("micromamba"):
             raise Failure(f"micromamba is missing, which installs {name} from conda-forge")
 
-        say(f"installing {name} {version}")
+        log_progress(f"installing {name} {version}")
         shutil.rmtree(prefix, ignore_errors=True)
         pinned = [f"{package}={version}" for package in packages]
         output_of(

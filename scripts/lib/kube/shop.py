@@ -7,7 +7,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from launcher.processes import ROOT, Processes, say
+from launcher.processes import ROOT, Processes, log_progress
 
 from .control_plane import ControlPlane
 from .manifests import POLL_SECONDS, Namespace
@@ -43,12 +43,12 @@ def check(plane: ControlPlane, processes: Processes, programs: Path) -> None:
         )
         return is_complete and get("job/setup")["status"].get("active") == 1
 
-    say("applying the manifests of the shop")
+    log_progress("applying the manifests of the shop")
     kubectl("apply", "--validate=strict", "--warnings-as-errors", "--kustomize", MANIFESTS)
     processes.wait_until(
         "the autoscaler has scaled the storefront to its minimum", is_scaled, POLL_SECONDS
     )
     processes.wait_until("all pods of the shop exist", has_pods, POLL_SECONDS)
-    say(
+    log_progress(
         "the manifests are valid, all pods are admitted, and the autoscaler controls the storefront"
     )

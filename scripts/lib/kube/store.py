@@ -10,7 +10,7 @@ from typing import Any
 from launcher import membership
 from launcher.client import Client
 from launcher.cluster import Cluster
-from launcher.node import CALL_SECONDS_MAX, Credentials, Flags, Node, as_words
+from launcher.node import CALL_SECONDS_MAX, Credentials, Flags, Node, flag_arguments
 from launcher.processes import HOST, Processes, output_of
 
 from .kubeadm import Kubeadm
@@ -143,7 +143,7 @@ class Store(Cluster):
             "backend-key": pki / "balancer.key",
         }
 
-        self.processes.start("balancer", program, "balancer", *as_words(flags))
+        self.processes.start("balancer", program, "balancer", *flag_arguments(flags))
         stats = Client(stats_port, None, CALL_SECONDS_MAX)
         self.processes.wait_until(
             "the balancer is ready", lambda: stats.call_once("GET", "/readyz").is_ok

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from launcher import membership
-from launcher.processes import Processes, say
+from launcher.processes import Processes, log_progress
 
 from .control_plane import ControlPlane
 from .faults import Fault, FaultTarget
@@ -36,13 +36,13 @@ class Results:
 @contextmanager
 def cluster_on(kind: StoreKind, programs: Path) -> Iterator[Cluster]:
     with running(kind.name) as processes:
-        say(f"{kind.title}: starting three nodes")
+        log_progress(f"{kind.title}: starting three nodes")
         kubeadm = Kubeadm(programs, processes.folder, processes.reserve_port(), kind.kubeadm_etcd)
         kubeadm.write_files()
         store = Store(kind, kubeadm, processes)
         urls = store.serve()
 
-        say(f"starting Kubernetes {KUBERNETES_VERSION}")
+        log_progress(f"starting Kubernetes {KUBERNETES_VERSION}")
         plane = ControlPlane(kubeadm, processes)
         plane.start(urls)
         create_machines(plane)
@@ -50,7 +50,7 @@ def cluster_on(kind: StoreKind, programs: Path) -> Iterator[Cluster]:
 
 
 def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
-    say("waiting for the controllers and the scheduler")
+    log_progress("waiting for the controllers and the scheduler")
     churn = Churn(cluster.plane, cluster.processes, pods)
     churn.wait_for_rollout()
     counter = Counter(cluster.plane, cluster.processes)
@@ -65,7 +65,7 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
             results.pauses[fault.title] = []
             continue
 
-        say(fault.title)
+        log_progress(fault.title)
         began = time.monotonic()
         fault.inject(FaultTarget(cluster.store, counter, cluster.processes, cluster.plane, churn))
         _wait_for_recovery(cluster, counter, churn)
@@ -73,7 +73,7 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
         pause = history.longest_pause(began)
         results.pauses.setdefault(fault.title, []).append(pause)
         earlier_fills, fills = fills, cluster.plane.cache_fills()
-        say(
+        log_progress(
             f"  writes paused for {pause:.2f} s, "
             f"events were up to {history.longest_delay(began):.2f} s late; "
             f"unknown outcomes: {history.count(Outcome.UNKNOWN, began)}, caches refilled: "
@@ -81,7 +81,7 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
         )
 
     counter.finish()
-    say(
+    log_progress(
         f"none of {len(history.events)} updates was lost, repeated or out of order; "
         f"{churn.rollouts} rollouts"
     )

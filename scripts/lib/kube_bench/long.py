@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from bench.usage import disk_mb
-from launcher.processes import Failure, say
+from launcher.processes import Failure, log_progress
 
 from .pods import PREFIX, START_SECONDS_MAX, PodCluster
 from .rows import Figures, measure_restart
@@ -35,7 +35,7 @@ def count_pods(cluster: PodCluster) -> int:
 
 def baseline(cluster: PodCluster, args: Namespace) -> Figures:
     if cluster.pods > args.pods:
-        say("  left out: the data that was kept has more pods")
+        log_progress("  left out: the data that was kept has more pods")
         return
     cluster.fill(args.pods)
     yield from update(cluster, args)
@@ -50,7 +50,7 @@ def fill(cluster: PodCluster, args: Namespace) -> Figures:
         next_report = (cluster.pods // PODS_PER_REPORT + 1) * PODS_PER_REPORT
         phase = cluster.fill(min(args.many_pods, next_report))
         rate = phase["rows"][0]["ops_per_s"]
-        say(
+        log_progress(
             f"  {cluster.pods:,} pods, {rate:,.0f} a second: disk {cluster.disk_mb():,.0f} MB, "
             f"memory {cluster.memory_mb():,.0f} MB"
         )

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from launcher import arguments, binaries
-from launcher.processes import ROOT, Failure, exit_on_signals, say, temporary_folder
+from launcher.processes import ROOT, Failure, exit_on_signals, log_progress, temporary_folder
 
 from . import long, steady
 from .pods import PodCluster, running
@@ -142,7 +142,7 @@ def _command(side: str, client: Path, args: argparse.Namespace, results: Results
     if side == THIS:
         results.titles[side] = "Quorate"
         return [str(client), "node"]
-    results.titles[side], program = binaries.against(args.against)
+    results.titles[side], program = binaries.baseline_build(args.against)
     return [str(program), "node"]
 
 
@@ -165,7 +165,7 @@ def _compare(
                     for name, row in rows.items():
                         _measure(name, row, side, cluster, args, results)
             except FAILURES as failure:
-                say(f"FAILED: {failure}")
+                log_progress(f"FAILED: {failure}")
                 has_succeeded = False
     return has_succeeded
 
@@ -199,7 +199,7 @@ def _measure(
     args: argparse.Namespace,
     results: Results,
 ) -> None:
-    say(f"{name}: {results.titles[side]}")
+    log_progress(f"{name}: {results.titles[side]}")
     for index, (title, value) in enumerate(row(cluster, args)):
         if index == 0:
             results.forget(name, side)

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from launcher.processes import say
+from launcher.processes import log_progress
 from launcher.verdict import table
 
 THIS = "this"
@@ -45,7 +45,9 @@ class Results:
             for other in sides
             if side == THIS != other and sides[other]
         ]
-        say(f"  {title}: {format_number(value)}" + (f" ({', '.join(ratios)})" if ratios else ""))
+        log_progress(
+            f"  {title}: {format_number(value)}" + (f" ({', '.join(ratios)})" if ratios else "")
+        )
 
         self._file.parent.mkdir(parents=True, exist_ok=True)
         self._file.write_text(

@@ -8,7 +8,7 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from launcher.processes import Failure, say
+from launcher.processes import Failure, log_progress
 
 from . import streams
 from .pods import PREFIX, PodCluster
@@ -82,7 +82,7 @@ def put(cluster: PodCluster, args: Namespace) -> Figures:
     yield "written per put, all nodes, kB", usage.written_bytes / 1e3 / puts["ops"]
 
     if not shutil.which("perf"):
-        say("  system calls and context switches are not counted: perf is missing")
+        log_progress("  system calls and context switches are not counted: perf is missing")
         return
 
     # In a run of its own, because counting slows down every call.
@@ -106,7 +106,7 @@ def put(cluster: PodCluster, args: Namespace) -> Figures:
         check=False,
     )
     if done.returncode != 0:
-        say(f"  system calls and context switches are not counted: {done.stderr}")
+        log_progress(f"  system calls and context switches are not counted: {done.stderr}")
         return
 
     counted = {

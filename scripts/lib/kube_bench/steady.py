@@ -15,7 +15,7 @@ from bench.cluster import MeasuredCluster
 from bench.load import Load, in_background
 from bench.usage import disk_mb, proc_field
 from launcher.node import Node
-from launcher.processes import Failure, output_of, say, temporary_processes
+from launcher.processes import Failure, log_progress, output_of, temporary_processes
 
 from . import streams
 from .pods import PREFIX
@@ -61,7 +61,7 @@ class ObservedCluster:
         for node in self.cluster.nodes:
             metrics = node.client().call_once("GET", "/metrics").text
             for code in set(FINDING.findall(metrics)) - self.findings:
-                say(f"  {node.name} reports {code}")
+                log_progress(f"  {node.name} reports {code}")
                 self.findings.add(code)
 
     def figures(self) -> Figures:
@@ -102,12 +102,12 @@ def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: 
                         f"{title}: {format_number(value)}"
                         for title, value in observed.samples[-1].items()
                     )
-                    say(
+                    log_progress(
                         f"{results.titles[side]} after {count * SAMPLE_SECONDS // 60} min: {values}"
                     )
 
         for side, observed in sides.items():
-            say(f"steady: {results.titles[side]}")
+            log_progress(f"steady: {results.titles[side]}")
             for title, value in observed.figures():
                 results.add("steady", title, side, value)
     return True

@@ -43,7 +43,7 @@ def one_of(known: Collection[str]) -> Callable[[str], str]:
     return parse
 
 
-def some_of(known: Collection[str], keeps_repeats: bool = False) -> Callable[[str], list[str]]:
+def list_of(known: Collection[str], keeps_repeats: bool = False) -> Callable[[str], list[str]]:
     """Parses a comma-separated list."""
 
     def parse(text: str) -> list[str]:

@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from .processes import ROOT, Failure, UsageError, output_of, printed_by
+from .processes import ROOT, Failure, UsageError, output_of, stdout_of
 
 
 def quorate() -> Path:
@@ -23,7 +23,7 @@ def minio() -> Path:
     return _program_from_variable("MINIO") or _program_from_script("scripts/s3-server")
 
 
-def against(revision: str | None) -> tuple[str, Path]:
+def baseline_build(revision: str | None) -> tuple[str, Path]:
     """The title and the program of the build to compare with: AGAINST_BINARY, or else that of a
     revision or release.
     """
@@ -54,7 +54,7 @@ def _build_with(*call: str) -> Path:
 
 def _program_from_script(script: str, *arguments: str) -> Path:
     """Runs a script that prints the path of a program, and its own progress and errors."""
-    name = printed_by([ROOT / script, *arguments])
+    name = stdout_of([ROOT / script, *arguments])
     found = shutil.which(name)
     if not found:
         raise Failure(f"{name} is not a program")

@@ -13,11 +13,11 @@ from typing import Any
 from .processes import HOST, Failure
 
 NO_RESPONSE = 0
-BROKEN = (OSError, http.client.HTTPException)
+CONNECTION_ERRORS = (OSError, http.client.HTTPException)
 ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
 
 
-def encoded(text: str) -> str:
+def to_base64(text: str) -> str:
     """A key or value as the gateway expects it."""
     return b64encode(text.encode()).decode()
 
@@ -86,7 +86,7 @@ class Client:
             )
             response = self._connection.getresponse()
             return Response(response.status, response.read().decode(errors="replace"))
-        except BROKEN as error:
+        except CONNECTION_ERRORS as error:
             self._connection.close()
             return Response(NO_RESPONSE, repr(error))
 
@@ -126,7 +126,7 @@ class Client:
                 raise Failure(f"GET {path}: {refusal}")
             while (line := response.readline()).endswith(b"\n"):
                 yield json.loads(line)
-        except BROKEN:
+        except CONNECTION_ERRORS:
             return
         finally:
             self._connection.close()

@@ -8,7 +8,7 @@ import signal
 import time
 from collections.abc import Callable
 
-from .node import Flags, Node, as_words
+from .node import Flags, Node, flag_arguments
 from .processes import POLL_SECONDS, WAIT_SECONDS_MAX, Processes, T, require_free
 
 
@@ -34,7 +34,7 @@ class Cluster:
 
     def arguments(self, flags: Flags) -> list[str]:
         """What follows the command of a node. A subclass can add its defaults."""
-        return as_words(flags)
+        return flag_arguments(flags)
 
     def command_of(self, node: Node, changes: Flags | None = None) -> list[str]:
         return [
@@ -46,7 +46,9 @@ class Cluster:
         """The flags with which Quorate's command line reaches the nodes."""
         endpoints = ",".join(node.client_url for node in self.nodes if node is not without)
         credentials = self.nodes[0].credentials
-        return as_words({"endpoints": endpoints, **(credentials.flags if credentials else {})})
+        return flag_arguments(
+            {"endpoints": endpoints, **(credentials.flags if credentials else {})}
+        )
 
     def start(self, changes: Flags | None = None) -> float:
         """Starts all nodes, and returns the seconds until they are ready."""

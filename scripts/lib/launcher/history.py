@@ -10,7 +10,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Protocol
 
-from .client import Response, encoded
+from .client import Response, to_base64
 from .processes import Failure
 
 OPERATIONS_MIN = 50
@@ -47,12 +47,12 @@ class History:
         """Pads the value to `size` bytes. `read_last` skips the key unless it `is_read_back`."""
         key = self.prefix + name
         value = key.ljust(size, ".")
-        body = {"key": encoded(key), "value": encoded(value)}
+        body = {"key": to_base64(key), "value": to_base64(value)}
         response = self.ask(
             client, endpoint, {"put": {"key": key, "value": value}}, "kv/put", body, lambda _: "put"
         )
 
-        if answer := answer_of(response):
+        if answer := successful_message(response):
             self.acknowledged[key] = revision_of(answer)
             if is_read_back:
                 self._last_key = key
@@ -65,7 +65,7 @@ class History:
             endpoint,
             {"read": {"keys": {"key": key}}},
             "kv/range",
-            {"key": encoded(key)},
+            {"key": to_base64(key)},
             _read_reply,
         )
 
@@ -100,7 +100,7 @@ class History:
 
     @property
     def all_keys(self) -> Json:
-        return {"key": encoded(self.prefix), "range_end": encoded(f"{self.prefix[:-1]}0")}
+        return {"key": to_base64(self.prefix), "range_end": to_base64(f"{self.prefix[:-1]}0")}
 
     def require_writes(self, who: str, found: Json, up_to: int | None = None) -> None:
         """Fails unless a read of all keys has each acknowledged write, with its revision.
@@ -183,7 +183,7 @@ class History:
         response = endpoint.call(method, body)
 
         outcome: Json
-        if answer := answer_of(response):
+        if answer := successful_message(response):
             if "cluster_id" in answer["header"]:
                 self.cluster_ids.add(answer["header"]["cluster_id"])
             outcome = {"ok": {"revision": revision_of(answer), "reply": reply(answer)}}
@@ -205,7 +205,7 @@ class History:
         self.records.append(record | {"request": request, "outcome": outcome})
 
 
-def answer_of(response: Response) -> Json | None:
+def successful_message(response: Response) -> Json | None:
     """The first message, unless it is an error.
 
     A stream has one message in each line, and reports errors with status 200.

@@ -8,7 +8,7 @@ from pathlib import Path
 from .processes import Failure, output_of
 
 # Set to the ID of the process that has entered its namespaces.
-ENTERED = "DRILL_UNSHARED"
+ENTERED_VARIABLE = "DRILL_UNSHARED"
 NETWORK_AND_MOUNTS = ["--net", "--mount"]
 
 
@@ -30,7 +30,7 @@ def enter(flags: list[str], find_programs: Callable[[], Mapping[str, Path]] = di
     `find_programs` runs before the restart, while builds and downloads still have a network. It
     returns environment variables.
     """
-    if os.environ.get(ENTERED) != str(os.getpid()):
+    if os.environ.get(ENTERED_VARIABLE) != str(os.getpid()):
         variables = {name: str(path) for name, path in find_programs().items()}
-        variables[ENTERED] = str(os.getpid())
+        variables[ENTERED_VARIABLE] = str(os.getpid())
         os.execvpe("unshare", [*python(flags), *sys.argv], os.environ | variables)

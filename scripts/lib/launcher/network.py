@@ -1,6 +1,6 @@
 """A network namespace for each member, with this process's namespace as their router.
 
-A link with a flaw is routed through this process, which drops, delays or paces its packets. That
+An impaired link is routed through this process, which drops, delays or paces its packets. That
 needs no module of the kernel but `tun`.
 """
 
@@ -33,7 +33,7 @@ def address(member: int) -> str:
 
 
 @dataclass(frozen=True)
-class Flaw:
+class LinkImpairment:
     """What happens to the packets from one member to another."""
 
     bytes_max: int = 1 << 16
@@ -49,16 +49,18 @@ class Flaw:
 
 
 class Link:
-    def __init__(self, flaw: Flaw) -> None:
-        self._flaw = flaw
+    def __init__(self, impairment: LinkImpairment) -> None:
+        self._impairment = impairment
         self._busy_until = 0.0
 
     def arrival(self, packet: bytes, now: float) -> float | None:
         """None if the packet is dropped."""
-        if self._flaw.drops(packet) or self._busy_until > now + QUEUE_SECONDS_MAX:
+        if self._impairment.drops(packet) or self._busy_until > now + QUEUE_SECONDS_MAX:
             return None
-        self._busy_until = max(now, self._busy_until) + len(packet) / self._flaw.bytes_per_second
-        return self._busy_until + self._flaw.delay_seconds
+        self._busy_until = (
+            max(now, self._busy_until) + len(packet) / self._impairment.bytes_per_second
+        )
+        return self._busy_until + self._impairment.delay_seconds
 
 
 class Network:
@@ -95,9 +97,9 @@ class Network:
         """The start of a command that runs in the namespace of a member."""
         return ["nsenter", f"--net={self._namespaces[member]}"]
 
-    def impair(self, source: int, destination: int, flaw: Flaw) -> None:
+    def impair(self, source: int, destination: int, impairment: LinkImpairment) -> None:
         addresses = socket.inet_aton(address(source)) + socket.inet_aton(address(destination))
-        self._links[addresses] = Link(flaw)
+        self._links[addresses] = Link(impairment)
         self._rules.append(f"iif to{source} to {address(destination)} lookup 100")
         _ip(f"rule add {self._rules[-1]}")
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from .client import Client, Response, encoded, tls_context
+from .client import Client, Response, tls_context, to_base64
 from .processes import HOST, Failure, Process, Processes
 
 CALL_SECONDS_MAX = 10
@@ -18,7 +18,7 @@ CALL_SECONDS_MAX = 10
 Flags = dict[str, object]
 
 
-def as_words(flags: Mapping[str, object]) -> list[str]:
+def flag_arguments(flags: Mapping[str, object]) -> list[str]:
     return [f"--{name}={value}" for name, value in flags.items()]
 
 
@@ -122,7 +122,7 @@ class Node:
     def put(self, key: str, size: int = 10) -> Response:
         """Writes `size` random bytes, which cannot be compressed."""
         return self.call(
-            "kv/put", {"key": encoded(key), "value": b64encode(os.urandom(size)).decode()}
+            "kv/put", {"key": to_base64(key), "value": b64encode(os.urandom(size)).decode()}
         )
 
     def must_put(self, key: str, size: int = 10) -> None:

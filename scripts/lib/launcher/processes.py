@@ -33,7 +33,7 @@ class UsageError(Failure):
     """An argument names something that does not exist."""
 
 
-class Stuck(Failure):
+class WaitTimeout(Failure):
     """A wait has timed out."""
 
 
@@ -41,7 +41,7 @@ class Undecided(Exception):
     """The run cannot prove anything, which is not the fault of a node."""
 
 
-def say(text: str) -> None:
+def log_progress(text: str) -> None:
     """Prints progress, with the time in UTC as in the logs."""
     sys.stderr.write(f"{time.strftime('%H:%M:%S', time.gmtime())}  {text}\n")
 
@@ -56,7 +56,7 @@ def output_of(command: Sequence[str | Path], env: dict[str, str] | None = None) 
     return done.stdout
 
 
-def printed_by(command: Sequence[str | Path], cwd: Path | None = None) -> str:
+def stdout_of(command: Sequence[str | Path], cwd: Path | None = None) -> str:
     """Returns the standard output of a script that must succeed, and that reports its own progress
     and errors.
     """
@@ -141,7 +141,7 @@ class Process:
                 f"{self.name} exited with code {self._child.returncode}:\n{self.last_lines()}"
             )
 
-        say(f"  {self.name} exited, and is started again")
+        log_progress(f"  {self.name} exited, and is started again")
         self.restarts += 1
         self.start()
 
@@ -211,7 +211,7 @@ class Processes:
         deadline = time.monotonic() + seconds_max
         while not is_final(answer := ask()):
             if time.monotonic() > deadline:
-                raise Stuck(
+                raise WaitTimeout(
                     f"timed out after {seconds_max} s waiting until {what}{explain(answer)}"
                 )
             self.sleep(poll_seconds)

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from .client import Response
 from .cluster import Cluster
 from .disk import Disk
-from .network import CLIENT_PORT, PEER_PORT, Flaw, Network, address
+from .network import CLIENT_PORT, PEER_PORT, LinkImpairment, Network, address
 from .node import CALL_SECONDS_MAX, Flags, Node
 from .processes import Failure, Processes, require_free
 
@@ -140,25 +140,27 @@ class Site(Cluster):
         for node in self.nodes:
             self.give_disk(node)
 
-    def impair(self, source: Node, destination: Node, flaw: Flaw) -> None:
+    def impair(self, source: Node, destination: Node, impairment: LinkImpairment) -> None:
         if self._network is None:
             raise Failure("this cluster has no network of its own")
-        self._network.impair(self.nodes.index(source), self.nodes.index(destination), flaw)
+        self._network.impair(self.nodes.index(source), self.nodes.index(destination), impairment)
 
-    def impair_links(self, node: Node, flaw: Flaw, peer: Node | None = None) -> None:
+    def impair_links(
+        self, node: Node, impairment: LinkImpairment, peer: Node | None = None
+    ) -> None:
         """Impairs both directions between a node and one peer, or else all its peers."""
         for other in [peer] if peer else self.nodes:
             if other is not node:
-                self.impair(other, node, flaw)
-                self.impair(node, other, flaw)
+                self.impair(other, node, impairment)
+                self.impair(node, other, impairment)
 
     def cut_links(self, node: Node, peer: Node | None = None) -> None:
-        self.impair_links(node, Flaw(bytes_max=0), peer)
+        self.impair_links(node, LinkImpairment(bytes_max=0), peer)
 
     def close_peer_port(self, node: Node) -> None:
         for other in self.nodes:
             if other is not node:
-                self.impair(other, node, Flaw(drops_calls=True))
+                self.impair(other, node, LinkImpairment(drops_calls=True))
 
     def repair(self) -> None:
         """Thaws all disks, and restores all links."""

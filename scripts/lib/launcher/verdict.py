@@ -50,7 +50,7 @@ class Report:
         return folder
 
 
-def conclude(drill: Callable[[Report], None]) -> Verdict:
+def run_to_verdict(drill: Callable[[Report], None]) -> Verdict:
     """Only a `Violation` fails the drill. Any other exception leaves it undecided."""
     exit_on_signals()
     report = Report()
@@ -87,7 +87,10 @@ def _judge(drill: Callable[[Report], None], report: Report) -> tuple[Verdict, st
 def exit_code(
     run: Callable[[], int | None], error_label: str = "FAILED", error_code: int = Verdict.FAILED
 ) -> int:
-    """Like `conclude`, for a script that prints its own results. `run` may return an exit code."""
+    """Like `run_to_verdict`, for a script that prints its own results.
+
+    `run` may return an exit code.
+    """
     exit_on_signals()
     try:
         return run() or Verdict.PASSED

@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from launcher.processes import ROOT, TERMINATE_SECONDS_MAX, say
+from launcher.processes import ROOT, TERMINATE_SECONDS_MAX, log_progress
 
 from .model import SectionContext, Step, StepResult
 
@@ -30,14 +30,14 @@ def execute(context: SectionContext, step: Step) -> StepResult:
     context.folder.mkdir(parents=True, exist_ok=True)
     log = context.folder / f"{step.name}.log"
     title = f"{context.section}: {step.name}"
-    say(title)
+    log_progress(title)
 
     began = time.monotonic()
     problem = _run(step, log, title)
     result = read_result(step, log, problem, time.monotonic() - began)
 
     for failure in result.failures:
-        say(f"  {failure}")
+        log_progress(f"  {failure}")
     return result
 
 
@@ -90,7 +90,7 @@ def _wait(child: subprocess.Popen[bytes], title: str) -> str | None:
         try:
             code = child.wait(PROGRESS_SECONDS)
         except subprocess.TimeoutExpired:
-            say(f"{title} has been running for {waited // 60} min")
+            log_progress(f"{title} has been running for {waited // 60} min")
         else:
             return f"has exited with {code}" if code else None
     return f"has not finished within {STEP_SECONDS_MAX // 60} min"

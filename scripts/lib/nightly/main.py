@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from launcher.arguments import one_of
-from launcher.processes import ROOT, Failure, exit_on_signals, say
+from launcher.processes import ROOT, Failure, exit_on_signals, log_progress
 from launcher.verdict import Verdict
 
 from . import journal, report
@@ -74,7 +74,7 @@ def _lock() -> Iterator[None]:
 
 def _run(run: Journal, is_complete: bool) -> int:
     sections = [section for section in SECTIONS if section.name in run.sections]
-    say(f"seed {run.seed}, budget {report.format_duration(run.budget_seconds)}")
+    log_progress(f"seed {run.seed}, budget {report.format_duration(run.budget_seconds)}")
     run.save(JOURNAL)
     os.environ.setdefault("QUORATE_BINARY", str(TARGET / "ci/quorate"))
 

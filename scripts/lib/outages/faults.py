@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import permutations
 
-from launcher.network import Flaw
+from launcher.network import LinkImpairment
 from launcher.node import Node
 
 from .cluster import Cluster
@@ -50,7 +50,7 @@ class Fault:
 
 @Fault("mtu", "the leader's link drops large packets")
 def _drop_large_packets(cluster: Cluster, members: Members) -> None:
-    cluster.impair_links(members[0], Flaw(bytes_max=1400))
+    cluster.impair_links(members[0], LinkImpairment(bytes_max=1400))
 
 
 @Fault("firewall", "a firewall closes the leader's peer port")
@@ -60,7 +60,7 @@ def _close_peer_port(cluster: Cluster, members: Members) -> None:
 
 @Fault("thin", "the leader's link has 1 Mbit/s, with values of 1 MB", writes_large_values=True)
 def _limit_bandwidth(cluster: Cluster, members: Members) -> None:
-    cluster.impair_links(members[0], Flaw(bytes_per_second=LOW_BYTES_PER_SECOND))
+    cluster.impair_links(members[0], LinkImpairment(bytes_per_second=LOW_BYTES_PER_SECOND))
 
 
 @Fault("one-link", "only the link between the leader and one follower fails", ALL)
@@ -72,7 +72,7 @@ def _cut_one_link(cluster: Cluster, members: Members) -> None:
 @Fault("latency", "all round trips rise to 600 ms", ALL, pause_seconds_max=3.5)
 def _lengthen_round_trips(cluster: Cluster, members: Members) -> None:
     for source, destination in permutations(members, 2):
-        cluster.impair(source, destination, Flaw(delay_seconds=0.3))
+        cluster.impair(source, destination, LinkImpairment(delay_seconds=0.3))
 
 
 @Fault("dns", "DNS is down, and the leader dies")

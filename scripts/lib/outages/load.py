@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 
-from launcher.client import BROKEN
-from launcher.history import History, Json, answer_of, key_value, revision_of
+from launcher.client import CONNECTION_ERRORS
+from launcher.history import History, Json, key_value, revision_of, successful_message
 from launcher.load import Workers
 from launcher.node import Node
 from launcher.processes import Failure
@@ -77,18 +77,18 @@ class Load(Workers):
     def read_all(self, member: int) -> bool:
         """Shows the checkers what the writes without a response have done."""
         response = self.history.read_all(next(self._clients), self._nodes[member])
-        return answer_of(response) is not None
+        return successful_message(response) is not None
 
     def _write(self, member: int, size: int = VALUE_BYTES) -> None:
         client = next(self._clients)
         node = self._nodes[member]
         is_read_back = size == VALUE_BYTES
         response = self.history.put(client, node, str(client), size, is_read_back=is_read_back)
-        if answer_of(response):
+        if successful_message(response):
             self.observations[member].writes.append(time.monotonic())
 
     def _read(self, member: int) -> None:
-        if answer_of(self.history.read_last(next(self._clients), self._nodes[member])):
+        if successful_message(self.history.read_last(next(self._clients), self._nodes[member])):
             self.observations[member].reads.append(time.monotonic())
 
     def _renew(self, member: int, through: int) -> None:
@@ -101,7 +101,7 @@ class Load(Workers):
         response = self.history.ask(
             client, self._nodes[member], request, method, body, _lease_reply
         )
-        return answer_of(response)
+        return successful_message(response)
 
     def _start_watch(self, member: int) -> None:
         node = self._nodes[member]
@@ -124,7 +124,7 @@ class Load(Workers):
         self, member: int, stream: http.client.HTTPResponse, started: int, revision: int
     ) -> None:
         responses = []
-        with suppress(*BROKEN):
+        with suppress(*CONNECTION_ERRORS):
             while (line := stream.readline()).endswith(b"\n"):
                 answer = json.loads(line).get("result")
                 if not answer:

@@ -11,10 +11,10 @@ from launcher import arguments, binaries, namespaces
 from launcher.network import MEMBERS, Network
 from launcher.processes import (
     Failure,
-    say,
+    log_progress,
     temporary_processes,
 )
-from launcher.verdict import Report, Verdict, Violation, conclude, table
+from launcher.verdict import Report, Verdict, Violation, run_to_verdict, table
 
 from .cluster import Cluster, NameResolution
 from .faults import FAULTS, Fault
@@ -55,7 +55,7 @@ def main(description: str) -> int:
     )
     mode.add_argument(
         "--faults",
-        type=arguments.some_of(FAULTS),
+        type=arguments.list_of(FAULTS),
         default=list(FAULTS),
         metavar="A,B",
         help=f"some of {', '.join(FAULTS)}",
@@ -89,14 +89,16 @@ def main(description: str) -> int:
         parser.error("--seconds must be from 10 to 600")
     if not 1 <= args.jobs <= JOBS_MAX:
         parser.error(f"--jobs must be from 1 to {JOBS_MAX}")
-    return conclude(partial(_replay_faults if args.clients is None else _compare_clients, args))
+    return run_to_verdict(
+        partial(_replay_faults if args.clients is None else _compare_clients, args)
+    )
 
 
 def _add_client_flags(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group("with --clients")
     group.add_argument(
         "--setups",
-        type=arguments.some_of(SETUPS),
+        type=arguments.list_of(SETUPS),
         default=list(SETUPS),
         metavar="A,B",
         help=f"some of {', '.join(SETUPS)}",
@@ -222,7 +224,7 @@ def _run_trial(testbed: Testbed, name: str, etcd: Path | None) -> tuple[str, str
             result, failure = _measure(cluster, load, fault, testbed.seconds)
 
     cell = str(result) if result else "fails"
-    say(f"{name}, {store}: {cell}")
+    log_progress(f"{name}, {store}: {cell}")
     if etcd or not result:
         return cell, failure
 

@@ -6,7 +6,7 @@ strace delays the system call.
 import os
 import time
 
-from launcher.client import encoded
+from launcher.client import to_base64
 from launcher.node import Node
 from launcher.processes import Failure
 
@@ -44,7 +44,7 @@ def read_slowly(cluster: Cluster, node: Node) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
         began = time.monotonic()
-        node.call("kv/range", {"key": encoded(KEY)})
+        node.call("kv/range", {"key": to_base64(KEY)})
         if time.monotonic() - began < CALL_SECONDS_MAX - 1:
             raise Failure("the read has not waited for the disk")
     finally:

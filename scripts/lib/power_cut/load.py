@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from random import Random
 
-from launcher.client import Client, encoded
+from launcher.client import Client, to_base64
 from launcher.load import LONG_TTL_SECONDS, Workers
 from launcher.node import Node
 from launcher.processes import Failure
@@ -54,7 +54,7 @@ class Writer:
         keys = [f"{group}/{index}" for index in range(1 + group % 4)]
 
         if old and self._random.random() < 0.3:
-            request = {"key": encoded(f"{group}/"), "range_end": encoded(f"{group}0")}
+            request = {"key": to_base64(f"{group}/"), "range_end": to_base64(f"{group}0")}
             self._call(client, "kv/deleterange", request, {f"key {key}": None for key in keys})
         else:
             self._put(client, {key: self._random_value() for key in keys}, lease=0)
@@ -77,7 +77,7 @@ class Writer:
             {f"lease {lease}": PRESENT},
         )
         for key in keys:
-            self._put(client, {key: encoded(key)}, lease)
+            self._put(client, {key: to_base64(key)}, lease)
         self._owned.append(lease)
 
     def change_lease_with_key(self, client: Client) -> None:
@@ -105,7 +105,7 @@ class Writer:
 
         The value is in a branch that is not taken, so the store stays small.
         """
-        put = {"key": encoded("never"), "value": encoded("x" * FILLER_BYTES)}
+        put = {"key": to_base64("never"), "value": to_base64("x" * FILLER_BYTES)}
         self._call(client, "kv/txn", {"failure": [{"request_put": put}]}, {})
 
     def maintain(self, client: Client) -> None:
@@ -133,7 +133,7 @@ class Writer:
 
     def _put(self, client: Client, values: dict[str, str], lease: int) -> None:
         puts = [
-            {"request_put": {"key": encoded(key), "value": value, "lease": lease}}
+            {"request_put": {"key": to_base64(key), "value": value, "lease": lease}}
             for key, value in values.items()
         ]
         change = {f"key {key}": state_of_key(value, lease) for key, value in values.items()}

@@ -12,7 +12,7 @@ from launcher.processes import (
     Undecided,
     temporary_processes,
 )
-from launcher.verdict import Report, Violation, conclude
+from launcher.verdict import Report, Violation, run_to_verdict
 
 from . import plan
 from .trial import Counts, Trial
@@ -29,7 +29,7 @@ def main(description: str) -> int:
         choices=[1, 3, 5],
         help="size of the cluster (default: 1, and 3 for a third of the cuts)",
     )
-    return conclude(partial(_run, arguments.parse_with_seed(parser)))
+    return run_to_verdict(partial(_run, arguments.parse_with_seed(parser)))
 
 
 def _run(args: argparse.Namespace, report: Report) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 from launcher.node import Node
-from launcher.processes import Processes, say
+from launcher.processes import Processes, log_progress
 from launcher.site import Site
 
 from . import checks
@@ -152,7 +152,7 @@ class Trial:
         self._counts.cuts += 1
         self._counts.cuts_of_single_nodes += len(self._nodes) == 1
         names = ", ".join(node.name for node in victims)
-        say(f"cut {self._counts.cuts}: {names} of {len(self._nodes)}, {when}")
+        log_progress(f"cut {self._counts.cuts}: {names} of {len(self._nodes)}, {when}")
 
         for node in victims:
             node.process.kill()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from launcher.network import Network
 from launcher.node import Flags, Node
-from launcher.processes import Failure, Process, Processes, Stuck, say
+from launcher.processes import Failure, Process, Processes, WaitTimeout, log_progress
 
 from .book import Runbook
 from .cluster import Site
@@ -135,7 +135,7 @@ class Drill:
 
     def skip_command(self, command: str, equivalent: str) -> None:
         """For a command of the runbook that needs systemd, Kubernetes or real hardware."""
-        say(f"    not `{self.runbook.command(command)}`: {equivalent}")
+        log_progress(f"    not `{self.runbook.command(command)}`: {equivalent}")
 
     def run_shell(self, line: str, *, code: int = 0, stdin: str = "") -> str:
         """Runs a command that provokes or checks something, and so need not be in the runbook."""
@@ -158,7 +158,7 @@ class Drill:
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            raise Stuck(f"`{line}` does not end") from None
+            raise WaitTimeout(f"`{line}` does not end") from None
 
         self._last_output = f"$ {line}\n{done.stdout}{done.stderr}"
         return CommandResult(done.returncode, done.stdout, done.stdout + done.stderr)

@@ -14,7 +14,7 @@ from launcher.minio import FOREIGN_VARIABLES
 from launcher.network import Network
 from launcher.processes import (
     Failure,
-    say,
+    log_progress,
     temporary_processes,
 )
 from launcher.verdict import Verdict, exit_code, table
@@ -150,13 +150,13 @@ def _run_drill(context: RunContext, runbook: Runbook) -> list[str]:
 
 def _run_scenario(context: RunContext, runbook: Runbook, scenario: Scenario) -> str | None:
     """Returns what went wrong."""
-    say(f"{runbook.name}: {scenario.name}")
+    log_progress(f"{runbook.name}: {scenario.name}")
     complaint = None
     with temporary_processes("drill", context.env) as processes:
         try:
             scenario.steps(Drill(runbook, processes, context.quorate, context.network, context.env))
         except Failure as failure:
-            say(f"    FAILED: {failure}")
+            log_progress(f"    FAILED: {failure}")
             complaint = f"{scenario.name}: {str(failure).splitlines()[0]}"
         if complaint or context.keeps_all:
             processes.keep_logs(context.out / runbook.name / scenario.steps.__name__)

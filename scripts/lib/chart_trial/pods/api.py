@@ -6,7 +6,7 @@ from typing import Any
 
 from kube.control_plane import ControlPlane
 from launcher.client import Response
-from launcher.processes import WAIT_SECONDS_MAX, Stuck
+from launcher.processes import WAIT_SECONDS_MAX, WaitTimeout
 
 REPEAT_SECONDS = 0.5
 
@@ -21,7 +21,7 @@ class Api:
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while (response := self._send(method, path, body)).is_outage:
             if time.monotonic() > deadline:
-                raise Stuck(f"{method} {path}: {response}")
+                raise WaitTimeout(f"{method} {path}: {response}")
             time.sleep(REPEAT_SECONDS)
         return response
 

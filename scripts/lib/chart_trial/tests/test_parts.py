@@ -4,7 +4,7 @@ import json
 import unittest
 
 from chart_trial.pods.variables import environment, expand
-from launcher.client import Response, encoded
+from launcher.client import Response, to_base64
 from launcher.history import History
 from launcher.processes import Failure
 
@@ -20,7 +20,7 @@ class Node:
 
 
 def range_response(**revisions):
-    pairs = {encoded(f"p/{name}"): revision for name, revision in revisions.items()}
+    pairs = {to_base64(f"p/{name}"): revision for name, revision in revisions.items()}
     return {
         "kvs": [
             {"key": key, "value": key, "create_revision": at, "mod_revision": at, "version": 1}

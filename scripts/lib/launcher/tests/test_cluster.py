@@ -7,7 +7,7 @@ from pathlib import Path
 from launcher import membership
 from launcher.cluster import Cluster
 from launcher.node import Credentials, Node
-from launcher.processes import HOST, Failure, Processes, Stuck, temporary_processes
+from launcher.processes import HOST, Failure, Processes, WaitTimeout, temporary_processes
 
 
 class Commands(unittest.TestCase):
@@ -71,7 +71,7 @@ class FailedStarts(unittest.TestCase):
 
     def test_nodes_that_hang_are_not_left_behind(self) -> None:
         with (
-            self.assertRaisesRegex(Stuck, "until a is ready"),
+            self.assertRaisesRegex(WaitTimeout, "until a is ready"),
             temporary_processes("test") as processes,
         ):
             cluster = self.cluster(processes, "exec sleep 600")

@@ -7,7 +7,7 @@ from unittest.mock import Mock, patch
 
 from launcher.load import Workers
 from launcher.processes import Failure, Undecided
-from launcher.verdict import Violation, conclude
+from launcher.verdict import Violation, run_to_verdict
 
 
 class Verdicts(unittest.TestCase):
@@ -19,7 +19,7 @@ class Verdicts(unittest.TestCase):
                 patch("signal.signal"),
                 redirect_stdout(io.StringIO()) as output,
             ):
-                verdict = conclude(Mock(side_effect=error))
+                verdict = run_to_verdict(Mock(side_effect=error))
                 self.assertEqual(verdict, code)
                 self.assertRegex(output.getvalue().splitlines()[-1], f"^{verdict.name}:")
 

@@ -10,7 +10,7 @@ from typing import Any
 from launcher import binaries, membership
 from launcher.client import Client
 from launcher.network import CLIENT_PORT, MEMBERS, ROUTER, Network, address
-from launcher.node import Credentials, Flags, Node, as_words
+from launcher.node import Credentials, Flags, Node, flag_arguments
 from launcher.processes import Failure, Processes, output_of
 from launcher.site import Site
 
@@ -184,7 +184,7 @@ class Deployment(Site):
         words = [
             *self.wrappers[node],
             str(self.etcd.with_name("etcdctl")),
-            *as_words(flags),
+            *flag_arguments(flags),
             *command.split(),
         ]
         return subprocess.run(
@@ -240,7 +240,7 @@ class Deployment(Site):
                 "endpoints": self.endpoints,
                 "retry-delay": f"{GATEWAY_RETRY_SECONDS}s",
             }
-            self.processes.start("gateway", self.etcd, "gateway", "start", *as_words(flags))
+            self.processes.start("gateway", self.etcd, "gateway", "start", *flag_arguments(flags))
             return
 
         flags = {
@@ -253,7 +253,7 @@ class Deployment(Site):
         if self.credentials:
             flags |= self._server_flags() | {"user": f"app:{PASSWORD}"}
             flags |= {f"backend-{name}": file for name, file in self.credentials.flags.items()}
-        self.processes.start("balancer", self._quorate, "balancer", *as_words(flags))
+        self.processes.start("balancer", self._quorate, "balancer", *flag_arguments(flags))
 
 
 def _listens(node: Node) -> bool:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from launcher import binaries, namespaces
-from launcher.processes import Failure, Process, Processes, say
+from launcher.processes import Failure, Process, Processes, log_progress
 from launcher.verdict import Violation, table
 
 from . import comparison
@@ -114,9 +114,11 @@ class Matrix:
 
     def _report_end(self, trial: Trial, process: Process) -> None:
         if result := self._result(trial):
-            say(f"{trial.name}: {len(result.survivors)} of {len(result.problems)} uses survive")
+            log_progress(
+                f"{trial.name}: {len(result.survivors)} of {len(result.problems)} uses survive"
+            )
         else:
-            say(f"{trial.name} has no result:\n{process.log.read_text(errors='replace')}")
+            log_progress(f"{trial.name} has no result:\n{process.log.read_text(errors='replace')}")
 
 
 def _cell(on_etcd: TrialResult, on_quorate: TrialResult) -> str:

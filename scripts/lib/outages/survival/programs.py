@@ -7,7 +7,7 @@ from pathlib import Path
 
 from launcher.network import CLIENT_PORT, ROUTER
 from launcher.node import Node
-from launcher.processes import ROOT, Process, output_of, say
+from launcher.processes import ROOT, Process, log_progress, output_of
 
 from . import comparison
 from .deployment import PASSWORD, Deployment
@@ -98,7 +98,7 @@ class Programs:
         self._wait_for_watches(WAITING, other_watches)
 
     def cue(self, name: str, clients: Collection[str] = CLIENTS) -> None:
-        say(f"cue {name}: {', '.join(clients)}")
+        log_progress(f"cue {name}: {', '.join(clients)}")
         for client in clients:
             (self.deployment.processes.folder / f"{client}.{name}").touch()
 
@@ -118,7 +118,7 @@ class Programs:
     def wrong_writes(self) -> list[str]:
         acknowledged = [key for use in self.uses.values() for key in use.written_keys]
         stored = self.deployment.etcdctl_json("get /writes/ --prefix").get("kvs", [])
-        say(f"{len(acknowledged)} writes were acknowledged, and {len(stored)} executed")
+        log_progress(f"{len(acknowledged)} writes were acknowledged, and {len(stored)} executed")
 
         versions = {b64decode(entry["key"]).decode(): entry["version"] for entry in stored}
         return comparison.wrong_writes(versions, acknowledged)
@@ -192,4 +192,4 @@ class Programs:
             _, name, event, detail = line.split(" ", 3)
             self.uses[f"{client} {name}"].record(event, detail)
             if event == "failed":
-                say(f"{client} {name} failed: {detail}")
+                log_progress(f"{client} {name} failed: {detail}")

@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from launcher.node import Node
-from launcher.processes import Stuck
+from launcher.processes import WaitTimeout
 
 from .deployment import SETUPS
 from .programs import Programs
@@ -95,7 +95,7 @@ def _restart_in_turn(programs: Programs) -> None:
     deployment.wait_for(leader)
 
     # Otherwise, the speed of the machine would decide which calls the next restart interrupts.
-    with suppress(Stuck):
+    with suppress(WaitTimeout):
         uses = programs.uses.values()
         deployment.processes.wait_until(
             "all calls have ended",

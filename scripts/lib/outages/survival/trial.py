@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from launcher.processes import Stuck, say, temporary_processes
+from launcher.processes import WaitTimeout, log_progress, temporary_processes
 from launcher.verdict import exit_code
 
 from .comparison import TrialResult
@@ -54,12 +54,12 @@ def _run(trial: Trial, out: Path, installed: Path, clients: list[str], is_timed:
         programs.cue("fault")
         processes.sleep(GATEWAY_RETRY_SECONDS)
         outage.inject(programs)
-        say("the fault has ended")
+        log_progress("the fault has ended")
         deployment.wait_until_serving()
 
         programs.release()
         reference = out / Trial(trial.setup, trial.outage, "etcd").name
-        with suppress(Stuck):
+        with suppress(WaitTimeout):
             processes.wait_until(
                 "all uses have ended",
                 lambda: _is_decided(programs, reference),
@@ -87,7 +87,7 @@ def _prepare(
     if outage.needs_disks:
         deployment.give_disks()
     deployment.deploy()
-    say("the cluster serves")
+    log_progress("the cluster serves")
 
     node, other = deployment.followers()
     deployment.steer_gateway(other if outage.spares_node else node)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from launcher.client import Client
-from launcher.node import Flags, as_words
+from launcher.node import Flags, flag_arguments
 from launcher.processes import HOST, Process
 
 from ..catalog import scenario
@@ -30,7 +30,7 @@ class Balancer:
         ports = {"client": self.client_port, "http": self.http_port, "stats": self.stats_port}
         listeners = {f"listen-{name}": f"{HOST}:{port}" for name, port in ports.items()}
         seed = f"{HOST}:{self.site.nodes[0].client_port}"
-        arguments = ["--web-routes", "--seed", seed, *as_words(listeners | (flags or {}))]
+        arguments = ["--web-routes", "--seed", seed, *flag_arguments(listeners | (flags or {}))]
         self.process = drill.processes.start("balancer", drill.quorate, "balancer", *arguments)
 
     def announce(self, name: str, release: str = "works") -> "Instance":

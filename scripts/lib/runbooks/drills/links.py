@@ -5,7 +5,7 @@ import signal
 import time
 from dataclasses import dataclass
 
-from launcher.network import Flaw
+from launcher.network import LinkImpairment
 
 from ..catalog import scenario
 from ..cluster import Site
@@ -13,7 +13,7 @@ from ..drill import Drill
 
 
 @dataclass(frozen=True)
-class BurstLoss(Flaw):
+class BurstLoss(LinkImpairment):
     """TCP makes up for single packets in time, so heartbeats fail only if all are lost for more
     than 1.5 s.
     """
