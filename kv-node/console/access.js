@@ -1,7 +1,9 @@
-// Finds what a restricted user may read. As in etcd, a request fails if it covers a single forbidden key,
-// but users may look up their own roles, and then ask for each permitted range.
+// Finds what a restricted user may read. As in etcd, a request fails if it covers a single
+// forbidden key, but users may look up their own roles, and then ask for each permitted range.
 //
 // Keys here are strings with one character for each byte, which sort as the store does.
+//
+// `etcd(method, request)` calls the JSON gateway, and `encode` converts a text to base64.
 
 import { decodeBytes, encode, etcd, prefixEnd, userName } from "./api.js";
 
@@ -10,7 +12,7 @@ import { decodeBytes, encode, etcd, prefixEnd, userName } from "./api.js";
 /** Sorts after every key. */
 const NO_END = "\u0100";
 /** Keys per request of a listing. */
-const PAGE = 200;
+const PAGE_SIZE = 200;
 /** Number of keys that are searched for leases. */
 export const LEASED_KEYS_MAX = 5000;
 
@@ -28,7 +30,8 @@ export const toJson = ({ start, end }) => ({ key: btoa(start), range_end: btoa(e
 const prefixRange = (key) => fromJson({ key, range_end: prefixEnd(decodeBytes(key)) });
 
 /**
- * The user's roles. The page does not know the name in a client certificate, so it finds none for that.
+ * The user's roles. The page does not know the name in a client certificate, so it finds none for
+ * that.
  * @type {() => Promise<string[]>}
  */
 export async function ownRoles() {
@@ -60,7 +63,7 @@ export async function readableRanges(prefix) {
  * The keys and folders directly below a prefix, from `cursor` on. A permitted folder may be empty.
  * @type {(ranges: Range[], prefix: string, cursor: string) => AsyncGenerator<{ key: string, isFolder: boolean }>}
  */
-async function* walk(ranges, prefix, cursor) {
+async function* listChildren(ranges, prefix, cursor) {
   const { length } = atob(encode(prefix));
   const folderOf = (key) => key.slice(0, key.indexOf("/", length) + 1);
 
@@ -83,7 +86,7 @@ async function* walk(ranges, prefix, cursor) {
 
 /** @type {(range: Range) => Promise<{ keys: string[], more?: boolean }>} */
 async function firstKeys(range) {
-  const { kvs = [], more } = await etcd("kv/range", { ...toJson(range), keys_only: true, limit: PAGE });
+  const { kvs = [], more } = await etcd("kv/range", { ...toJson(range), keys_only: true, limit: PAGE_SIZE });
   return { keys: kvs.map(({ key }) => atob(key)), more };
 }
 
@@ -93,7 +96,7 @@ async function firstKeys(range) {
  */
 export async function readableLevel(prefix, cursor, limit) {
   const page = { items: [], prefixes: [], ranges: await readableRanges(prefix) };
-  for await (const { key, isFolder } of walk(page.ranges, prefix, cursor)) {
+  for await (const { key, isFolder } of listChildren(page.ranges, prefix, cursor)) {
     if (page.items.length + page.prefixes.length === limit) return { ...page, more: true, cursor: key };
     (isFolder ? page.prefixes : page.items).push({ key_base64: btoa(key) });
   }

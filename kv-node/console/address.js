@@ -1,23 +1,24 @@
-// The addresses of the Keys page: `#/keys/app/` is a folder, and `#/keys/app/color` a key or a search.
-// Where that is not enough, as for a key that ends with a slash, `?key=` names the selected key.
+// The addresses of the Keys page: `#/keys/app/` is a folder, and `#/keys/app/color` a key or a
+// search. Where that is not enough, as for a key that ends with a slash, `?key=` names the selected
+// key.
 
 import { percentEncoded } from "./api.js";
 import { fromBytes, toBytes } from "./text.js";
 
-const SELECTED = "?key=";
+const KEY_PARAMETER = "?key=";
 
 /** @type {(path: string) => string} */
-const encoded = (path) => percentEncoded(toBytes(path)).replaceAll("%2f", "/");
+const encodePath = (path) => percentEncoded(toBytes(path)).replaceAll("%2f", "/");
 
 /**
  * Unlike `decodeURIComponent`, this accepts any bytes, and a `%` that somebody has typed as it is.
  * @type {(part: string) => string}
  */
-const decoded = (part) =>
+const decodePath = (part) =>
   part.replace(/(%[\da-f]{2})+/gi, (run) => fromBytes(Uint8Array.from(run.slice(1).split("%"), (digits) => parseInt(digits, 16))));
 
 /** @type {(path: string, key?: string) => string} */
-export const link = (path, key) => `#/keys/${encoded(path)}${key ? SELECTED + encoded(key) : ""}`;
+export const link = (path, key) => `#/keys/${encodePath(path)}${key ? KEY_PARAMETER + encodePath(key) : ""}`;
 
 /** @type {(path: string) => string} */
 export const folderOf = (path) => path.slice(0, path.lastIndexOf("/") + 1);
@@ -27,6 +28,6 @@ export const folderOf = (path) => path.slice(0, path.lastIndexOf("/") + 1);
  * @type {(address: string) => { path: string, key?: string }}
  */
 export function parseAddress(address) {
-  const [path, key] = address.split(SELECTED).map(decoded);
+  const [path, key] = address.split(KEY_PARAMETER).map(decodePath);
   return { path, key };
 }

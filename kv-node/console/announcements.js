@@ -1,24 +1,28 @@
-// What the keys below `services/` say. The balancer has the full rules (loadbalancer/src/services): only plain mistakes are found here.
+// What the keys below `services/` say. The balancer has the full rules (loadbalancer/src/services):
+// only plain mistakes are found here.
+//
+// An announcement, `services/NAME/INSTANCE`, has the address of an instance. A reservation,
+// `services/NAME`, reserves URL paths for a service.
 
 import { decodeBytes } from "./api.js";
 import { fromBytes, isUtf8 } from "./text.js";
 
 export const PREFIX = "services/";
-const SERVICE = /^[A-Za-z0-9._-]+$/;
+const SERVICE_NAME = /^[A-Za-z0-9._-]+$/;
 const PATH = /^\/[^*\s]*$/;
 const FIELDS = ["address", "path", "timeout", "host", "name", "health", "protocol"];
 const PROTOCOLS = ["http", "http2", "grpc"];
 const EXAMPLE = '{"address": "http://10.0.0.7:3000"}';
 /** The encodings that a byte order mark can name, by its first byte. */
-const MARKED = { 0xff: "utf-16le", 0xfe: "utf-16be" };
+const BOM_ENCODINGS = { 0xff: "utf-16le", 0xfe: "utf-16be" };
 
 const trimmed = (value) => (typeof value === "string" ? value.trim() : "");
 const pathsOf = ({ path }) => (Array.isArray(path) ? path : path === undefined || path === null ? [] : [path]);
 
 /** The fields of a value, or null if it is not a JSON object. */
-function fieldsOf(value) {
+function parseFields(value) {
   try {
-    const fields = JSON.parse(new TextDecoder(MARKED[value[0]] ?? "utf-8").decode(value));
+    const fields = JSON.parse(new TextDecoder(BOM_ENCODINGS[value[0]] ?? "utf-8").decode(value));
     return typeof fields === "object" && !Array.isArray(fields) ? fields : null;
   } catch {
     return null;
@@ -26,27 +30,31 @@ function fieldsOf(value) {
 }
 
 /** What is wrong with an address, or null. It is not quoted, because it may contain a password. */
-function addressMistake(address) {
+function addressError(address) {
   if (address === undefined || address === null) return "The address is missing.";
   const isPlain = /^(https?:\/\/)?([\w.%-]+(:\+?\d+)?|\[[\w.:%-]+\](:\+?\d+)?|[\da-f]*:[\da-f]*:[\da-f:.]*)\/*$/i.test(trimmed(address));
   return isPlain ? null : 'The address must be a host and a port, such as "http://10.0.0.7:3000", without a path or a user.';
 }
 
 /** Why a key is neither an announcement nor a reservation, or null. */
-function mistake(service, isInstance, fields) {
-  if (!SERVICE.test(service)) return "The key must have the form services/NAME/INSTANCE, with only letters, digits, dots, - and _ in NAME.";
+function validationError(service, isInstance, fields) {
+  if (!SERVICE_NAME.test(service)) return "The key must have the form services/NAME/INSTANCE, with only letters, digits, dots, - and _ in NAME.";
   if (!fields) return `The value must be a JSON object such as ${EXAMPLE}.`;
   if (!pathsOf(fields).every((path) => PATH.test(trimmed(path)))) return 'A path must begin with a slash, such as "/admin", and contain no wildcards or spaces.';
   if ((fields.timeout ?? null) !== null && typeof fields.timeout !== "string") return 'The timeout must be a string with a unit, such as "5s".';
-  if (isInstance) return addressMistake(fields.address);
+  if (isInstance) return addressError(fields.address);
   return (fields.address ?? null) === null ? null : `This key reserves paths. An address belongs in a key below ${PREFIX}${service}/.`;
 }
 
-/** The protocol and the health path that take effect. Mistakes in them, and unknown fields, leave the announcement valid, and cause `warnings`. */
-function checked(fields) {
+/**
+ * The protocol and the health path that take effect. Mistakes in them, and unknown fields, leave
+ * the announcement valid, and cause `warnings`.
+ */
+function effectiveSettings(fields) {
   const named = trimmed(fields.protocol).toLowerCase();
   const protocol = PROTOCOLS.includes(named) ? named : "http";
   const health = protocol !== "grpc" && trimmed(fields.health).startsWith("/") ? trimmed(fields.health) : "";
+
   const warnings = [
     fields.protocol && protocol !== named && "The field protocol has no effect: use http, http2 or grpc.",
     fields.health && !health && `The field health has no effect: ${protocol === "grpc" ? "gRPC has its own health service" : "use a path such as /healthz"}.`,
@@ -55,25 +63,33 @@ function checked(fields) {
   return { protocol, health, warnings: warnings.filter(Boolean) };
 }
 
-/** What a balancer calls the instance with this key, so that it need not tell its name to anybody who asks: FNV-1a. */
-const tag = (key) => key.reduce((hash, byte) => Math.imul(hash ^ byte, 0x01000193), 0x811c9dc5) >>> 0;
+/**
+ * What a balancer calls the instance with this key, so that it need not tell its name to anybody
+ * who asks: FNV-1a.
+ */
+const instanceTag = (key) => key.reduce((hash, byte) => Math.imul(hash ^ byte, 0x01000193), 0x811c9dc5) >>> 0;
 
-/** A key with its value, as etcd's JSON has them: an instance, a reservation, or something with a `mistake`. */
-function entry(kv) {
+/**
+ * A key with its value, as etcd's JSON has them: an instance, a reservation, or something with
+ * an `error`.
+ */
+function parseEntry(kv) {
   const bytes = decodeBytes(kv.key);
   const key = fromBytes(bytes);
   const [service, ...rest] = key.slice(PREFIX.length).split("/");
-  const fields = fieldsOf(decodeBytes(kv.value));
+  const fields = parseFields(decodeBytes(kv.value));
+
   const common = { id: `${kv.key} ${kv.mod_revision}`, key, service, lease: kv.lease ?? null };
-  const found = isUtf8(key) ? mistake(service, rest.length > 0, fields) : "The key must be UTF-8.";
-  if (found) return { ...common, mistake: found };
+  const found = isUtf8(key) ? validationError(service, rest.length > 0, fields) : "The key must be UTF-8.";
+  if (found) return { ...common, error: found };
+
   const address = trimmed(fields.address);
   return {
     ...common,
     address,
-    tag: tag(bytes),
+    tag: instanceTag(bytes),
     name: trimmed(fields.name) || trimmed(fields.host) || address,
-    ...checked(fields),
+    ...effectiveSettings(fields),
     // `/admin/` is the same path as `/admin`.
     paths: pathsOf(fields).map((path) => path.trim().replace(/(?<=.)\/$/, "")),
   };
@@ -83,23 +99,28 @@ function entry(kv) {
 const { compare } = new Intl.Collator("en", { numeric: true });
 const byName = (a, b) => compare(a.name, b.name);
 
-function service(name, entries) {
+function buildService(name, entries) {
   const reservation = entries.find((one) => !one.address) ?? null;
   const instances = entries.filter((one) => one.address).sort(byName);
+
   const reserved = new Set(reservation?.paths);
   const announced = new Set(instances.flatMap((one) => one.paths));
   const paths = [...new Set([...reserved, ...announced])].sort().map((path) => ({ path, isReserved: reserved.has(path) }));
   return { name, reservation, instances, paths };
 }
 
-/** Sorts keys into `services`, each with its reservation, instances and paths, and those that are `rejected`. */
-export function overview(kvs) {
-  const entries = kvs.map(entry);
+/**
+ * Sorts keys into `services`, each with its reservation, instances and paths, and those that are
+ * `rejected`.
+ */
+export function groupByService(kvs) {
+  const entries = kvs.map(parseEntry);
   const groups = new Map();
-  for (const one of entries.filter((one) => !one.mistake)) {
+  for (const one of entries.filter((one) => !one.error)) {
     if (!groups.has(one.service)) groups.set(one.service, []);
     groups.get(one.service).push(one);
   }
-  const services = [...groups].map(([name, group]) => service(name, group));
-  return { services: services.sort(byName), rejected: entries.filter((one) => one.mistake) };
+
+  const services = [...groups].map(([name, group]) => buildService(name, group));
+  return { services: services.sort(byName), rejected: entries.filter((one) => one.error) };
 }

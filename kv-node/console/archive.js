@@ -1,4 +1,7 @@
 // What the archive can restore, and how far the standby is.
+//
+// `h` creates an HTML element, `say` sets its text, and `put` sets an attribute. `span` formats a
+// duration, and `command` shows a command line with a copy button.
 
 import { ago, bytes, clockTime, h, number, put, say, sentence, setCommand, command, span } from "./dom.js";
 
@@ -24,11 +27,13 @@ export function archiveCard() {
     say(state, text);
     const backup = archive?.backup_unix_ms ? ` · last full backup ${ago(Math.max(0, nowMs - archive.backup_unix_ms))}` : "";
     say(detail, archive ? archive.url + backup : "");
+
     const timelines = archive?.timelines ?? [];
     table.hidden = restore.hidden = !timelines.length;
     const own = timelines.find((timeline) => timeline.number === archive.timeline);
     const choice = own && !own.is_default ? ` --timeline ${own.number}` : "";
     if (archive) setCommand(restore, `quorate snapshot restore ${archive.url}${choice} --data-dir DIR`);
+
     const next = JSON.stringify([timelines, archive?.timeline]);
     if (next === shown) return;
     shown = next;
@@ -57,10 +62,11 @@ function timelineRow(timeline, all, isOwn) {
     timeline.is_replaced && "replaced by force",
     timeline.rivals.length > 0 && `diverged from ${timeline.rivals.join(" and ")}`,
   ];
+
   const lines = (text) => timeline.ranges.map((range) => h("div", {}, text(range)));
   const cells = [
     [String(timeline.number), h("div", { class: "soft remarks" }, remarks.filter(Boolean).join(", "))],
-    timeline.ranges.length ? [bar(timeline, all), lines(({ first, last }) => `${clockTime(first.unix_ms)} to ${clockTime(last.unix_ms)}`)] : "nothing yet",
+    timeline.ranges.length ? [rangeBar(timeline, all), lines(({ first, last }) => `${clockTime(first.unix_ms)} to ${clockTime(last.unix_ms)}`)] : "nothing yet",
     lines(({ first, last }) => `${number(first.revision)} to ${number(last.revision)}`),
     number(timeline.ranges.reduce((sum, range) => sum + range.backups, 0)),
     bytes(timeline.bytes),
@@ -69,10 +75,11 @@ function timelineRow(timeline, all, isOwn) {
 }
 
 /** The ranges of a timeline, on the scale of all of them. */
-function bar(timeline, all) {
+function rangeBar(timeline, all) {
   const ranges = all.flatMap((one) => one.ranges);
   const start = Math.min(...ranges.map((range) => range.first.unix_ms));
   const length = Math.max(1, Math.max(...ranges.map((range) => range.last.unix_ms)) - start);
+
   const pieces = timeline.ranges.map(({ first, last }) => {
     const piece = h("span", {});
     piece.style.left = `min(${(100 * (first.unix_ms - start)) / length}%, 100% - 4px)`;
@@ -109,6 +116,7 @@ function stateOfStandby(standby) {
   const at = `revision ${number(standby.revision)}`;
   const lag = standby.lag_ms < 1000 ? "up to date" : `${span(standby.lag_ms)} behind`;
   const download = standby.download ? `: ${bytes(standby.download.bytes)} so far` : "";
+
   const states = {
     seeding: ["warn", `This standby is copying a full backup${download}.`],
     following: [standby.lag_ms < 10_000 ? "good" : "warn", `This standby is ${lag}, at ${at}.`],

@@ -1,5 +1,6 @@
-// The checker of `quorate demo` writes dozens of times a second, which would bury the visitor's own work.
-// In a demo, History and Leases therefore leave out its keys and leases until the visitor asks for them.
+// The checker of `quorate demo` writes dozens of times a second, which would bury the visitor's own
+// work. In a demo, History and Leases therefore leave out its keys and leases until the visitor
+// asks for them.
 
 import { h } from "./dom.js";
 
@@ -13,17 +14,20 @@ let isHidden = isDemo;
 
 /**
  * A checkbox that shows the checker's work, or an empty text outside a demo.
- * @param {() => void} changed
+ * @param {() => void} onChange
  * @returns {HTMLElement | string}
  */
-export function checkerSwitch(changed) {
+export function checkerSwitch(onChange) {
   if (!isDemo) return "";
 
-  const toggle = () => {
-    isHidden = !isHidden;
-    changed();
-  };
-  const box = h("input", { type: "checkbox", checked: !isHidden, onchange: toggle });
+  const box = h("input", {
+    type: "checkbox",
+    checked: !isHidden,
+    onchange: () => {
+      isHidden = !isHidden;
+      onChange();
+    },
+  });
   return h("label", { class: "checker soft" }, box, "Include the demo's checker");
 }
 

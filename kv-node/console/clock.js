@@ -1,5 +1,5 @@
-// The time according to the cluster. The browser's clock may be wrong or may be set while a page is open, so the console takes
-// dates from here, and measures intervals with `performance.now()`.
+// The time according to the cluster. The browser's clock may be wrong or may be set while a page is
+// open, so the console takes dates from here, and measures intervals with `performance.now()`.
 
 let offsetMs = Date.now() - performance.now();
 

@@ -1,4 +1,8 @@
-// The members in a ring, with the heartbeats of the leader, and the links and disks that are faulty.
+// The members in a ring, with the heartbeats of the leader, and the links and disks that are
+// faulty.
+//
+// `s` creates an SVG element, `say` sets its text, and `put` sets an attribute. `keep` maintains
+// one child element for each item of a list.
 
 import { duration, keep, put, s, say } from "./dom.js";
 
@@ -9,7 +13,10 @@ const RING = { x: 200, y: 150, radius: 102 };
 /** Size of a label, which is as wide as its characters. */
 const LABEL = { character: 6.2, margin: 12, height: 17 };
 
-/** The most characters of a name that fit into a circle, its largest font size, and the limit on font size times characters. */
+/**
+ * The most characters of a name that fit into a circle, its largest font size, and the limit on
+ * font size times characters.
+ */
 const NAME = { charsMax: 12, sizeMax: 15, room: 106 };
 
 const ROLES = { leader: "leader", voter: "follower", learner: "learner" };
@@ -23,8 +30,11 @@ export const HEALTH = {
   no_leader: "no leader",
 };
 
-/** What a link is labelled with for each finding. A member that is down is drawn as that, without its links. */
-const LINKS = {
+/**
+ * What a link is labelled with for each finding. A member that is down is drawn as that, without
+ * its links.
+ */
+const LINK_LABELS = {
   "link-broken": "cut",
   "link-drops-large-packets": "drops large packets",
   "link-slow": "slow",
@@ -39,63 +49,73 @@ const LINKS = {
   "dns-fails": "DNS error",
 };
 /** The same for a member. */
-const DISKS = { "disk-stalled": "disk stalled", "disk-full": "disk full", "store-damaged": "data damaged", "disk-slow": "disk slow" };
+const DISK_LABELS = { "disk-stalled": "disk stalled", "disk-full": "disk full", "store-damaged": "data damaged", "disk-slow": "disk slow" };
 
+/** The label of a member: its health, or its role if it is healthy. */
 export const word = (member) => HEALTH[member.health] || ROLES[member.role];
 
-function places(count) {
+function ringPositions(count) {
   if (count === 1) return [{ x: RING.x, y: RING.y }];
-  const ring = Array.from({ length: count }, (_, at) => {
-    const angle = (at / count) * 2 * Math.PI - Math.PI / 2;
+  const ring = Array.from({ length: count }, (_, index) => {
+    const angle = (index / count) * 2 * Math.PI - Math.PI / 2;
     return { x: RING.x + RING.radius * 1.35 * Math.cos(angle), y: RING.y + RING.radius * Math.sin(angle) };
   });
+
   // An odd number of members leaves more space below than above.
   const lowest = Math.max(...ring.map((place) => place.y));
   const down = (RING.y + RING.radius - lowest) / 2;
   return ring.map((place) => ({ ...place, y: place.y + down }));
 }
 
-const isOut = (member) => member.health === "silent" || member.health === "unstarted";
+const isDown = (member) => member.health === "silent" || member.health === "unstarted";
 
 export function picture(svg, app, report) {
   const { members } = report;
-  const at = new Map(places(members.length).map((place, index) => [members[index].id, place]));
-  const faults = faultsOf(report, at);
+  const positions = new Map(ringPositions(members.length).map((place, index) => [members[index].id, place]));
+  const faults = faultsOf(report, positions);
+
   const nameOf = (id) => members.find((member) => member.id === id).name;
   const states = [...members.map((member) => `${member.name}: ${word(member)}`), ...faults.map(({ ids, text }) => `${ids.map(nameOf).join(" to ")}: ${text}`)];
   put(svg, "aria-label", `${report.summary}. ${states.join(", ")}`);
+
   if (!svg.firstChild) svg.append(s("g"), s("g"), s("g"), s("g"), s("g"));
   // The lines move with each report. An animation would keep a processor busy.
   svg.style.setProperty("--beat", Math.round(app.at / REPORTS_MS) % 3);
   const [lines, broken, dots, times, labels] = svg.children;
-  drawFaults(broken, labels, faults, at);
+  drawFaults(broken, labels, faults, positions);
+
   // A leader that was removed is no longer a member.
-  const followers = at.has(report.leader) ? members.filter((member) => member.id !== report.leader) : [];
-  keep(lines, followers, (member) => `${report.leader}-${member.id}`, line, (element, member) => {
-    const [from, to] = [at.get(report.leader), at.get(member.id)];
+  const followers = positions.has(report.leader) ? members.filter((member) => member.id !== report.leader) : [];
+  keep(lines, followers, (member) => `${report.leader}-${member.id}`, createLine, (element, member) => {
+    const [from, to] = [positions.get(report.leader), positions.get(member.id)];
     put(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
     const isFaulty = faults.some(({ ids }) => ids.includes(report.leader) && ids.includes(member.id));
-    put(element, "class", isOut(member) ? "link out" : "link");
+    put(element, "class", isDown(member) ? "link out" : "link");
     put(element, "visibility", isFaulty ? "hidden" : null);
   });
+
   // Inside the followers, where no line crosses them.
   keep(times, followers, (member) => member.id, () => s("text", { class: "took" }), (element, member) => {
-    const { x, y } = at.get(member.id);
+    const { x, y } = positions.get(member.id);
     put(element, "x", x);
     put(element, "y", y + 22);
-    say(element, isOut(member) || !member.round_trip_us ? "" : duration(member.round_trip_us));
+    say(element, isDown(member) || !member.round_trip_us ? "" : duration(member.round_trip_us));
   });
-  keep(dots, members, (member) => member.id, dot, (element, member) => {
-    const { x, y } = at.get(member.id);
+
+  keep(dots, members, (member) => member.id, createMemberDot, (element, member) => {
+    const { x, y } = positions.get(member.id);
     put(element, "transform", `translate(${x} ${y})`);
-    put(element, "class", `dot ${member.role}${isOut(member) ? " out" : ""}${member.health === "no_leader" ? " lost" : ""}${["stalled", "impaired"].includes(member.health) ? ` ${member.health}` : ""}`);
+    put(element, "class", `dot ${member.role}${isDown(member) ? " out" : ""}${member.health === "no_leader" ? " lost" : ""}${["stalled", "impaired"].includes(member.health) ? ` ${member.health}` : ""}`);
     drawName(element.children[1], member.name || "new");
     say(element.lastChild, `${member.name || "new"}: ${word(member)}`);
     say(element.children[2], word(member));
   });
 }
 
-/** Shrinks a name to fit its circle. A very long one keeps its end, which is where the names of replicas differ. */
+/**
+ * Shrinks a name to fit its circle. A very long one keeps its end, which is where the names of
+ * replicas differ.
+ */
 function drawName(element, name) {
   const chars = [...name];
   const shown = chars.length > NAME.charsMax ? ["…", ...chars.slice(1 - NAME.charsMax)] : chars;
@@ -103,28 +123,32 @@ function drawName(element, name) {
   element.style.fontSize = `${Math.min(NAME.sizeMax, NAME.room / shown.length)}px`;
 }
 
-/** One fault for each link or member at most, the most urgent. Each has its `text`, and the `ids` of one member or two. */
-function faultsOf({ problems }, at) {
+/**
+ * One fault for each link or member at most, the most urgent. Each has its `text`, and the `ids` of
+ * one member or two.
+ */
+function faultsOf({ problems }, positions) {
   const found = new Map();
   for (const { code, links = [], culprits = [] } of problems) {
-    const text = LINKS[code] ?? DISKS[code];
-    for (const ids of !text ? [] : LINKS[code] ? links : culprits.map((id) => [id])) {
+    const text = LINK_LABELS[code] ?? DISK_LABELS[code];
+    for (const ids of !text ? [] : LINK_LABELS[code] ? links : culprits.map((id) => [id])) {
       const key = [...ids].sort().join();
-      if (!found.has(key) && ids.every((id) => at.has(id))) found.set(key, { key, ids, text });
+      if (!found.has(key) && ids.every((id) => positions.has(id))) found.set(key, { key, ids, text });
     }
   }
   return [...found.values()];
 }
 
-function drawFaults(lines, labels, faults, at) {
+function drawFaults(lines, labels, faults, positions) {
   const links = faults.filter(({ ids }) => ids.length === 2);
   keep(lines, links, ({ key }) => key, () => s("g", { class: "fault" }, s("path")), (element, { ids }) => {
-    const [from, to] = ids.map((id) => at.get(id));
+    const [from, to] = ids.map((id) => positions.get(id));
     put(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
   });
+
   keep(labels, faults, ({ key }) => key, () => s("g", { class: "fault" }, s("rect", { rx: 5, y: -12, height: LABEL.height }), s("text")), (element, { ids, text }) => {
     // In the middle of a link, or on the lower edge of a member.
-    const [from, to = { x: from.x, y: from.y + 80 }] = ids.map((id) => at.get(id));
+    const [from, to = { x: from.x, y: from.y + 80 }] = ids.map((id) => positions.get(id));
     const width = text.length * LABEL.character + LABEL.margin;
     put(element, "transform", `translate(${(from.x + to.x) / 2} ${(from.y + to.y) / 2 + 3})`);
     put(element.firstChild, "x", -width / 2);
@@ -133,9 +157,10 @@ function drawFaults(lines, labels, faults, at) {
   });
 }
 
-const line = () => s("g", {}, s("path"));
+const createLine = () => s("g", {}, s("path"));
+
 /** A link to the card of a member. The address stays, because it names the page. */
-const dot = (member) => s("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, s("circle", { r: 40 }), s("text", { y: -4 }), s("text", { y: 10, class: "small" }), s("title"));
+const createMemberDot = (member) => s("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, s("circle", { r: 40 }), s("text", { y: -4 }), s("text", { y: 10, class: "small" }), s("title"));
 
 function showCard({ id }) {
   const card = document.getElementById(`member-${id}`);

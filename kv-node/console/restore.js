@@ -1,4 +1,8 @@
 // Undoes a revision, or makes a key or a folder what it was at an earlier one, after a preview.
+//
+// `h` creates an HTML element. `app.unlock` asks once whether changes are allowed, `app.ask` shows
+// a dialog, and `app.attempt` makes a change and shows its error. `quorate` and `curl` build the
+// equivalent command lines.
 
 import { bytesOf, isTemporary, isUnknown, percentEncoded, reason, request } from "./api.js";
 import { clusterTime } from "./clock.js";
@@ -8,8 +12,10 @@ import { curl, quorate } from "./shell.js";
 import { fromBytes, visible } from "./text.js";
 
 const ACTIONS = { create: "restore", update: "change", delete: "delete", leave_out: "skip", keep: "keep" };
-const TONES = { create: "good", update: "warn", delete: "bad", leave_out: "soft", keep: "soft" };
-/** How often a confirmed change is sent while the cluster does not answer, and the pause in between. */
+const ACTION_CLASSES = { create: "good", update: "warn", delete: "bad", leave_out: "soft", keep: "soft" };
+/**
+ * How often a confirmed change is sent while the cluster does not answer, and the pause in between.
+ */
 const ATTEMPTS_MAX = 5;
 const RETRY_MS = 1000;
 
@@ -17,9 +23,12 @@ const RETRY_MS = 1000;
 export const MOMENTS = "1433, 10m or 2026-03-01 14:30";
 
 /** The clock goes back by at most this much when summer time ends. */
-const SHIFT_MS = 3_600_000;
+const DST_SHIFT_MS = 3_600_000;
 
-/** A typed revision or time, for a URL. Only the browser knows the zone of a time without an offset; the node reads all other forms. */
+/**
+ * A typed revision or time, for a URL. Only the browser knows the zone of a time without an offset;
+ * the node reads all other forms.
+ */
 export function moment(typed) {
   const text = typed.trim();
   const parts = text.match(/^(?:(\d{4})[-/](\d\d)[-/](\d\d))?[ T]?(?:(\d\d?):(\d\d)(?::(\d\d(?:[.,]\d+)?))?\s*([ap]m)?)?$/i);
@@ -27,14 +36,15 @@ export function moment(typed) {
 }
 
 /** In UTC; null if there is no such time here, or two. */
-function localTime([, year, month, day, hour = "0", minute = "0", second = "0", half]) {
+function localTime([, year, month, day, hour = "0", minute = "0", second = "0", amOrPm]) {
   const today = new Date(clusterTime());
   const date = year ? [Number(year), month - 1, Number(day)] : [today.getFullYear(), today.getMonth(), today.getDate()];
-  const hours = half ? (hour % 12) + (half.toLowerCase() === "pm" ? 12 : 0) : Number(hour);
+  const hours = amOrPm ? (hour % 12) + (amOrPm.toLowerCase() === "pm" ? 12 : 0) : Number(hour);
   const time = new Date(...date, hours, Number(minute), 0, Math.round(second.replace(",", ".") * 1000));
+
   // `Date` takes February 30 for a day in March, and of a repeated hour the first.
-  const shows = (one) => one.getMonth() === date[1] && one.getDate() === date[2] && one.getHours() === hours;
-  return shows(time) && !shows(new Date(time.getTime() + SHIFT_MS)) ? time.toISOString() : null;
+  const matchesInput = (one) => one.getMonth() === date[1] && one.getDate() === date[2] && one.getHours() === hours;
+  return matchesInput(time) && !matchesInput(new Date(time.getTime() + DST_SHIFT_MS)) ? time.toISOString() : null;
 }
 
 /** Why the node has not understood a typed revision or time. */
@@ -51,23 +61,29 @@ export const scope = (key, isPrefix) => `${isPrefix ? "prefix" : "key"}=${percen
 export const titleOf = (key) => visible(fromBytes(key)) || "all keys";
 
 /**
- * Makes `key`, or with `isPrefix` all keys that begin with it, what they were just before the revision `last`. The keys of a folder may
- * have been deleted in several revisions, from `first` on. Resolves to whether it was tried.
+ * Makes `key`, or with `isPrefix` all keys that begin with it, what they were just before the
+ * revision `last`. The keys of a folder may have been deleted in several revisions, from `first`
+ * on. Resolves to whether it was tried.
  */
 export async function restore(app, { key, isPrefix = false, last, first = last }) {
   if (!(await app.unlock())) return false;
-  const undone = first === last ? last : await choose(app, titleOf(key), first, last);
+  const undone = first === last ? last : await askWhichDeletion(app, titleOf(key), first, last);
   return undone !== null && revert(app, key, isPrefix, undone - 1);
 }
 
-/** Asks for a revision or a time, and makes the keys with a prefix what they were then. Resolves to whether it was tried. */
+/**
+ * Asks for a revision or a time, and makes the keys with a prefix what they were then. Resolves to
+ * whether it was tried.
+ */
 export async function restoreToMoment(app, prefix) {
   if (!(await app.unlock())) return false;
+
   // After a mistake, the text is still there.
   for (let typed = "", problem = []; ; ) {
     const field = ["to", "Restore to revision or time", { required: true, placeholder: MOMENTS, value: typed }];
     const answer = await app.ask(`Restore ${titleOf(prefix)}?`, problem, [field], "Preview");
     if (!answer) return false;
+
     typed = answer.to;
     try {
       // Only once, because "10m" would be another revision after the preview.
@@ -84,7 +100,7 @@ async function revert(app, key, isPrefix, to) {
   const becomes = isPrefix ? "All keys with this prefix are restored to their values" : "The key is restored to its value";
   const line = quorate("revert", [key], `${isPrefix ? "--prefix " : ""}--to ${to}`) ?? curl(path, "-X POST");
   try {
-    return await rewrite(app, path, {
+    return await previewAndApply(app, path, {
       verb: "Restore",
       name: titleOf(key),
       explained: `${becomes} at revision ${number(to)}, in one new revision.`,
@@ -92,24 +108,30 @@ async function revert(app, key, isPrefix, to) {
       line,
     });
   } catch (error) {
-    await app.ask(`Cannot restore ${titleOf(key)}`, refusal(error, line), [], "Close");
+    await app.ask(`Cannot restore ${titleOf(key)}`, describePreviewError(error, line), [], "Close");
     return false;
   }
 }
 
-/** What an undo can do with keys that have changed since: the parameter, the flag, and its words. */
-const LATER = [
+/**
+ * What an undo can do with keys that have changed since: the parameter, the flag, and its words.
+ */
+const CONFLICT_OPTIONS = [
   ["keep_later", "--keep-later", "Keep those changes, and undo the rest"],
   ["force", "--force", "Overwrite those changes"],
 ];
 
-/** Reverses one revision, and leaves other keys as they are. `written` says when and by whom. Resolves to whether it was tried. */
+/**
+ * Reverses one revision, and leaves other keys as they are. `written` says when and by whom.
+ * Resolves to whether it was tried.
+ */
 export async function undo(app, revision, written, later = null) {
   if (!(await app.unlock())) return false;
+
   const name = `revision ${number(revision)}`;
-  const line = quorate("undo", [String(revision)], LATER.find(([parameter]) => parameter === later)?.[1]);
+  const line = quorate("undo", [String(revision)], CONFLICT_OPTIONS.find(([parameter]) => parameter === later)?.[1]);
   try {
-    return await rewrite(app, `/v1/undo?revision=${revision}${later ? `&${later}` : ""}`, {
+    return await previewAndApply(app, `/v1/undo?revision=${revision}${later ? `&${later}` : ""}`, {
       verb: "Undo",
       comparison: `/v1/undo?revision=${revision}&${later ?? "force"}`,
       name,
@@ -119,28 +141,35 @@ export async function undo(app, revision, written, later = null) {
     });
   } catch (error) {
     if (error.name === "changed" && !later) {
-      const field = ["later", "Keys that have changed since", { options: LATER.map(([parameter, , words]) => [parameter, words]) }];
+      const field = ["later", "Keys that have changed since", { options: CONFLICT_OPTIONS.map(([parameter, , words]) => [parameter, words]) }];
       const answer = await app.ask(`Keys have changed since ${name}`, sentence(reason(error)), [field], "Preview");
       return answer !== null && undo(app, revision, written, answer.later);
     }
-    await app.ask(`Cannot undo ${name}`, refusal(error, line), [], "Close");
+    await app.ask(`Cannot undo ${name}`, describePreviewError(error, line), [], "Close");
     return false;
   }
 }
 
-/** Why there is no preview. What takes several revisions is left to the command line, which does not depend on an open page. */
-const refusal = (error, line) =>
+/**
+ * Why there is no preview. What takes several revisions is left to the command line, which does not
+ * depend on an open page.
+ */
+const describePreviewError = (error, line) =>
   error.name === "too_many_changes" ? ["This change is too large for one transaction. Run this command to apply it in batches:", command(line)] : reason(error);
 
-/** Shows what a request would change, and sends it once that is confirmed. Throws if the preview fails. */
-async function rewrite(app, path, { verb, name, explained, unchanged, line, comparison = path }) {
-  const report = await meanwhile("Preparing the preview …", dryRun(path));
+/**
+ * Shows what a request would change, and sends it once that is confirmed. Throws if the preview
+ * fails.
+ */
+async function previewAndApply(app, path, { verb, name, explained, unchanged, line, comparison = path }) {
+  const report = await showWhilePending("Preparing the preview …", dryRun(path));
   if (changesNothing(report)) {
-    await app.ask(`Nothing to ${verb.toLowerCase()}`, report.changes.length ? preview(report) : unchanged, [], "Close");
+    await app.ask(`Nothing to ${verb.toLowerCase()}`, report.changes.length ? renderPreview(report) : unchanged, [], "Close");
     return false;
   }
-  if (!(await app.ask(`${verb} ${name}?`, [explained, preview(report), command(line)].flat(), [], verb))) return false;
-  await app.attempt(() => meanwhile("Writing …", write(`${path}&previewed=${report.revision}`, comparison)));
+
+  if (!(await app.ask(`${verb} ${name}?`, [explained, renderPreview(report), command(line)].flat(), [], verb))) return false;
+  await app.attempt(() => showWhilePending("Writing …", writeWithRetries(`${path}&previewed=${report.revision}`, comparison)));
   return true;
 }
 
@@ -148,11 +177,11 @@ const dryRun = async (path) => (await request("POST", `${path}&dry_run`)).json()
 const changesNothing = ({ created, updated, deleted }) => created + updated + deleted === 0;
 
 /**
- * Sends a confirmed change until its outcome is known: on a busy cluster, many keys can take longer than a request may. It cannot take
- * effect twice, because `path` is refused once a key has changed since the preview. A dry run of `comparison` then tells whether
- * the keys are what they should be.
+ * Sends a confirmed change until its outcome is known: on a busy cluster, many keys can take longer
+ * than a request may. It cannot take effect twice, because `path` is refused once a key has changed
+ * since the preview. A dry run of `comparison` then tells whether the keys are what they should be.
  */
-async function write(path, comparison) {
+async function writeWithRetries(path, comparison) {
   let unknown = null;
   let isRefused = false;
   for (let attempt = 1; ; attempt++) {
@@ -172,21 +201,21 @@ async function write(path, comparison) {
 }
 
 /** Shows a text until a promise is settled. Many keys take seconds. */
-function meanwhile(text, promise) {
+function showWhilePending(text, promise) {
   const note = h("p", { class: "meanwhile", role: "status" }, text);
   document.body.append(note);
   return promise.finally(() => note.remove());
 }
 
 /** Asks how far to go back. Only people know whether several deletions were one mistake. */
-async function choose(app, name, first, last) {
+async function askWhichDeletion(app, name, first, last) {
   const options = [[last, `the last deletion, at revision ${number(last)}`], [first, `the first deletion, at revision ${number(first)}`]];
   const answer = await app.ask(`Restore ${name}?`, "Its keys were not deleted all at once.", [["revision", "Restore to before", { options }]], "Preview");
   return answer && Number(answer.revision);
 }
 
 /** What would change, as parts of a dialog. */
-function preview({ created, updated, deleted, left_out, kept = 0, overwritten = 0, changes }) {
+function renderPreview({ created, updated, deleted, left_out, kept = 0, overwritten = 0, changes }) {
   const counts = [["restores", created], ["changes", updated], ["deletes", deleted]].filter(([, count]) => count);
   const summary = new Intl.ListFormat("en-GB").format(counts.map(([verb, count]) => `${verb} ${keyCount(count)}`));
   const more = created + updated + deleted + left_out + kept - changes.length;
@@ -195,7 +224,7 @@ function preview({ created, updated, deleted, left_out, kept = 0, overwritten = 
     overwritten > 0 && h("p", { class: "bad" }, `It overwrites later changes to ${keyCount(overwritten)}, listed first.`),
     kept > 0 && `It keeps later changes to ${keyCount(kept)}, listed first.`,
     left_out > 0 && `${keyCount(left_out)} ${left_out === 1 ? "is skipped, because its lease has" : "are skipped, because their leases have"} ended.`,
-    h("ul", { class: "preview", tabIndex: 0, "aria-label": "Changes" }, changes.map((one) => item(one, changes.length === 1))),
+    h("ul", { class: "preview", tabIndex: 0, "aria-label": "Changes" }, changes.map((one) => changeItem(one, changes.length === 1))),
     more > 0 && `${number(more)} more ${more === 1 ? "is" : "are"} not shown.`,
   ].filter(Boolean);
 }
@@ -210,13 +239,15 @@ export function compared({ before, after, cut, diff, object }) {
 }
 
 /** One change. Its values are compared once it is opened. */
-function item(change, open) {
+function changeItem(change, open) {
   const { action, key, later } = change;
-  const title = h("summary", {}, h("span", { class: TONES[action] }, ACTIONS[action]), " ", visible(fromBytes(bytesOf(key))), later && h("span", { class: "soft" }, ` changed at revision ${number(later)}`));
-  const details = h("details", { open, ontoggle: fill }, title);
-  function fill() {
+  const title = h("summary", {}, h("span", { class: ACTION_CLASSES[action] }, ACTIONS[action]), " ", visible(fromBytes(bytesOf(key))), later && h("span", { class: "soft" }, ` changed at revision ${number(later)}`));
+  const details = h("details", { open, ontoggle: fillDetails }, title);
+
+  function fillDetails() {
     if (details.children.length > 1) return;
     details.append(...(action === "keep" ? [h("p", { class: "soft" }, "It stays as it is.")] : compared(change)));
   }
+
   return h("li", {}, details);
 }

@@ -1,9 +1,10 @@
-// Commands that people paste into a POSIX shell. crates/process/src/shell.rs does the same for the command line.
+// Commands that people paste into a POSIX shell. crates/process/src/shell.rs does the same for the
+// command line.
 
 import { isLoggedIn, userName } from "./api.js";
 
 /** Characters that are not copied from a page as they are, or that a terminal acts on. */
-const HIDDEN = /[\p{Cc}\p{Bidi_Control}\u200b\ufeff]|[^\S ]/u;
+const HIDDEN_CHARACTER = /[\p{Cc}\p{Bidi_Control}\u200b\ufeff]|[^\S ]/u;
 const utf8 = new TextEncoder();
 const bytesOf = (text) => (typeof text === "string" ? utf8.encode(text) : text);
 
@@ -20,13 +21,13 @@ function textOf(bytes) {
 export function word(value) {
   const bytes = bytesOf(value);
   const text = textOf(bytes);
-  if (text === null || HIDDEN.test(text)) return printed(bytes);
+  if (text === null || HIDDEN_CHARACTER.test(text)) return printfWord(bytes);
   // zsh expands a word that begins with `=`.
   return /^(?!=)[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", `'\\''`)}'`;
 }
 
 /** A word that `printf` produces, because dash does not know `$'…'`. */
-function printed(bytes) {
+function printfWord(bytes) {
   // The shell drops newlines at the end of a command's output.
   const end = bytes.findLastIndex((byte) => byte !== 0x0a) + 1;
   const octal = (char) => `\\${char.charCodeAt(0).toString(8).padStart(3, "0")}`;
@@ -34,10 +35,14 @@ function printed(bytes) {
   return `"$(printf '${format}')"${end < bytes.length ? `'${"\n".repeat(bytes.length - end)}'` : ""}`;
 }
 
-/** `quorate("del", [key], "--prefix")`: a command with names, which are texts or bytes. Null if no argument can contain one of them. */
+/**
+ * `quorate("del", [key], "--prefix")`: a command with names, which are texts or bytes. Null if no
+ * argument can contain one of them.
+ */
 export function quorate(command, names, flag) {
   const all = names.map(bytesOf);
   if (all.some((name) => name.includes(0))) return null;
+
   const words = all.map(word);
   const looksLikeFlag = all.some(([first]) => first === 0x2d);
   return ["quorate", command, ...(looksLikeFlag ? [flag, "--", ...words] : [...words, flag])].filter(Boolean).join(" ");
@@ -49,11 +54,16 @@ export const curl = (path, flags) => `curl --fail-with-body ${isLoggedIn() ? '-H
 /** The command that does the same as `etcd(method, message)`. */
 export const curlEtcd = (method, message) => curl(`/v3/${method}`, `-d ${word(JSON.stringify(message))}`);
 
-/** A line that sets a variable: in double quotes as in etcdctl, unless a shell would change the value there. */
-export const variable = (name, value) => `${name}=${/["$`\\!]/.test(value) || HIDDEN.test(value) ? word(value) : `"${value}"`}`;
+/**
+ * A line that sets a variable: in double quotes as in etcdctl, unless a shell would change the
+ * value there.
+ */
+export const variable = (name, value) => `${name}=${/["$`\\!]/.test(value) || HIDDEN_CHARACTER.test(value) ? word(value) : `"${value}"`}`;
 
-/** Something in quotes, or `quorate` at the start of a command that sends requests to the cluster. */
-const CLIENT = /'[^']*'|"[^"]*"|\\.|((?:^|&& )quorate) (?!node|recover|salvage|certs|migrate|snapshot (?:restore|status))/g;
+/**
+ * Something in quotes, or `quorate` at the start of a command that sends requests to the cluster.
+ */
+const CLIENT_COMMAND = /'[^']*'|"[^"]*"|\\.|((?:^|&& )quorate) (?!node|recover|salvage|certs|migrate|snapshot (?:restore|status))/g;
 
 /** Without `--endpoints`, commands go to this address. */
 const DEFAULT_ORIGIN = /^http:\/\/(127\.0\.0\.1|localhost|\[::1\]):2379$/;
@@ -65,5 +75,5 @@ const DEFAULT_ORIGIN = /^http:\/\/(127\.0\.0\.1|localhost|\[::1\]):2379$/;
 export function withConnection(line) {
   const endpoints = DEFAULT_ORIGIN.test(location.origin) ? "" : `--endpoints ${word(location.origin)} `;
   const user = userName() ? `--user=${word(userName())} ` : "";
-  return line.replace(CLIENT, (found, start) => (start ? `${start} ${endpoints}${user}` : found));
+  return line.replace(CLIENT_COMMAND, (found, start) => (start ? `${start} ${endpoints}${user}` : found));
 }

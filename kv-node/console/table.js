@@ -1,4 +1,7 @@
 // Tables of things that can be changed: the search, a menu for each row, and the dialogs behind it.
+//
+// `h` creates an HTML element, and `put` sets an attribute. `app.unlock` asks once whether changes
+// are allowed, `app.ask` shows a dialog, and `app.attempt` makes a change and shows its error.
 
 import { command, h, number, put } from "./dom.js";
 
@@ -18,7 +21,9 @@ export function matches(field, texts) {
   return texts.some((text) => text.toLowerCase().includes(wanted));
 }
 
-/** What a table leaves out: of `all` things, the search has found `found`, and `shown` have a row. */
+/**
+ * What a table leaves out: of `all` things, the search has found `found`, and `shown` have a row.
+ */
 export function omitted(things, all, found, shown) {
   if (!all) return `There are no ${things}.`;
   const searched = found < all ? `Found ${number(found)} of ${number(all)} ${things}. ` : "";
@@ -26,29 +31,33 @@ export function omitted(things, all, found, shown) {
 }
 
 /**
- * A button that opens a menu. `entries()` returns its `[title, run, style]`, or false for one that does not apply. It is called when
- * the menu opens, so that entries do not change under the pointer.
+ * A button that opens a menu. `entries()` returns its `[title, run, style]`, or false for one that
+ * does not apply. It is called when the menu opens, so that entries do not change under the
+ * pointer.
  */
 export function menu(name, entries) {
-  const list = h("div", { class: "menu", role: "menu", popover: "auto", onbeforetoggle: toggle, ontoggle: clear, onkeydown: move });
+  const list = h("div", { class: "menu", role: "menu", popover: "auto", onbeforetoggle: onBeforeToggle, ontoggle: clearIfClosed, onkeydown: moveFocus });
   const button = h("button", { type: "button", class: "quiet", "aria-label": `Actions for ${name}`, "aria-haspopup": "menu", "aria-expanded": "false", popoverTargetElement: list }, "⋯");
 
-  function toggle({ newState }) {
+  function onBeforeToggle({ newState }) {
     const isOpen = newState === "open";
     put(button, "aria-expanded", String(isOpen));
     if (!isOpen) return;
-    list.replaceChildren(...entries().filter(Boolean).map(entry));
+
+    list.replaceChildren(...entries().filter(Boolean).map(menuItem));
     const { top, bottom, right } = button.getBoundingClientRect();
     const isAbove = top > innerHeight / 2;
     Object.assign(list.style, { left: `${scrollX + right}px`, top: `${scrollY + (isAbove ? top : bottom)}px`, translate: isAbove ? "-100% -100%" : "-100% 0" });
   }
 
-  /** Not before it has closed: the browser returns the focus only from an entry that still exists. */
-  function clear() {
+  /**
+   * Not before it has closed: the browser returns the focus only from an entry that still exists.
+   */
+  function clearIfClosed() {
     if (!list.matches(":popover-open")) list.replaceChildren();
   }
 
-  const entry = ([title, run, style = ""], at) =>
+  const menuItem = ([title, run, style = ""], at) =>
     h("button", { type: "button", role: "menuitem", class: style, tabIndex: -1, autofocus: at === 0, onclick: () => (close(), run()) }, title);
 
   function close() {
@@ -57,12 +66,14 @@ export function menu(name, entries) {
     button.focus();
   }
 
-  function move(event) {
+  function moveFocus(event) {
     if (event.key === "Tab") return close();
+
     const all = [...list.children];
     const at = all.indexOf(document.activeElement);
     const next = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: -1 }[event.key];
     if (next === undefined) return;
+
     event.preventDefault();
     all.at(next % all.length).focus();
   }
@@ -71,20 +82,23 @@ export function menu(name, entries) {
 }
 
 /**
- * Asks for confirmation and for the fields, and passes the answers to `call`. `line` is the equivalent command, null if there is none, or
- * a function that makes it from the answers. Resolves to whether the change was tried.
+ * Asks for confirmation and for the fields, and passes the answers to `call`. `line` is the
+ * equivalent command, null if there is none, or a function that makes it from the answers. Resolves
+ * to whether the change was tried.
  */
 export async function change(app, { title, explained, line, fields = [], call, button }) {
   if (!(await app.unlock())) return false;
+
   const equivalent = h("div", {});
-  function show(answers) {
+  function showCommand(answers) {
     const text = typeof line === "function" ? line(answers) : line;
     equivalent.replaceChildren(text ? command(text) : "");
   }
-  show(Object.fromEntries(fields.map(([name, , { options = [""] } = {}]) => [name, [options[0]].flat()[0]])));
-  const onchange = ({ target }) => show(Object.fromEntries(new FormData(target.form)));
-  const followed = fields.map(([name, label, properties]) => [name, label, properties?.options ? { ...properties, onchange } : properties]);
-  const answers = await app.ask(title, [explained, equivalent].filter(Boolean), followed, button);
+  showCommand(Object.fromEntries(fields.map(([name, , { options = [""] } = {}]) => [name, [options[0]].flat()[0]])));
+
+  const onchange = ({ target }) => showCommand(Object.fromEntries(new FormData(target.form)));
+  const watchedFields = fields.map(([name, label, properties]) => [name, label, properties?.options ? { ...properties, onchange } : properties]);
+  const answers = await app.ask(title, [explained, equivalent].filter(Boolean), watchedFields, button);
   if (answers) await app.attempt(() => call(answers));
   return answers !== null;
 }

@@ -1,14 +1,21 @@
 // Converts between bytes and strings without loss, and writes out what would be invisible.
 //
-// A byte that is not UTF-8 becomes a lone surrogate, which valid text never contains. Different keys and
-// values therefore remain different strings. Pass them through `visible` or `marked` to show them.
+// A byte that is not UTF-8 becomes a lone surrogate, which valid text never contains. Different
+// keys and values therefore remain different strings. Pass them through `visible` or `marked` to
+// show them.
 
 const SURROGATE_BASE = 0xdc00;
 const INVALID_BYTE = /([\udc80-\udcff])/u;
-/** In a string with a character for each byte: a valid multi-byte sequence, or else one invalid byte. */
+/**
+ * In a string with a character for each byte: a valid multi-byte sequence, or else one invalid
+ * byte.
+ */
 const SEQUENCE = /(?:[\xc2-\xdf]|\xe0[\xa0-\xbf]|\xed[\x80-\x9f]|(?:[\xe1-\xec\xee\xef]|\xf0[\x90-\xbf]|[\xf1-\xf3][\x80-\xbf]|\xf4[\x80-\x8f])[\x80-\xbf])[\x80-\xbf]|[\x80-\xff]/g;
 
-/** Characters that look like nothing or a space, or reorder text. Scripts and emoji need the joiners. */
+/**
+ * Characters that look like nothing or a space, or reorder text. Scripts and emoji need the
+ * joiners.
+ */
 export const INVISIBLE = /[\p{Cc}\p{Cs}\p{Bidi_Control}\u00a0\u00ad\u200b\u2028\u2029\u2060\ufeff]/gu;
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });

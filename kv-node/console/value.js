@@ -1,4 +1,6 @@
 // Shows a value as it is stored. Formatting changes only white space.
+//
+// `h` creates an HTML element, `put` sets an attribute, and `bytes` formats a size.
 
 import { bytes, h, put } from "./dom.js";
 import { fromBytes, INVISIBLE, isUtf8, visible } from "./text.js";
@@ -7,12 +9,17 @@ import { fromBytes, INVISIBLE, isUtf8, visible } from "./text.js";
 
 const BOM = "\ufeff";
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/gs;
-/** Indentation grows with the square of the depth. JSON that would get longer than this is not formatted. */
+/**
+ * Indentation grows with the square of the depth. JSON that would get longer than this is not
+ * formatted.
+ */
 const INDENTED_CHARS_MAX = 8 << 20;
-const ESCAPED = new RegExp(`((?:(?![\\n\\t])${INVISIBLE.source})+)`, "u");
+const INVISIBLE_RUN = new RegExp(`((?:(?![\\n\\t])${INVISIBLE.source})+)`, "u");
 /** Further escapes are not highlighted, because each takes an element. */
 const MARKS_MAX = 2000;
-/** Bytes of hex or binary data that are shown until the user asks for all, which can take seconds. */
+/**
+ * Bytes of hex or binary data that are shown until the user asks for all, which can take seconds.
+ */
 const EXCERPT_BYTES = 4096;
 
 /** @type {(text: string) => boolean} */
@@ -25,8 +32,8 @@ function isJsonDocument(text) {
 }
 
 /**
- * Indents a JSON object or array, and returns null for other text. It copies the tokens, because parsing
- * would round numbers, reorder and drop fields, and rewrite escapes.
+ * Indents a JSON object or array, and returns null for other text. It copies the tokens, because
+ * parsing would round numbers, reorder and drop fields, and rewrite escapes.
  * @type {(text: string) => string | null}
  */
 export function indented(text) {
@@ -47,24 +54,24 @@ export function indented(text) {
 }
 
 /**
- * Text with invisible characters written out. A highlight tells these escapes from stored backslashes.
+ * Text with invisible characters written out. A highlight tells these escapes from stored
+ * backslashes.
  * @type {(text: string) => Content}
  */
 export function marked(text) {
-  const escape = (run) => visible(run.replaceAll("\r", "\\r"));
-  const parts = text.split(ESCAPED).map((part, at) => (at % 2 ? escape(part) : part));
+  const parts = text.split(INVISIBLE_RUN).map((part, at) => (at % 2 ? visible(part.replaceAll("\r", "\\r")) : part));
   const rest = parts.splice(2 * MARKS_MAX).join("");
 
-  const mark = (part) => h("mark", { title: "An invisible character, or a byte that is not UTF-8" }, part);
-  return [...parts.map((part, at) => (at % 2 ? mark(part) : part)), rest];
+  const title = "An invisible character, or a byte that is not UTF-8";
+  return [...parts.map((part, at) => (at % 2 ? h("mark", { title }, part) : part)), rest];
 }
 
 /** @type {(text: string) => boolean} */
 const hasOnlyCrlf = (text) => text.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.test(text);
 
 /**
- * Prepares a value for a text area, which has only one kind of line break. `stored` converts the edited text
- * back. Returns null if that would change parts that the user has not touched.
+ * Prepares a value for a text area, which has only one kind of line break. `stored` converts the
+ * edited text back. Returns null if that would change parts that the user has not touched.
  * @type {(value: string) => { text: string, notes: string[], stored: (typed: string) => string } | null}
  */
 export function editable(value) {
@@ -73,7 +80,7 @@ export function editable(value) {
   const text = value.slice(start.length).replaceAll(lineEnd, "\n");
   if (text.includes("\r") || !isUtf8(text)) return null;
 
-  const hidden = text.match(ESCAPED)?.[0][0];
+  const hidden = text.match(INVISIBLE_RUN)?.[0][0];
   const notes = [
     start && "The value keeps its byte order mark.",
     lineEnd !== "\n" && "Lines are saved with CRLF, as before.",
@@ -93,23 +100,23 @@ export function viewer(value, fields) {
   const asBinary = () => excerpt(value, (part) => marked(fromBytes(part)));
   const views = fields ? { Kubernetes: () => [fields] } : { Text: isUtf8(text) ? asText : asBinary };
   if (json) views.JSON = () => marked(json);
-  views.Hex = () => excerpt(value, (part) => [hex(part)]);
+  views.Hex = () => excerpt(value, (part) => [hexDump(part)]);
 
   const shown = h("pre", { tabIndex: 0 });
-  const tabs = Object.keys(views).map((name) => h("button", { type: "button", class: "quiet", onclick: () => choose(name) }, name));
-  function choose(name) {
+  const tabs = Object.keys(views).map((name) => h("button", { type: "button", class: "quiet", onclick: () => selectView(name) }, name));
+  function selectView(name) {
     shown.replaceChildren(...views[name]());
     put(shown, "class", name.toLowerCase());
     for (const tab of tabs) put(tab, "aria-pressed", tab.textContent === name);
   }
 
-  choose(fields ? "Kubernetes" : json ? "JSON" : isUtf8(text) ? "Text" : "Hex");
-  const note = h("span", { class: "soft" }, isUtf8(text) && aboutWhiteSpace(text));
+  selectView(fields ? "Kubernetes" : json ? "JSON" : isUtf8(text) ? "Text" : "Hex");
+  const note = h("span", { class: "soft" }, isUtf8(text) && describeWhiteSpace(text));
   return h("div", { class: "viewer" }, h("div", { class: "tabs" }, tabs, note), shown);
 }
 
 /** @type {(text: string) => string} */
-function aboutWhiteSpace(text) {
+function describeWhiteSpace(text) {
   const notes = [
     hasOnlyCrlf(text) && "CRLF",
     text.endsWith("\n") && "ends with a line break",
@@ -128,7 +135,7 @@ function excerpt(value, view) {
 }
 
 /** @type {(value: Uint8Array) => string} */
-function hex(value) {
+function hexDump(value) {
   const rows = [];
   for (let at = 0; at < value.length; at += 16) {
     const row = [...value.slice(at, at + 16)];

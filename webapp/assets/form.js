@@ -1,7 +1,7 @@
 // Sends the form until a web app answers, and resumes after an outage of the store.
 //
-// The response replaces the content of the page. A navigation would end on the browser's own error page if the
-// balancer were restarting at that moment.
+// The response replaces the content of the page. A navigation would end on the browser's own error
+// page if the balancer were restarting at that moment.
 
 (() => {
   const PROBE_MS = 1000;
@@ -10,7 +10,7 @@
   const RESEND_MAX_MS = 2000;
   const NOTICE_AFTER_MS = 1000;
 
-  const field = () => document.getElementById("name");
+  const nameField = () => document.getElementById("name");
   const main = () => document.getElementById("main");
 
   // Cancels the latest submission when the visitor makes another one.
@@ -19,7 +19,7 @@
 
   // The random part keeps waiting visitors from all returning at once.
   /** @param {number} ms */
-  const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms * (1 + Math.random())));
+  const sleepWithJitter = (ms) => new Promise((resolve) => setTimeout(resolve, ms * (1 + Math.random())));
 
   /**
    * @param {string} address
@@ -37,7 +37,8 @@
   }
 
   /**
-   * Returns the address for one attempt. From then on, the form tells the app that the name may be stored already.
+   * Returns the address for one attempt. From then on, the form tells the app that the name may be
+   * stored already.
    * @param {HTMLFormElement} form
    * @returns {string}
    */
@@ -52,12 +53,13 @@
     const current = address.href;
     address.searchParams.set("unsure", "1");
     form.action = address.href;
-    history.replaceState({ name: field().value, action: form.action }, "");
+    history.replaceState({ name: nameField().value, action: form.action }, "");
     return current;
   }
 
   /**
-   * Sends a form until it is answered. By the ticket, the app recognizes the entry of an earlier attempt.
+   * Sends a form until it is answered. By the ticket, the app recognizes the entry of an earlier
+   * attempt.
    * @param {HTMLFormElement} form
    * @param {AbortSignal} signal
    */
@@ -68,9 +70,10 @@
       const result = await request(beginAttempt(form), { method: "POST", body });
       if (signal.aborted) return;
       if (result?.page.getElementById("main")) return showResult(result.response, result.page);
-      // Resending does not help if a proxy asks for a login, for example, so the browser shows that response.
+      // Resending does not help if a proxy asks for a login, for example, so the browser shows that
+      // response.
       if (result && result.response.status < 500 && result.response.status !== 429) return form.submit();
-      await pause(ms);
+      await sleepWithJitter(ms);
     }
   }
 
@@ -93,9 +96,11 @@
     sending = null;
     if (!page.querySelector("[data-registering]")) history.replaceState(null, "");
     if (response.redirected) history.pushState(null, "", response.url);
+
     replacePage(page);
-    field()?.focus();
-    // Screen readers announce a new page only after a navigation. A confirmation is read with the field.
+    nameField()?.focus();
+    // Screen readers announce a new page only after a navigation. A confirmation is read with the
+    // field.
     if (!response.ok) document.getElementById("news")?.replaceChildren(page.title);
     initialize();
   }
@@ -120,7 +125,7 @@
    */
   async function whenAvailable(address) {
     for (;;) {
-      await pause(PROBE_MS);
+      await sleepWithJitter(PROBE_MS);
       const result = await request(address);
       if (result?.page.getElementById("main") && ![503, 504].includes(result.response.status)) return result.page;
     }
@@ -130,8 +135,8 @@
    * Shows a page in place of this one, without disturbing a visitor who is typing.
    * @param {Document} page
    */
-  function show(page) {
-    const input = field();
+  function replacePageKeepingForm(page) {
+    const input = nameField();
     const hadFocus = document.activeElement === input;
     if (input) page.getElementById("name")?.form.replaceWith(input.form);
     replacePage(page);
@@ -139,31 +144,34 @@
   }
 
   /** @param {boolean} isRegistering Whether the visitor has already sent the name in the form. */
-  async function recover(isRegistering) {
+  async function resumeAfterOutage(isRegistering) {
     for (const element of document.querySelectorAll(".with-script")) element.hidden = false;
-    if (document.activeElement === document.body) field()?.focus();
+    if (document.activeElement === document.body) nameField()?.focus();
+
     const address = isRegistering ? "/" : location.href;
     const shown = main();
     const page = await whenAvailable(address);
     if (sending || main() !== shown) return;
+
     // A name that was edited meanwhile may be unfinished.
-    if (isRegistering && field().value === field().defaultValue) return field().form.requestSubmit();
+    if (isRegistering && nameField().value === nameField().defaultValue) return nameField().form.requestSubmit();
     history.replaceState(null, "", address);
-    show(page);
+    replacePageKeepingForm(page);
   }
 
   function initialize() {
-    // Browsers put the caret before a name that the server has filled in, but visitors correct a name at its end.
-    const input = field();
+    // Browsers put the caret before a name that the server has filled in, but visitors correct a
+    // name at its end.
+    const input = nameField();
     if (input?.autofocus && input.value === input.defaultValue) input.setSelectionRange(input.value.length, input.value.length);
 
     const outage = document.getElementById("outage");
-    if (outage) recover("registering" in outage.dataset);
+    if (outage) resumeAfterOutage("registering" in outage.dataset);
   }
 
   document.addEventListener("submit", (event) => {
     const form = event.target;
-    if (form !== field()?.form) return;
+    if (form !== nameField()?.form) return;
     event.preventDefault();
 
     sending?.abort();
@@ -177,9 +185,9 @@
   });
 
   // A reload keeps a name that is not confirmed yet, and its ticket.
-  if (history.state?.action && field()) {
-    field().value = history.state.name;
-    field().form.action = history.state.action;
+  if (history.state?.action && nameField()) {
+    nameField().value = history.state.name;
+    nameField().form.action = history.state.action;
   }
   initialize();
 })();

@@ -1,23 +1,26 @@
-// Requests to the library's services, and what their errors mean for people. The files in ../src describe the API.
+// Requests to the library's services, and what their errors mean for people. The files in ../src
+// describe the API.
 
 /** Longer than the balancer waits for a service, so that its answer arrives first. */
 const TIMEOUT_MS = 30_000;
-const UNKNOWN = "There was no answer, so this may or may not have worked. Check before you try again.";
+const UNKNOWN_OUTCOME = "There was no answer, so this may or may not have worked. Check before you try again.";
 
 /** A request that did not succeed. `field` names the part of it that is wrong, if that is known. */
-export class Problem extends Error {
+export class RequestError extends Error {
   constructor(message, { field, isUnknown = false } = {}) {
     super(message);
     Object.assign(this, { field, isUnknown });
   }
 }
 
-const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+const toSentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
-/** The time of the latest response by the server's clock, because the visitor's clock may be wrong. */
+/**
+ * The time of the latest response by the server's clock, because the visitor's clock may be wrong.
+ */
 export let serverTime = Date.now();
 
-/** Resolves to the JSON of the response. Throws a `Problem`. */
+/** Resolves to the JSON of the response. Throws a `RequestError`. */
 export async function send(method, path, body) {
   const headers = { accept: "application/json", ...(body && { "content-type": "application/json" }) };
   let response, value;
@@ -25,27 +28,29 @@ export async function send(method, path, body) {
     response = await fetch(path, { method, headers, body: JSON.stringify(body), cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
     value = response.status === 204 ? null : await response.json();
   } catch {
-    throw method === "GET" ? new Problem("The library cannot be reached.") : new Problem(UNKNOWN, { isUnknown: true });
+    throw method === "GET" ? new RequestError("The library cannot be reached.") : new RequestError(UNKNOWN_OUTCOME, { isUnknown: true });
   }
+
   serverTime = Date.parse(response.headers.get("date")) || Date.now();
   if (response.ok) return value;
-  if (method !== "GET" && (value.outcome === "unknown" || response.status === 504)) throw new Problem(UNKNOWN, { isUnknown: true });
+
+  if (method !== "GET" && (value.outcome === "unknown" || response.status === 504)) throw new RequestError(UNKNOWN_OUTCOME, { isUnknown: true });
   // Only the balancer adds an outcome. It answers when the service does not.
-  if (value.outcome || !value.error) throw new Problem(`The service for ${path.split(/[/?]/)[1]} is not available.`);
-  throw new Problem(sentence(value.error), { field: value.field });
+  if (value.outcome || !value.error) throw new RequestError(`The service for ${path.split(/[/?]/)[1]} is not available.`);
+  throw new RequestError(toSentence(value.error), { field: value.field });
 }
 
 /** Names of users and titles of books, by ID. They never change. */
 export const names = { users: new Map(), books: new Map() };
 
 /** Notes the names in a list of `users` or `books`, and returns the list. */
-export function noted(kind, list) {
+export function cacheNames(kind, list) {
   for (const one of list) names[kind].set(one.user_id ?? one.book_id, one.name ?? one.title);
   return list;
 }
 
 /** Asks for the names that were in no list so far. */
-export async function lookUp(kind, ids) {
+export async function fetchMissingNames(kind, ids) {
   const missing = [...new Set(ids)].filter((id) => !names[kind].has(id));
-  await Promise.all(missing.map(async (id) => noted(kind, [await send("GET", `/${kind}/${encodeURIComponent(id)}`)])));
+  await Promise.all(missing.map(async (id) => cacheNames(kind, [await send("GET", `/${kind}/${encodeURIComponent(id)}`)])));
 }

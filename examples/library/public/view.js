@@ -9,20 +9,26 @@ export const OVERDUE_MAX = 20;
 const DAY_MS = 86_400_000;
 
 export const find = (selector) => document.querySelector(selector);
-const copyOf = (template) => find(template).content.firstElementChild.cloneNode(true);
-export const counted = (count, one, many = `${one}s`) => `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
+const cloneTemplate = (template) => find(template).content.firstElementChild.cloneNode(true);
+export const formatCount = (count, one, many = `${one}s`) => `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
 
-/** A user's text within a sentence, whose order it cannot change even if it is written from right to left. */
-export const isolated = (text) => `\u2068${text}\u2069`;
+/**
+ * A user's text within a sentence, whose order it cannot change even if it is written from right to
+ * left.
+ */
+export const bidiIsolate = (text) => `\u2068${text}\u2069`;
 export const titleOf = (loan) => names.books.get(loan.book_id) ?? "A book";
 
 /** Screen readers read a text again whenever it is set. */
-function say(element, text) {
+function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Keeps one row for each item, in their order. Rows stay in place, because one that is replaced or moved loses the focus. */
-function keep(list, items, idOf, template, update) {
+/**
+ * Keeps one row for each item, in their order. Rows stay in place, because one that is replaced or
+ * moved loses the focus.
+ */
+function syncRows(list, items, idOf, template, update) {
   const wanted = new Set(items.map(idOf));
   const rows = new Map([...list.children].map((row) => [row.dataset.id, row]));
   for (const [id, row] of rows) {
@@ -30,9 +36,10 @@ function keep(list, items, idOf, template, update) {
     if (row.contains(document.activeElement)) list.closest("section").focus({ preventScroll: true });
     row.remove();
   }
+
   let next = list.firstElementChild;
   for (const item of items) {
-    const row = rows.get(idOf(item)) ?? copyOf(template);
+    const row = rows.get(idOf(item)) ?? cloneTemplate(template);
     row.dataset.id = idOf(item);
     if (row === next) next = next.nextElementSibling;
     else list.insertBefore(row, next);
@@ -40,18 +47,18 @@ function keep(list, items, idOf, template, update) {
   }
 }
 
-const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
-const relative = new Intl.RelativeTimeFormat("en", { numeric: "auto" });
+const dateFormat = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
+const relativeFormat = new Intl.RelativeTimeFormat("en", { numeric: "auto" });
 const midnight = (time) => new Date(time).setHours(0, 0, 0, 0);
 
-export const dueDate = (loan) => date.format(new Date(loan.due_at)).replaceAll(" ", "\u00a0");
+export const dueDate = (loan) => dateFormat.format(new Date(loan.due_at)).replaceAll(" ", "\u00a0");
 
 /** `Due in 14 days, 9 Jan 2027`, or `Overdue since 25 Dec 2026` */
-function due(loan) {
+function describeDueDate(loan) {
   if (loan.overdue) return `Overdue since ${dueDate(loan)}`;
   // Rounded, because a day on which the clocks change has 23 or 25 hours.
   const days = Math.round((midnight(loan.due_at) - midnight(serverTime)) / DAY_MS);
-  return `Due ${relative.format(days, "day")}, ${dueDate(loan)}`;
+  return `Due ${relativeFormat.format(days, "day")}, ${dueDate(loan)}`;
 }
 
 /** The same book always has the same colour. */
@@ -61,12 +68,14 @@ function drawBook(row, book, loan) {
   const [cover, state, button] = [".cover", ".state", "button"].map((part) => row.querySelector(part));
   cover.style.setProperty("--hue", hue(book.title));
   cover.dataset.initial = book.title.replace(/^(the|an?) /i, "").match(/[\p{L}\p{N}]/u)?.[0] ?? "";
-  say(row.querySelector("h3 bdi"), book.title);
-  say(row.querySelector(".author bdi"), book.author);
+  setText(row.querySelector("h3 bdi"), book.title);
+  setText(row.querySelector(".author bdi"), book.author);
+
   const shelf = book.available ? `${book.available} of ${book.copies} available` : "No copy available";
-  say(state, !loan ? shelf : loan.overdue ? "Your copy is overdue" : `Yours until ${dueDate(loan)}`);
+  setText(state, !loan ? shelf : loan.overdue ? "Your copy is overdue" : `Yours until ${dueDate(loan)}`);
   state.className = `state ${loan?.overdue ? "bad" : loan ? "good" : ""}`;
-  say(button, loan ? "Return" : "Borrow");
+
+  setText(button, loan ? "Return" : "Borrow");
   button.className = loan ? "quiet" : "";
   button.ariaLabel = `${button.textContent} ${book.title}`;
   // Unlike a disabled button, this one keeps the focus when somebody else takes the last copy.
@@ -74,32 +83,36 @@ function drawBook(row, book, loan) {
 }
 
 function drawBooks({ books, searched, shown, loans }) {
-  const loanOf = (book) => loans?.find((loan) => loan.book_id === book.book_id);
-  keep(find(".books"), books?.slice(0, shown) ?? [], (book) => book.book_id, "#book", (row, book) => drawBook(row, book, loanOf(book)));
+  syncRows(find(".books"), books?.slice(0, shown) ?? [], (book) => book.book_id, "#book", (row, book) => {
+    const ownLoan = loans?.find((loan) => loan.book_id === book.book_id);
+    drawBook(row, book, ownLoan);
+  });
+
   const count = books?.length ?? 0;
-  const total = searched ? counted(count, "match", "matches") : counted(count, "book");
-  say(find("#count"), !books ? "" : count < LIST_MAX ? total : `The first ${total}: search to find the others`);
+  const total = searched ? formatCount(count, "match", "matches") : formatCount(count, "book");
+  setText(find("#count"), !books ? "" : count < LIST_MAX ? total : `The first ${total}: search to find the others`);
   find("#more").hidden = count <= shown;
+
   find("#no-books").hidden = count > 0;
   find("#show-all").hidden = !searched;
-  const none = searched ? `No book matches “${isolated(searched)}”.` : "There are no books yet. Add the first one.";
-  say(find("#no-books p"), books ? none : "The books have not been loaded yet.");
+  const none = searched ? `No book matches “${bidiIsolate(searched)}”.` : "There are no books yet. Add the first one.";
+  setText(find("#no-books p"), books ? none : "The books have not been loaded yet.");
 }
 
-function drawLoans(section, loans, note, isOwn) {
-  keep(section.querySelector("ul"), loans, (loan) => loan.loan_id, "#loan", (row, loan) => {
+function drawLoans(section, loans, note, { isOwn }) {
+  syncRows(section.querySelector("ul"), loans, (loan) => loan.loan_id, "#loan", (row, loan) => {
     const [state, button] = [".state", "button"].map((part) => row.querySelector(part));
-    say(row.querySelector(".title bdi"), titleOf(loan));
-    say(row.querySelector(".name"), isOwn ? "" : (names.users.get(loan.user_id) ?? "A user"));
-    say(state, due(loan));
+    setText(row.querySelector(".title bdi"), titleOf(loan));
+    setText(row.querySelector(".name"), isOwn ? "" : (names.users.get(loan.user_id) ?? "A user"));
+    setText(state, describeDueDate(loan));
     state.className = `state ${loan.overdue ? "bad" : ""}`;
     button.hidden = !isOwn;
     button.ariaLabel = `Return ${titleOf(loan)}`;
   });
-  say(section.lastElementChild, note);
+  setText(section.lastElementChild, note);
 }
 
-function aboutLoans({ users, user, loans }) {
+function loansNote({ users, user, loans }) {
   if (users?.length === 0) return "Add a user to borrow books.";
   if (!user || !loans) return "The loans have not been loaded yet.";
   return loans.length ? "" : "You have no books at the moment.";
@@ -119,18 +132,20 @@ function drawUsers({ user }) {
 export function draw(state) {
   drawUsers(state);
   drawBooks(state);
-  drawLoans(find("#own"), state.loans ?? [], aboutLoans(state), true);
+  drawLoans(find("#own"), state.loans ?? [], loansNote(state), { isOwn: true });
+
   const overdue = state.overdue ?? [];
   const rest = overdue.length - OVERDUE_MAX;
-  drawLoans(find("#overdue"), overdue.slice(0, OVERDUE_MAX), rest > 0 ? `and ${counted(rest, "more loan")}` : "", false);
+  drawLoans(find("#overdue"), overdue.slice(0, OVERDUE_MAX), rest > 0 ? `and ${formatCount(rest, "more loan")}` : "", { isOwn: false });
   find("#overdue").hidden = !overdue.length;
+
   const problems = [...new Set(state.problems.values())].join(" ");
-  say(find("#problems"), problems && `${problems} This page may be out of date. Retrying.`);
+  setText(find("#problems"), problems && `${problems} This page may be out of date. Retrying.`);
 }
 
 /** Says how an action ended, until the next one. `kind` is `good`, `warn` or `bad`. */
-export function tell(text, kind) {
-  const outcome = copyOf("#outcome");
+export function showOutcome(text, kind) {
+  const outcome = cloneTemplate("#outcome");
   outcome.className = kind;
   outcome.firstChild.textContent = text;
   outcome.lastChild.onclick = () => {

@@ -1,34 +1,37 @@
-// Updates the status of an order in place. Reloading the page would reset the focus and interrupt a screen reader.
+// Updates the status of an order in place. Reloading the page would reset the focus and interrupt a
+// screen reader.
 "use strict";
 
 const REFRESH_MS = 1000;
 const TIMEOUT_MS = 10_000;
 
 /** Resolves to whether the status can still change. Rejects while the order cannot be loaded. */
-async function update() {
+async function updateStatus() {
   const answer = await fetch(location.href, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(TIMEOUT_MS) });
   // The visitor has been logged out.
   if (answer.redirected) location.assign(answer.url);
+
   const page = new DOMParser().parseFromString(await answer.text(), "text/html");
   const fresh = page.querySelector(".steps");
   if (!fresh) throw new Error(`no order in a response with status ${answer.status}`);
-  show(fresh.textContent, fresh.childNodes);
+
+  showStatus(fresh.textContent, fresh.childNodes);
   return fresh.hasAttribute("data-pending");
 }
 
 /** Screen readers read the status again whenever it is set. */
-function show(text, nodes = [text]) {
+function showStatus(text, nodes = [text]) {
   const steps = document.querySelector(".steps");
   if (steps.textContent !== text) steps.replaceChildren(...nodes);
 }
 
-async function repeat() {
+async function pollStatus() {
   try {
-    if (!document.hidden && !(await update())) return;
+    if (!document.hidden && !(await updateStatus())) return;
   } catch {
-    show("The status of your order is temporarily unavailable. Retrying.");
+    showStatus("The status of your order is temporarily unavailable. Retrying.");
   }
-  setTimeout(repeat, REFRESH_MS);
+  setTimeout(pollStatus, REFRESH_MS);
 }
 
-setTimeout(repeat, REFRESH_MS);
+setTimeout(pollStatus, REFRESH_MS);
