@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# Functions that find or build the programs of a cluster, to be sourced in the root of the repository. The scripts in Python
-# call them through launcher/binaries.py.
+# Functions that find or build the programs of a cluster, to be sourced in the root of the
+# repository. The scripts in Python call them through launcher/binaries.py.
 
 # usage: prints the comment at the head of the script.
 usage() { sed -n '2,/^set /{/^#/s/^# \{0,1\}//p;}' "$0"; }
 
-# binary_of_this_tree [PROFILE]: prints the path of the binary, which is QUORATE_BINARY or a new build. The default
-# profile is dist, as in releases.
+# binary_of_this_tree [PROFILE]: prints the path of the binary, which is QUORATE_BINARY or a new
+# build. The default profile is dist, as in releases.
 binary_of_this_tree() {
   local profile=${1:-dist}
   if [ -n "${QUORATE_BINARY:-}" ]; then
@@ -17,7 +17,8 @@ binary_of_this_tree() {
   fi
 }
 
-# revision_of RELEASE-OR-REVISION: prints the name that git knows. scripts/release tags releases; the first five have no tags.
+# revision_of RELEASE-OR-REVISION: prints the name that git knows. scripts/release tags releases;
+# the first five have no tags.
 revision_of() {
   case $1 in
     0.1.0) echo b429a3b2f0895cbcfab6c7714a7eff50002e25b2 ;;
@@ -29,12 +30,13 @@ revision_of() {
   esac
 }
 
-# binary_of RELEASE-OR-REVISION [PROFILE]: prints the path of its binary, which is only built once. Source and build are kept
-# in target/revisions.
+# binary_of RELEASE-OR-REVISION [PROFILE]: prints the path of its binary, which is only built once.
+# Source and build are kept in target/revisions.
 binary_of() {
   local commit home=$PWD/target/revisions profile=${2:-dist} binary
   commit=$(git rev-parse --quiet --verify --short=12 "$(revision_of "$1")^{commit}") ||
     { echo "there is no release or revision $1" >&2; return 2; }
+
   binary=$home/quorate-$commit-$profile
   if [ ! -x "$binary" ]; then
     if [ -d "$home/source" ]; then
@@ -42,6 +44,7 @@ binary_of() {
     else
       git worktree prune && git worktree add --quiet --detach "$home/source" "$commit"
     fi || return
+
     # Earlier revisions used the profile release for this.
     grep -qF "[profile.$profile]" "$home/source/Cargo.toml" || profile=release
     echo "building $1 …" >&2

@@ -1,13 +1,14 @@
 # shellcheck shell=bash
-# Functions for the parts of scripts/make-fixtures that run nodes, to be sourced. $out (the folder for the results), $quorate
-# (the binary) and $network (the first three numbers of the peer addresses) must be set. The data contains these addresses,
-# so tests/system/upgrade uses the same ones. No other program uses them.
+# Functions for the parts of scripts/make-fixtures that run nodes, to be sourced. $out (the folder
+# for the results), $quorate (the binary) and $network (the first three numbers of the peer
+# addresses) must be set. The data contains these addresses, so tests/system/upgrade uses the same
+# ones. No other program uses them.
 
 work=$(mktemp -d "${TMPDIR:-/var/tmp}/quorate-fixtures.XXXXXX")
 nodes=127.0.0.1:32001,127.0.0.1:32002,127.0.0.1:32003
 node_pids=()
 leases=()
-# Where `q` sends its commands.
+# Where `run_client` sends its commands.
 endpoints=$nodes
 
 clean_up() {
@@ -38,7 +39,8 @@ start_node() {
   node_pids+=($!)
 }
 
-# start_nodes SNAPSHOT_COUNT [FLAG…]: starts n1, n2 and n3, and waits until each of them knows a leader.
+# start_nodes SNAPSHOT_COUNT [FLAG…]: starts n1, n2 and n3, and waits until each of them knows a
+# leader.
 start_nodes() {
   local n members=n1=http://$network.1:14380,n2=http://$network.2:14380,n3=http://$network.3:14380
   start_node 1 n1 --zone rack-1 --initial-cluster "$members" --snapshot-count "$@"
@@ -54,80 +56,84 @@ stop_nodes() {
   node_pids=()
 }
 
-q() { "$quorate" "$@" --endpoints "$endpoints"; }
+run_client() { "$quorate" "$@" --endpoints "$endpoints"; }
 
-# ask ARGUMENT…: runs a client command, and prints a line with the part of its output that later builds must reproduce.
-ask() {
-  q "$@" -w json | python3 -c '
+# record_answer ARGUMENT…: runs a client command, and prints a line with the part of its output that
+# later builds must reproduce.
+record_answer() {
+  run_client "$@" -w json | python3 -c '
 import base64, json, sys
-passing = {"cluster_id", "member_id", "raft_term", "clientURLs", "ttl", "leader", "term", "healthy", "health", "role",
+volatile = {"cluster_id", "member_id", "raft_term", "clientURLs", "ttl", "leader", "term", "healthy", "health", "role",
            "for_ms", "next", "decisions", "failure_tolerance", "min_voters", "max_voters", "reap_after_ms"}
-def lasting(answer):
+def stable_part(answer):
     if isinstance(answer, dict):
-        return {name: lasting(value) for name, value in answer.items() if name not in passing}
-    return [lasting(value) for value in answer] if isinstance(answer, list) else answer
-answer = lasting(json.load(sys.stdin))
+        return {name: stable_part(value) for name, value in answer.items() if name not in volatile}
+    return [stable_part(value) for value in answer] if isinstance(answer, list) else answer
+answer = stable_part(json.load(sys.stdin))
 # etcd lists the keys of a lease in a random order.
 if answer.get("keys"):
     answer["keys"].sort(key=base64.b64decode)
 print(json.dumps({"ask": sys.argv[1:], "answer": answer}))' "$@"
 }
 
-# ask_keys OLD [FLAG…]: asks for all keys, now and at the revision OLD.
-ask_keys() {
-  ask get '' --from-key "${@:2}"
-  ask get '' --from-key --rev "$1" "${@:2}"
+# record_keys OLD [FLAG…]: asks for all keys, now and at the revision OLD.
+record_keys() {
+  record_answer get '' --from-key "${@:2}"
+  record_answer get '' --from-key --rev "$1" "${@:2}"
 }
 
 # Asks for leases, users and roles.
-ask_metadata() {
+record_metadata() {
   local lease
-  for lease in "${leases[@]}"; do ask lease timetolive "$lease" --keys; done
-  ask user list
-  ask user get writer
-  ask user get guest
-  ask role list
-  ask role get app
+  for lease in "${leases[@]}"; do record_answer lease timetolive "$lease" --keys; done
+  record_answer user list
+  record_answer user get writer
+  record_answer user get guest
+  record_answer role list
+  record_answer role get app
 }
 
-# ask_everything: asks for keys, leases, users, roles, and the history with its times and authors.
-ask_everything() {
-  ask_keys "$compacted"
-  ask_metadata
-  ask history '' --prefix
+# record_everything: asks for keys, leases, users, roles, and the history with its times and
+# authors.
+record_everything() {
+  record_keys "$compacted"
+  record_metadata
+  record_answer history '' --prefix
 }
 
-# revision CONSISTENCY
+# revision l|s: prints the current revision, from a linearizable or a serializable read.
 revision() {
-  q get greeting --consistency "$1" -w json | python3 -c 'import json, sys; print(json.load(sys.stdin)["header"]["revision"])'
+  run_client get greeting --consistency "$1" -w json | python3 -c 'import json, sys; print(json.load(sys.stdin)["header"]["revision"])'
 }
 
-grant() { q lease grant "$1" -w simple | awk '{print $2}'; }
+grant_lease() { run_client lease grant "$1" -w simple | awk '{print $2}'; }
 
-# Prints about this many bytes. The lines are numbered, so that mix-ups are detected, and compress well.
-text() { awk -v bytes="$1" 'BEGIN { for (n = 0; n < bytes / 500; n++) printf "%07d%492s\n", n, "" }'; }
+# Prints about this many bytes. The lines are numbered, so that mix-ups are detected, and compress
+# well.
+generate_text() { awk -v bytes="$1" 'BEGIN { for (n = 0; n < bytes / 500; n++) printf "%07d%492s\n", n, "" }'; }
 
-# Writes the data that tests/fixtures/README.md lists. Sets $compacted and $leases. $largest is the size of one value,
-# and $before_compaction names a function.
-fill() {
+# Writes the data that tests/fixtures/README.md lists. Sets $compacted and $leases. $largest is the
+# size of one value, and $before_compaction names a function.
+write_sample_data() {
   local n
-  q put greeting hello
-  q put greeting 'hello again'
-  q put greeting "good bye"
-  q put $'binary/\xff\x01' $'\xfe\n'
-  q put empty ''
-  for n in $(seq 20); do q put "many/$n" "$n"; done
-  text 10000 | q put large/1
-  text 10000 | q put large/2
-  text "${largest:-300000}" | q put large/3
-  q put gone before
-  q del gone
-  q del many/1 many/15
+  run_client put greeting hello
+  run_client put greeting 'hello again'
+  run_client put greeting "good bye"
+  run_client put $'binary/\xff\x01' $'\xfe\n'
+  run_client put empty ''
+  for n in $(seq 20); do run_client put "many/$n" "$n"; done
+  generate_text 10000 | run_client put large/1
+  generate_text 10000 | run_client put large/2
+  generate_text "${largest:-300000}" | run_client put large/3
+  run_client put gone before
+  run_client del gone
+  run_client del many/1 many/15
+
   compacted=$(revision l)
-  q put many/3 'written again'
+  run_client put many/3 'written again'
   "${before_compaction:-true}"
-  q compact "$compacted"
-  q txn <<'T'
+  run_client compact "$compacted"
+  run_client txn <<'T'
 version("gone") = "0"
 
 put gone 'and back'
@@ -135,29 +141,31 @@ del empty
 get greeting
 
 T
-  leases+=("$(grant 1000000000)")
-  leases+=("$(grant 900000000)")
-  q put leased/1 x --lease "${leases[0]}"
-  q put leased/2 y --lease "${leases[0]}"
-  q user add root:root-secret
-  q user add writer:writer-secret
-  q user add guest --no-password
-  q user grant-role root root
-  q role add app
-  q role grant-permission app readwrite app/ --prefix
-  q role grant-permission app read greeting
-  q user grant-role writer app
-  q put app/owner writer
+
+  leases+=("$(grant_lease 1000000000)")
+  leases+=("$(grant_lease 900000000)")
+  run_client put leased/1 x --lease "${leases[0]}"
+  run_client put leased/2 y --lease "${leases[0]}"
+
+  run_client user add root:root-secret
+  run_client user add writer:writer-secret
+  run_client user add guest --no-password
+  run_client user grant-role root root
+  run_client role add app
+  run_client role grant-permission app readwrite app/ --prefix
+  run_client role grant-permission app read greeting
+  run_client user grant-role writer app
+  run_client put app/owner writer
 } >/dev/null
 
 # Writes enough that nodes with a snapshot count of 10 purge the beginning of their logs.
 write_more() {
   local n
-  for n in $(seq 40); do q put "later/$((n % 7))" "$n"; done
+  for n in $(seq 40); do run_client put "later/$((n % 7))" "$n"; done
 } >/dev/null
 
-# keep ARCHIVE FILE…: copies files from $work into the folder of an archive.
-keep() {
+# save_fixture ARCHIVE FILE…: copies files from $work into the folder of an archive.
+save_fixture() {
   mkdir -p "${out:?}/$1"
   (cd "$work" && cp --archive --parents "${@:2}" "$out/$1")
 }

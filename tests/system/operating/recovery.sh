@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# Runs the manual's recovery procedures on the servers of docs/start/three-servers.md, with authentication enabled:
+# Runs the manual's recovery procedures on the servers of docs/start/three-servers.md, with
+# authentication enabled:
 #
 #     recovery.sh FIRST-OF-FOUR-PORTS certificates|passwords PROCEDURE…
 #
-# Run it in an empty directory, with quorate in PATH. Each procedure is a function below that leaves three healthy voters.
+# Run it in an empty directory, with quorate in PATH. Each procedure is a function below that leaves
+# three healthy voters.
 # shellcheck disable=SC2317 # The arguments name the functions.
 set -Eeuo pipefail
 
@@ -14,20 +16,22 @@ login=$2
 manual=$repository/docs/operating
 data=/var/lib/private/quorate
 
-# block FILE TEXT: the first block of commands that contains the text.
-block() { blocks sh <"$1" | grep -zF -- "$2" | sed -zn 1p | tr -d '\0'; }
+# find_block FILE TEXT: the first block of commands that contains the text.
+find_block() { code_blocks sh <"$1" | grep -zF -- "$2" | sed -zn 1p | tr -d '\0'; }
 
-# quoted FILE START: the first command in backquotes that begins like this.
-quoted() { grep -o "\`$2[^\`]*\`" "$1" | sed -n 1p | tr -d '`'; }
+# find_inline_command FILE START: the first command in backquotes that begins like this.
+find_inline_command() { grep -o "\`$2[^\`]*\`" "$1" | sed -n 1p | tr -d '`'; }
 
-# follow 'NUMBER…' FILE TEXT: runs a block on these servers, or on your machine if there are none.
-follow() {
+# run_block 'NUMBER…' FILE TEXT: runs a block on these servers, or on your machine if there are
+# none.
+run_block() {
     local commands
-    commands=$(block "$2" "$3")
+    commands=$(find_block "$2" "$3")
     if [ -n "$1" ]; then on_servers "$1" "$commands"; else on_your_machine "$commands"; fi
 }
 
-# until_shows TEXT COMMAND…: repeats a command until it prints the text, and leaves its output in the file `shown`.
+# until_shows TEXT COMMAND…: repeats a command until it prints the text, and leaves its output in
+# the file `shown`.
 until_shows() {
     local deadline=$((SECONDS + 120))
     until { "${@:2}" &>"$top/shown" || true; } && grep -qF -- "$1" "$top/shown"; do
@@ -42,8 +46,8 @@ until_shows() {
 url() { echo "https://127.0.0.$1:$port"; }
 stop() { on_servers "$1" 'systemctl stop quorate-node'; }
 start() { on_servers "$1" 'systemctl start quorate-node'; }
-replace_disk() { follow "$1" "$manual/disks.md" 'unless the disk is new'; }
-has() { [ "$(quorate get "$1" --print-value-only)" = "$2" ]; }
+replace_disk() { run_block "$1" "$manual/disks.md" 'unless the disk is new'; }
+key_has_value() { [ "$(quorate get "$1" --print-value-only)" = "$2" ]; }
 
 # Slow disks on a busy machine are warnings, so this does not use --check.
 health() { quorate status -w simple 2>&1 | cut -d, -f2,3 | sed 's/impaired/healthy/' | sort | tr -d '\n' | sed 's/.*/[& ]/'; }
@@ -51,34 +55,35 @@ health() { quorate status -w simple 2>&1 | cut -d, -f2,3 | sed 's/impaired/healt
 learners() { echo "[$(quorate member list -w simple | sed 's/.* //' | xargs)]"; }
 
 until_healthy() {
-    # Polling the status would make the members probe their links, which starves unoptimized builds with TLS.
+    # Polling the status would make the members probe their links, which starves unoptimized builds
+    # with TLS.
     until_shows '[false false false]' learners
     until_shows 'all respond' eval 'quorate endpoint health && echo all respond'
     until_shows '[ leader, healthy voter, healthy voter, healthy ]' health
-    has greeting hello
+    key_has_value greeting hello
 }
 
 set_up() {
-    follow '' "$page" 'quorate certs'
-    follow '1 2 3' "$page" useradd
-    follow '1 2 3' "$page" 'systemctl enable'
-    follow '' "$page" 'export ETCDCTL_ENDPOINTS'
+    run_block '' "$page" 'quorate certs'
+    run_block '1 2 3' "$page" useradd
+    run_block '1 2 3' "$page" 'systemctl enable'
+    run_block '' "$page" 'export ETCDCTL_ENDPOINTS'
 
     if [ "$login" = certificates ]; then
-        follow '' "$manual/authentication.md" --no-password
+        run_block '' "$manual/authentication.md" --no-password
         return
     fi
-    follow '' "$manual/authentication.md" root:PASSWORD
+    run_block '' "$manual/authentication.md" root:PASSWORD
     quorate auth enable
     # This certificate names no user, so only the password grants anything.
     export ETCDCTL_USER=root:PASSWORD ETCDCTL_CERT=$top/certs/client.pem ETCDCTL_KEY=$top/certs/client-key.pem
 }
 
-# rescue NUMBER FIRST: copies the writes in that server's old directory into the cluster.
-rescue() {
+# import_old_writes NUMBER FIRST: copies the writes in that server's old directory into the cluster.
+import_old_writes() {
     local step command spare
     for step in salvage 'snapshot restore' node get history; do
-        command=$(quoted "$manual/disks.md" "quorate $step" | sed "s#OLD_DIR#$data.old#; s/FIRST/$2/")
+        command=$(find_inline_command "$manual/disks.md" "quorate $step" | sed "s#OLD_DIR#$data.old#; s/FIRST/$2/")
         if [ "$step" = node ]; then
             on_servers "$1" "$command &"
             spare=$!
@@ -89,21 +94,21 @@ rescue() {
     kill "$spare"
     wait "$spare"
 
-    command=$(quoted "$manual/disks.md" 'quorate import')
+    command=$(find_inline_command "$manual/disks.md" 'quorate import')
     on_servers "$1" "$command --yes; rm -r spare fork.db fork.json"
 }
 
 start_recovered() {
-    follow 1 "$manual/recovery.md" 'mv -T'
+    run_block 1 "$manual/recovery.md" 'mv -T'
     until_shows '1 voter' quorate status --endpoints "$(url 1)"
 }
 
 restore_servers() {
     local number command
-    follow '1 2 3' "$manual/backups.md" 'systemctl stop'
+    run_block '1 2 3' "$manual/backups.md" 'systemctl stop'
     for number in 1 2 3; do
         cp backup.db "127.0.0.$number/home"
-        command=$(block "$manual/backups.md" '--name n1' | sed "/--name n1/ { s/n1/n$number/; s/0\.1:/0.$number:/; }")
+        command=$(find_block "$manual/backups.md" '--name n1' | sed "/--name n1/ { s/n1/n$number/; s/0\.1:/0.$number:/; }")
         on_servers "$number" "$command"
     done
     start '1 2 3'
@@ -121,7 +126,7 @@ roll_back_majority() {
 }
 
 # Leaves a key with this prefix on each side, and the status of n1 in the file `forked`.
-fork() {
+fork_history() {
     roll_back_majority "$1/minority"
     start '2 3'
     quorate put "$1/majority" n2 --endpoints "$(url 2)"
@@ -130,11 +135,11 @@ fork() {
     tee forked <shown
 }
 
-first_after_fork() { quoted forked 'quorate get' | sed -E 's/.*--min-mod-rev ([0-9]+).*/\1/'; }
+first_after_fork() { find_inline_command forked 'quorate get' | sed -E 's/.*--min-mod-rev ([0-9]+).*/\1/'; }
 
 # The procedures.
 
-restore_drill() { follow '' "$page" '--data-dir drill'; }
+restore_drill() { run_block '' "$page" '--data-dir drill'; }
 
 lost_disk() { replace_disk 3; }
 
@@ -146,17 +151,17 @@ lost_quorum() {
     until_shows '[no-leader]' quorate status
 
     stop 1
-    follow 1 "$manual/recovery.md" 'quorate recover'
-    on_servers 1 "$(block "$manual/recovery.md" --into) --yes"
+    run_block 1 "$manual/recovery.md" 'quorate recover'
+    on_servers 1 "$(find_block "$manual/recovery.md" --into) --yes"
     start_recovered
 
     start 2
-    until_shows "$(quoted "$manual/recovery.md" 'this member')" cat 127.0.0.2/journal
+    until_shows "$(find_inline_command "$manual/recovery.md" 'this member')" cat 127.0.0.2/journal
     replace_disk '2 3'
     until_healthy
 
-    rescue 2 1
-    has late yes
+    import_old_writes 2 1
+    key_has_value late yes
 }
 
 restore_backup() {
@@ -166,7 +171,7 @@ restore_backup() {
 
 salvage_and_restore() {
     stop '1 2 3'
-    on_servers 1 "$(block "$manual/recovery.md" 'quorate salvage' | sed 's#/mnt/spare/##')"
+    on_servers 1 "$(find_block "$manual/recovery.md" 'quorate salvage' | sed 's#/mnt/spare/##')"
     mv 127.0.0.1/home/salvaged.db backup.db
     restore_servers
 }
@@ -178,37 +183,37 @@ disk_snapshots() {
     grep -E "^$(url 1), [0-9a-f]+, " shown
     start '2 3'
     until_healthy
-    has newest n1
+    key_has_value newest n1
 }
 
 fork_keeping_majority() {
-    fork first
+    fork_history first
     replace_disk 1
     until_healthy
-    rescue 1 "$(first_after_fork)"
-    has first/minority n1
+    import_old_writes 1 "$(first_after_fork)"
+    key_has_value first/minority n1
 }
 
 fork_keeping_minority() {
-    fork second
+    fork_history second
     stop '1 2 3'
-    on_servers 1 "$(quoted forked 'quorate recover' | sed "s#DATA_DIR#$data#; s#NEW_DIR#$data.new#") --yes"
+    on_servers 1 "$(find_inline_command forked 'quorate recover' | sed "s#DATA_DIR#$data#; s#NEW_DIR#$data.new#") --yes"
     start_recovered
     replace_disk '2 3'
     until_healthy
-    rescue 2 "$(first_after_fork)"
-    has second/majority n2
+    import_old_writes 2 "$(first_after_fork)"
+    key_has_value second/majority n2
 }
 
 # The commands of a runbook must get past TLS and the login.
 readiness_checks() {
-    until_shows '[+]leader' eval "$(quoted "$manual/runbooks.md" "quorate health '" | sed "s#URL#$(url 1)#")"
+    until_shows '[+]leader' eval "$(find_inline_command "$manual/runbooks.md" "quorate health '" | sed "s#URL#$(url 1)#")"
 }
 
 # A node with --join takes the place that `member add` has reserved, without the printed settings.
 added_member() {
     stop 3
-    follow '' "$manual/members.md" 'member remove'
+    run_block '' "$manual/members.md" 'member remove'
     until_shows ETCD_NAME quorate member add n3 --peer-urls "https://127.0.0.3:$((port + 1))"
     replace_disk 3
 }
@@ -226,12 +231,12 @@ changed_address() {
 # This one must come last, because it replaces n3 with n4.
 dead_machine() {
     stop 3
-    follow '' "$manual/members.md" '--host 10.0.0.4'
-    follow 4 "$page" useradd
-    blocks ini <"$manual/members.md" | tr -d '\0' | localized >>127.0.0.4/etc/quorate/node.env
+    run_block '' "$manual/members.md" '--host 10.0.0.4'
+    run_block 4 "$page" useradd
+    code_blocks ini <"$manual/members.md" | tr -d '\0' | localize >>127.0.0.4/etc/quorate/node.env
     start 4
     until_shows n4 quorate member list
-    follow '' "$manual/members.md" 'member remove'
+    run_block '' "$manual/members.md" 'member remove'
     export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS/127.0.0.3/127.0.0.4}
 }
 

@@ -1,8 +1,10 @@
 # shellcheck shell=bash
-# The servers of docs/start/three-servers.md, for scripts whose first argument is the first of four free ports.
+# The servers of docs/start/three-servers.md, for scripts whose first argument is the first of four
+# free ports.
 #
-# A server is a loopback address, and a directory that stands for its root. The manual's blocks run as they are written, apart from
-# addresses, ports and absolute paths. The functions below take the place of SSH, sudo and systemd.
+# A server is a loopback address, and a directory that stands for its root. The manual's blocks run
+# as they are written, apart from addresses, ports and absolute paths. The functions below take the
+# place of SSH, sudo and systemd.
 # shellcheck disable=SC2317 # The manual calls the functions.
 set -Eeuo pipefail
 
@@ -13,24 +15,24 @@ pids=() overrides=()
 unset "${!ETCD@}" "${!QUORATE_@}"
 export ETCDCTL_DIAL_TIMEOUT=60s ETCDCTL_COMMAND_TIMEOUT=60s
 
-finish() {
+clean_up() {
     local code=$? nodes
     mapfile -t nodes < <(jobs -p)
     [ ${#nodes[@]} = 0 ] || kill -KILL "${nodes[@]}" 2>/dev/null || true
     wait 2>/dev/null
     [ $code = 0 ] || tail -n 12 "$top"/*/journal
 }
-trap finish EXIT
+trap clean_up EXIT
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 
 # Moves addresses and ports to this machine, and absolute paths below $root.
-localized() {
+localize() {
     sed -E "s/10\.0\.0\./127.0.0./g; s/:12379/:$((port + 2))/g; s/:12380/:$((port + 3))/g; s/:2379\b/:$port/g; s/:2380\b/:$((port + 1))/g
         s#/(etc|usr/share|var/lib|var/lib/private)/quorate#$root&#g"
 }
 
-# blocks LANGUAGE: the code blocks in the input, each followed by a zero byte.
-blocks() { sed 's/^ *//' | sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" | sed "/^\`\`\`$1\$/d" | sed 's/^```$/\x0/' | sed -z 's/^\n//'; }
+# code_blocks LANGUAGE: the code blocks in the input, each followed by a zero byte.
+code_blocks() { sed 's/^ *//' | sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" | sed "/^\`\`\`$1\$/d" | sed 's/^```$/\x0/' | sed -z 's/^\n//'; }
 
 ssh() { (cd "$top/$1/home" && "${@:2}"); }
 scp() { local to=${*: -1}; cp "${@:1:$#-1}" "$top/${to%%:*}/home/${to#*:}"; }
@@ -46,7 +48,7 @@ sudoedit() {
         own=${line/=n1/=n$server}
         [[ $line == QUORATE_JOIN=* ]] || own=${own/127.0.0.1/127.0.0.$server}
         sed -i "s|^$line\$|$own|" "$1"
-    done < <(blocks ini <"$page" | tr -d '\0' | localized)
+    done < <(code_blocks ini <"$page" | tr -d '\0' | localize)
 }
 
 systemctl() {
@@ -77,7 +79,7 @@ stop_node() {
 on_your_machine() {
     root=$top
     cd "$top"
-    eval "$(localized <<<"$1")"
+    eval "$(localize <<<"$1")"
 }
 
 # on_servers 'NUMBER…' COMMANDS
@@ -85,7 +87,7 @@ on_servers() {
     for server in $1; do
         root=$top/127.0.0.$server
         cd "$root/home"
-        eval "$(localized <<<"$2")"
+        eval "$(localize <<<"$2")"
     done
     cd "$top"
 }
@@ -96,5 +98,5 @@ on_each_server() { on_servers '1 2 3' "$1"; }
 for server in 1 2 3 4; do
     root=$top/127.0.0.$server
     mkdir -p "$root"/{home,usr/share/quorate}
-    localized <"$repository/deploy/systemd/node.env" >"$root/usr/share/quorate/node.env"
+    localize <"$repository/deploy/systemd/node.env" >"$root/usr/share/quorate/node.env"
 done

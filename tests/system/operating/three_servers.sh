@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Follows docs/start/three-servers.md in an empty directory: three_servers.sh FIRST-OF-FOUR-PORTS, with quorate in PATH.
+# Follows docs/start/three-servers.md in an empty directory: three_servers.sh FIRST-OF-FOUR-PORTS,
+# with quorate in PATH.
 set -Eeuo pipefail
 
 # shellcheck source=tests/system/operating/servers.sh
@@ -7,7 +8,7 @@ source "$(dirname "$0")/servers.sh"
 # The first backup comes sooner, and a busy machine causes no election.
 overrides=(QUORATE_BACKUP_INTERVAL=8s QUORATE_ELECTION_TIMEOUT=5000)
 
-mapfile -d '' -t steps < <(blocks sh <"$page")
+mapfile -d '' -t steps < <(code_blocks sh <"$page")
 for step in "${steps[@]}"; do
     case $step in
         '' | 'sudo apt install '*) ;;
@@ -24,11 +25,11 @@ until backups=$(compgen -G '*/var/lib/quorate-backups/*.db'); do sleep 0.2; done
 quorate snapshot status "${backups##*$'\n'}"
 
 echo 'waiting for the renewed certificate'
-served() {
+served_certificate() {
     openssl s_client -connect "127.0.0.$server:$port" -cert "$ETCDCTL_CERT" -key "$ETCDCTL_KEY" </dev/null 2>/dev/null | openssl x509
 }
 for server in 1 2 3; do
-    until [ "$(served)" = "$(openssl x509 -in certs/server.pem)" ]; do sleep 0.2; done
+    until [ "$(served_certificate)" = "$(openssl x509 -in certs/server.pem)" ]; do sleep 0.2; done
 done
 
 echo 'opening the console'

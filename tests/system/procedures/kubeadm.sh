@@ -1,13 +1,14 @@
 # shellcheck shell=bash
-# kubeadm with stacked etcd: init, two joins as learners, an upgrade, and the reset of the first machine.
+# kubeadm with stacked etcd: init, two joins as learners, an upgrade, and the reset of the first
+# machine.
 # shellcheck source=tests/system/procedures/lib.sh
 . "${0%/*}/lib.sh"
 
-certificates pki
+use_new_certificates pki
 CLIENT_SCHEME=https PEER_SCHEME=https
 
-# pod MACHINE FLAG…: the static pod, until its startup probe succeeds.
-pod() {
+# start_pod MACHINE FLAG…: the static pod, until its startup probe succeeds.
+start_pod() {
     start "$1" etcd "--advertise-client-urls=https://${CLIENT[$1]}" --cert-file=pki/node.crt --client-cert-auth=true \
         "--data-dir=m$1.etcd" --experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval=5s \
         "--initial-advertise-peer-urls=https://${PEER[$1]}" --key-file=pki/node.key \
@@ -21,33 +22,33 @@ is_healthy() { http "http://${EXTRA[$1]}/health?serializable=false" >/dev/null 2
 step "init"
 # The kubelet creates the directory.
 mkdir -m 755 m1.etcd m2.etcd m3.etcd
-pod 1 "--initial-cluster=$(cluster 1)"
+start_pod 1 "--initial-cluster=$(initial_cluster 1)"
 eventually is_healthy 1
-on 1 put /registry/a 1
+etcdctl_on 1 put /registry/a 1
 
 joined=(1)
 for n in 2 3; do
     step "join m$n"
-    change 1 add m$n --learner --peer-urls="https://${PEER[n]}"
+    change_member 1 add m$n --learner --peer-urls="https://${PEER[n]}"
     joined+=("$n")
-    pod $n "--initial-cluster=$(cluster "${joined[@]}")" --initial-cluster-state=existing
-    change 1 promote "$(id_of 1 "${PEER[n]}")"
+    start_pod $n "--initial-cluster=$(initial_cluster "${joined[@]}")" --initial-cluster-state=existing
+    change_member 1 promote "$(id_of 1 "${PEER[n]}")"
     eventually is_healthy $n
-    on 1 endpoint status --cluster
+    etcdctl_on 1 endpoint status --cluster
 done
-outcome_is_three /registry/a=1
+expect_three_members /registry/a=1
 
 step "an upgrade writes a manifest that lists only the member itself"
 stop 2
-pod 2 "--initial-cluster=$(cluster 2)"
-outcome_is_three /registry/a=1
+start_pod 2 "--initial-cluster=$(initial_cluster 2)"
+expect_three_members /registry/a=1
 
 step "a reset"
-change 2 remove "$(id_of 2 "${PEER[1]}")"
-exits 1
-serve 2 3
-on 2 put /registry/b 2
-outcome <<END
+change_member 2 remove "$(id_of 2 "${PEER[1]}")"
+wait_exit 1
+wait_serving 2 3
+etcdctl_on 2 put /registry/b 2
+expect_state <<END
     2 3: serving /registry/a=1 /registry/b=2
     m2 https://peer2 https://client2
     m3 https://peer3 https://client3

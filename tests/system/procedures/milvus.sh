@@ -1,9 +1,10 @@
 # shellcheck shell=bash
-# The Compose file of Milvus: one member without a name, Go's flags with one dash, and a container that is created anew.
+# The Compose file of Milvus: one member without a name, Go's flags with one dash, and a container
+# that is created anew.
 # shellcheck source=tests/system/procedures/lib.sh
 . "${0%/*}/lib.sh"
 
-container() {
+start_container() {
     # The file leaves the peer URLs at etcd's default, which is not a reserved port.
     start 1 env ETCD_AUTO_COMPACTION_MODE=revision ETCD_AUTO_COMPACTION_RETENTION=1000 ETCD_QUOTA_BACKEND_BYTES=4294967296 \
         ETCD_SNAPSHOT_COUNT=50000 "ETCD_LISTEN_PEER_URLS=http://${PEER[1]}" \
@@ -11,19 +12,19 @@ container() {
 }
 
 mkdir -m 755 volume volume/lost+found
-container
-serve 1
-prints "is healthy" on 1 endpoint health
-on 1 put by-dev/meta/a 1
-lease=$(on 1 lease grant 600 | cut -d' ' -f2)
-on 1 put by-dev/meta/session 2 --lease="$lease"
-member=$(on 1 member list)
+start_container
+wait_serving 1
+expect_output "is healthy" etcdctl_on 1 endpoint health
+etcdctl_on 1 put by-dev/meta/a 1
+lease=$(etcdctl_on 1 lease grant 600 | cut -d' ' -f2)
+etcdctl_on 1 put by-dev/meta/session 2 --lease="$lease"
+member=$(etcdctl_on 1 member list)
 
 crash 1
-container
-outcome <<END
+start_container
+expect_state <<END
     1: serving by-dev/meta/a=1 by-dev/meta/session=2
-    $(either "default http://localhost:2380" "$(uname -n) http://peer1") http://client1
+    $(etcd_or_quorate "default http://localhost:2380" "$(uname -n) http://peer1") http://client1
 END
-prints "$member" on 1 member list
-prints "by-dev/meta/session" on 1 lease timetolive "$lease" --keys
+expect_output "$member" etcdctl_on 1 member list
+expect_output "by-dev/meta/session" etcdctl_on 1 lease timetolive "$lease" --keys

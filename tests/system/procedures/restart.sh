@@ -1,18 +1,19 @@
 # shellcheck shell=bash
-# etcd's guide to clustering says that the --initial-… flags only count at the first start. Members restart without them.
+# etcd's guide to clustering says that the --initial-… flags only count at the first start. Members
+# restart without them.
 # shellcheck source=tests/system/procedures/lib.sh
 . "${0%/*}/lib.sh"
 
 # Members advertise another name than the address that they listen on, as in containers.
-list=$(cluster 1 2 3)
+list=$(initial_cluster 1 2 3)
 list=${list//127.0.0.1/localhost}
 for n in 1 2 3; do
-    member $n --initial-cluster "$list" --initial-advertise-peer-urls "http://localhost:${PEER[n]#*:}"
+    start_member $n --initial-cluster "$list" --initial-advertise-peer-urls "http://localhost:${PEER[n]#*:}"
 done
-serve 1 2 3
-on 1 put a 1
+wait_serving 1 2 3
+etcdctl_on 1 put a 1
 
-plain() {
+start_without_initial_flags() {
     start "$1" etcd --name "m$1" --data-dir "m$1.etcd" --listen-peer-urls "http://${PEER[$1]}" \
         --listen-client-urls "http://${CLIENT[$1]}" --advertise-client-urls "http://${CLIENT[$1]}" "${@:2}"
 }
@@ -20,11 +21,11 @@ plain() {
 step "one at a time"
 for n in 1 2 3; do
     stop $n
-    plain $n
-    serve 1 2 3
+    start_without_initial_flags $n
+    wait_serving 1 2 3
 done
-on 1 put b 2
-outcome <<END
+etcdctl_on 1 put b 2
+expect_state <<END
     1 2 3: serving a=1 b=2
     m1 http://localhost:peer1 http://client1
     m2 http://localhost:peer2 http://client2
@@ -33,10 +34,10 @@ END
 
 step "after a power failure, with flags that no longer fit, and a new name"
 crash 1 2 3
-plain 1 --initial-cluster-token other --initial-cluster-state existing
-plain 2 --initial-cluster "m2=http://localhost:${PEER[2]#*:}" --initial-cluster-state new
-plain 3 --name renamed
-outcome <<END
+start_without_initial_flags 1 --initial-cluster-token other --initial-cluster-state existing
+start_without_initial_flags 2 --initial-cluster "m2=http://localhost:${PEER[2]#*:}" --initial-cluster-state new
+start_without_initial_flags 3 --name renamed
+expect_state <<END
     1 2 3: serving a=1 b=2
     m1 http://localhost:peer1 http://client1
     m2 http://localhost:peer2 http://client2

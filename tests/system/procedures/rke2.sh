@@ -1,13 +1,14 @@
 # shellcheck shell=bash
-# RKE2: a configuration file inside the data directory, a second server that joins as a learner, and a cluster reset.
+# RKE2: a configuration file inside the data directory, a second server that joins as a learner, and
+# a cluster reset.
 # shellcheck source=tests/system/procedures/lib.sh
 . "${0%/*}/lib.sh"
 
-certificates tls
+use_new_certificates tls
 CLIENT_SCHEME=https PEER_SCHEME=https
 
-# server MACHINE [SETTING…]
-server() {
+# start_server MACHINE [SETTING…]
+start_server() {
     local section
     mkdir -p "m$1.etcd"
     printf %s "m$1" >"m$1.etcd/name"
@@ -26,23 +27,23 @@ server() {
     start "$1" etcd "--config-file=m$1.etcd/config"
 }
 
-server 1 "initial-advertise-peer-urls: https://${PEER[1]}" "initial-cluster: $(cluster 1)" "initial-cluster-state: new"
-serve 1
-on 1 put a 1
+start_server 1 "initial-advertise-peer-urls: https://${PEER[1]}" "initial-cluster: $(initial_cluster 1)" "initial-cluster-state: new"
+wait_serving 1
+etcdctl_on 1 put a 1
 step "every start defragments and clears alarms"
-on 1 defrag
-on 1 alarm disarm
+etcdctl_on 1 defrag
+etcdctl_on 1 alarm disarm
 
 step "a server joins"
-change 1 add m2 --learner --peer-urls="https://${PEER[2]}"
-server 2 "initial-advertise-peer-urls: https://${PEER[2]}" "initial-cluster: $(cluster 1 2)" "initial-cluster-state: existing"
-change 1 promote "$(id_of 1 "${PEER[2]}")"
-serve 2
+change_member 1 add m2 --learner --peer-urls="https://${PEER[2]}"
+start_server 2 "initial-advertise-peer-urls: https://${PEER[2]}" "initial-cluster: $(initial_cluster 1 2)" "initial-cluster-state: existing"
+change_member 1 promote "$(id_of 1 "${PEER[2]}")"
+wait_serving 2
 
 step "a server that has data gets no initial settings"
 stop 2
-server 2
-outcome <<END
+start_server 2
+expect_state <<END
     1 2: serving a=1
     m1 https://peer1 https://client1
     m2 https://peer2 https://client2
@@ -50,14 +51,14 @@ END
 
 step "a cluster reset"
 crash 1 2
-server 1 "initial-advertise-peer-urls: https://${PEER[1]}" "force-new-cluster: true"
+start_server 1 "initial-advertise-peer-urls: https://${PEER[1]}" "force-new-cluster: true"
 if ! is_etcd; then
-    is_refused 1 "quorate recover"
+    expect_start_error 1 "quorate recover"
     mv m1.etcd survivor
     "$QUORATE" recover survivor --lost m2 --into m1.etcd --yes
-    server 1
+    start_server 1
 fi
-outcome <<END
+expect_state <<END
     1: serving a=1
     m1 https://peer1 https://client1
 END

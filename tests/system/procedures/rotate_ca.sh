@@ -1,20 +1,21 @@
 # shellcheck shell=bash
-# A cluster gets a new CA without an outage: members trust both, get new certificates, and then trust only the new one.
+# A cluster gets a new CA without an outage: members trust both, get new certificates, and then
+# trust only the new one.
 # shellcheck source=tests/system/procedures/lib.sh
 . "${0%/*}/lib.sh"
 
-certificates new
-certificates pki
+use_new_certificates new
+use_new_certificates pki
 cp -r pki old
 CLIENT_SCHEME=https PEER_SCHEME=https
-found_three
+bootstrap_three_members
 
 restart_each() {
     local n
     for n in 1 2 3; do
         stop $n
-        member $n
-        serve $n
+        start_member $n
+        wait_serving $n
     done
 }
 
@@ -25,11 +26,11 @@ restart_each
 step "new certificates need no restart"
 cp new/node.* pki
 export ETCDCTL_CACERT=new/ca.crt ETCDCTL_CERT=new/node.crt ETCDCTL_KEY=new/node.key
-outcome_is_three "a=1"
+expect_three_members "a=1"
 
 step "only the new CA"
 cp new/ca.crt pki
 restart_each
-on 3 put b 2
-outcome_is_three "a=1 b=2"
-ETCDCTL_CERT=old/node.crt ETCDCTL_KEY=old/node.key fails_with "deadline exceeded" briefly on 1 get a
+etcdctl_on 3 put b 2
+expect_three_members "a=1 b=2"
+ETCDCTL_CERT=old/node.crt ETCDCTL_KEY=old/node.key fails_with "deadline exceeded" with_short_timeout etcdctl_on 1 get a
