@@ -182,52 +182,19 @@ impl Settings {
         let background = DiscoveryTasks::new(self, bound.addrs, resolver);
         let new_port = |tls| port_config(&background.settings, tls, connections_max);
 
-        // Start discovery and a proxy for each pool.
         let mut nodes = None;
         let mut web = None;
         let mut pools = Vec::new();
         let health = Arc::new(ServiceHealth::default());
-        for BoundPool {
-            kind,
-            config,
-            listener,
-            listen,
-        } in bound.pools
-        {
-            let mut port = new_port(config.tls.clone());
-            let is_secure = config.tls.is_some();
-            if let (Kind::Web, Some(tls)) = (kind, config.tls.clone()) {
-                // The proxy redirects browsers that use plain HTTP.
-                port.security = Security::Either(tls);
-            }
-
-            let pool = Arc::new(Pool::for_listener(kind, port.clients.clone()));
-            let default_pool = config.has_default_backends().then(|| Arc::clone(&pool));
-            let routes = Arc::new(Routes::new(config.files.clone(), default_pool));
-            if kind == Kind::Web {
-                health.set_listener(&pool, &routes);
-            }
-            background.start(config, &pool, &routes, &stop);
-            pools.push(MonitoredListener {
-                pool: Arc::clone(&pool),
-                listen,
-                routes: Arc::clone(&routes),
-                is_secure,
-            });
-
-            let proxy = Proxy::new(
-                kind,
-                routes,
-                background.settings.access_log.clone(),
-                is_secure,
-            )
-            .with_cache(background.settings.has_cache)
-            .with_service_health(&health)
-            .with_trusted_proxies(background.settings.trusted_proxies.clone());
-            let proxy_listener = Some(ProxyListener::start(port, listener, proxy, pool));
+        for bound_pool in bound.pools {
+            let BoundPool { kind, listen, .. } = bound_pool;
+            let port = new_port(bound_pool.config.tls.clone());
+            let (proxy_listener, monitored) =
+                start_pool(bound_pool, port, &background, &health, &stop);
+            pools.push(monitored);
             match kind {
-                Kind::Node => nodes = proxy_listener,
-                Kind::Web => web = proxy_listener,
+                Kind::Node => nodes = Some(proxy_listener),
+                Kind::Web => web = Some(proxy_listener),
             }
             tracing::info!(%listen, kind = kind.as_str(), "listening");
         }
@@ -270,6 +237,52 @@ impl Settings {
             tasks: background.tracker,
         })
     }
+}
+
+/// Starts the discovery of a pool's backends, and the proxy in front of them.
+fn start_pool(
+    bound: BoundPool,
+    mut port: Port,
+    background: &DiscoveryTasks,
+    health: &Arc<ServiceHealth>,
+    stop: &CancellationToken,
+) -> (ProxyListener, MonitoredListener) {
+    let BoundPool {
+        kind,
+        config,
+        listener,
+        listen,
+    } = bound;
+    let is_secure = config.tls.is_some();
+    if let (Kind::Web, Some(tls)) = (kind, config.tls.clone()) {
+        // The proxy redirects browsers that use plain HTTP.
+        port.security = Security::Either(tls);
+    }
+
+    let pool = Arc::new(Pool::for_listener(kind, port.clients.clone()));
+    let default_pool = config.has_default_backends().then(|| Arc::clone(&pool));
+    let routes = Arc::new(Routes::new(config.files.clone(), default_pool));
+    if kind == Kind::Web {
+        health.set_listener(&pool, &routes);
+    }
+    background.start(config, &pool, &routes, stop);
+    let monitored = MonitoredListener {
+        pool: Arc::clone(&pool),
+        listen,
+        routes: Arc::clone(&routes),
+        is_secure,
+    };
+
+    let proxy = Proxy::new(
+        kind,
+        routes,
+        background.settings.access_log.clone(),
+        is_secure,
+    )
+    .with_cache(background.settings.has_cache)
+    .with_service_health(health)
+    .with_trusted_proxies(background.settings.trusted_proxies.clone());
+    (ProxyListener::start(port, listener, proxy, pool), monitored)
 }
 
 fn spawn_redirect_server(tasks: &TaskTracker, port: Port, redirect: BoundRedirect) {

@@ -9,6 +9,9 @@
 //!
 //! Each announced path has its own pool, so that a slow path does not use up the limit or open the
 //! circuit of another.
+//!
+//! A backend is ejected for a while after failed requests. A `BackendLease` counts one request in
+//! flight, and `Suspicion` ranks backends by their recent failures.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -261,7 +264,8 @@ impl Pool {
 
     #[cfg(test)]
     pub(crate) fn picker(&self) -> BackendPicker<'_> {
-        self.picker_for(&http::Request::new(()).into_parts().0, true)
+        let is_read_only = true;
+        self.picker_for(&http::Request::new(()).into_parts().0, is_read_only)
     }
 }
 
@@ -382,7 +386,9 @@ mod tests {
     use std::time::{Duration, Instant};
 
     fn node_pool(up: &[bool], in_flight_max: usize) -> Pool {
-        let pool = Pool::for_listener(Kind::Node, Clients::new(1, 1));
+        let connections_max = 1;
+        let requests_max = 1;
+        let pool = Pool::for_listener(Kind::Node, Clients::new(connections_max, requests_max));
         pool.publish(checked_backends(Kind::Node, up, in_flight_max));
         pool
     }

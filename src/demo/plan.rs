@@ -13,7 +13,7 @@ use crate::certs::Certs;
 /// port.
 pub(crate) const NODES_MAX: u16 = 6;
 
-/// The console adds nodes up to this number. Autopilot would not let more of them vote.
+/// The web console adds nodes up to this number. The leader would not let more of them vote.
 pub(crate) const CONSOLE_NODES_MAX: u16 = 5;
 
 /// No port of a demo is further above `--base-port` than this.

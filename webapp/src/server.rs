@@ -100,7 +100,7 @@ impl Server {
             drain_timeout: DRAIN_TIMEOUT,
         };
 
-        let make_service = move |_: Sender| {
+        let make_service = move |_client: Sender| {
             let router = router.clone();
             move |request: Request<Incoming>| {
                 let response = router.clone().call(request);

@@ -3,6 +3,9 @@
 //! The types mirror etcd v3's messages field by field, without what matters only to the API
 //! (serializable reads, headers). [`Command::validate`] checks whether a command is well formed,
 //! and [`crate::State::apply`] executes it.
+//!
+//! A standby is a cluster that replicates another one, its source. The cluster clock is the
+//! replicated time by which leases expire.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -62,7 +65,7 @@ impl Command {
         let Command::As { caller, command } = self else {
             return (&Caller::Anonymous, self);
         };
-        // A nested `As` carries the request's origin, not a caller, see `Command::sent`.
+        // A nested `As` carries the client's address and the time, see `Command::sent`.
         (caller, command.split().1)
     }
 

@@ -228,6 +228,7 @@ impl Port {
                     },
                 };
 
+                // A panic in a `contained` task does not end the process.
                 let port = self.clone();
                 if let Some(connection) = self.clients.connect(address.ip()) {
                     connections.spawn(contained(port.serve_connection(
@@ -442,7 +443,7 @@ impl Port {
         let http1::Parts { io, read_buf, .. } = http.into_parts();
         let (stream, stream_receiver) = lend(io.into_inner().put_back(read_buf));
         // A client may still be sending a request that has been rejected. Idle clients must not
-        // delay a port that stops.
+        // delay a port that stops. `linger` discards input until the client closes its side.
         if upgrade.run_handler(Box::new(stream)).await || !self.stop.is_cancelled() {
             linger(stream_receiver).await;
         }
@@ -480,7 +481,8 @@ impl Port {
         result
     }
 
-    /// Serves an HTTP/2 connection that arrived while the server is still starting.
+    /// Serves an HTTP/2 connection that arrived while the server is still starting. The gate delays
+    /// it, and may then grant a `window`: a short period for calls, which ends with GOAWAY.
     async fn serve_gated(
         &self,
         gate: &StartupGate,

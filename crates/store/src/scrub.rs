@@ -8,6 +8,10 @@
 //! The scrub bypasses the value cache, but not the kernel's page cache. It thus verifies what a
 //! client would get, and the kernel evicts pages that were read only once before those that are in
 //! use.
+//!
+//! `codec::seal` adds a checksum, and `unseal` verifies it. `LiveGeneration` is the open store. A
+//! block is a value with several records, compressed with a dictionary. A sweep removes compacted
+//! records; a leftover is one that it could not remove from a damaged block.
 
 use std::ops::Bound;
 

@@ -1,4 +1,7 @@
 //! Reads who wrote revisions and when, and finds the revision of a time.
+//!
+//! A `ClockStep` is a point at which the recorded times go backwards. `LiveGeneration` is the open
+//! store: its state, its storage engine, and the queue of writes to that engine.
 
 use std::ops::RangeInclusive;
 
@@ -155,6 +158,7 @@ impl TimeResolver {
 
         // The time is ambiguous: report all revisions that the clock step affects.
         let first = revision_before(&locate(step.to_ms.saturating_sub(1))?).min(last);
+        // A correction is a step before which the clock is known to have been wrong.
         let end = if step.was_correction(now_ms) {
             step.revision - 1
         } else {
@@ -174,7 +178,7 @@ fn uncompacted_authors(
     stored_authors(live, from..=*revisions.end(), limit)
 }
 
-/// Includes the authors of compacted revisions that are not swept yet.
+/// Includes the authors of compacted revisions that are still on disk.
 pub(crate) fn stored_authors(
     live: &LiveGeneration,
     revisions: RangeInclusive<i64>,

@@ -29,6 +29,9 @@
 //! After a crash of the process alone, the page cache may contain data that is not on disk yet.
 //! After a failed sync, it may even treat pages as clean that never reached the disk. So the last
 //! batch is written and synced again before it counts as durable.
+//!
+//! The watermark is a separate file that records how far the log is durable. A spare is a file
+//! prepared to become a segment; a recycled segment reuses the file of a purged one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

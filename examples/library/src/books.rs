@@ -15,6 +15,8 @@
 //! Copies have numbers. A copy is taken as long as there is a document with its number, and
 //! documents are created only if there is none, so two users never get the same copy. The document
 //! of a reservation belongs to a lease, with which it disappears.
+//!
+//! `Documents` stores JSON values under a key prefix, and `below(id)` narrows it to `PREFIX/id/`.
 
 use std::collections::HashMap;
 
@@ -39,6 +41,7 @@ const COPIES_MAX: u32 = 100;
 const LIST_MAX: usize = 1000;
 /// The number of documents that are read at a time.
 const PAGE_SIZE: u32 = 1000;
+const FROM_START: Option<&str> = None;
 
 /// Title, author and copies of the sample books.
 const SAMPLES: [(&str, &str, u32); 6] = [
@@ -144,7 +147,7 @@ impl Books {
 
     /// Adds some books, if there are none.
     pub(crate) async fn add_samples(&self) -> anyhow::Result<()> {
-        if self.books.list(None, 1).await?.is_empty() {
+        if self.books.list(FROM_START, 1).await?.is_empty() {
             for (title, author, copies) in SAMPLES {
                 let book = Book {
                     title: title.to_owned(),
@@ -186,7 +189,12 @@ impl Books {
                 is_lent: false,
             };
 
-            let lease = self.store.lease_grant(RESERVATION_TTL_S, 0).await?.id;
+            let any_lease_id = 0;
+            let lease = self
+                .store
+                .lease_grant(RESERVATION_TTL_S, any_lease_id)
+                .await?
+                .id;
             match self
                 .copies
                 .below(id)
@@ -238,7 +246,7 @@ impl Books {
 
     /// Who has the copies of a book, by number.
     async fn holders(&self, id: &str) -> Result<Vec<Document<CopyHolder>>, Problem> {
-        Ok(self.copies.below(id).list(None, COPIES_MAX).await?)
+        Ok(self.copies.below(id).list(FROM_START, COPIES_MAX).await?)
     }
 
     async fn find_copy_for_loan(

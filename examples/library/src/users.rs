@@ -5,6 +5,8 @@
 //! | `POST /users` `{"name"}` | 201 `{"user_id", "name"}` |
 //! | `GET /users` | all users |
 //! | `GET /users/{id}` | one user |
+//!
+//! `Documents` stores JSON values under a key prefix. A document's `name` is the rest of its key.
 
 use axum::extract::{Path, State};
 use axum::{Json, Router, routing::get};
@@ -15,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 /// The most users that a list contains.
 const LIST_MAX: u32 = 1000;
+const FROM_START: Option<&str> = None;
 
 /// A user, stored under the ID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,7 +52,7 @@ impl Users {
 
     /// Adds some users, if there are none.
     pub(crate) async fn add_samples(&self) -> anyhow::Result<()> {
-        if self.0.list(None, 1).await?.is_empty() {
+        if self.0.list(FROM_START, 1).await?.is_empty() {
             for name in ["Ada", "Grace"] {
                 let name = name.to_owned();
                 self.0.create(&new_id(), User { name }).await?;
@@ -83,7 +86,7 @@ async fn add_user(
 }
 
 async fn list_users(State(Users(users)): State<Users>) -> Result<Json<Vec<UserView>>, Problem> {
-    let all = users.list(None, LIST_MAX).await?;
+    let all = users.list(FROM_START, LIST_MAX).await?;
     Ok(Json(all.into_iter().map(UserView::from).collect()))
 }
 

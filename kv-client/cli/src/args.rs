@@ -184,6 +184,7 @@ pub(crate) enum Action {
         shell: clap_complete::Shell,
     },
     History(HistoryArgs),
+    // `undo`, `revert`, `import` and related commands.
     #[command(flatten)]
     Rewrite(RewriteCommand),
     #[command(subcommand)]
@@ -220,6 +221,7 @@ pub(crate) enum BenchAction {
     #[command(after_help = bench::CLEANUP_HELP)]
     Update(BenchArgs),
     Lock(LockBenchArgs),
+    // Imitates the load of Kubernetes.
     Kube(KubeArgs),
 }
 

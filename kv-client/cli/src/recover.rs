@@ -32,8 +32,9 @@ pub(super) async fn run(RecoverArgs { args }: &RecoverArgs) -> CommandResult {
     })?;
 
     let args = [&[OsString::from("recover")], &args[..]].concat();
+    let extra_env = [];
     Ok(Exit::Program(
-        Program::new(node_program, &args).run([]).await?,
+        Program::new(node_program, &args).run(extra_env).await?,
     ))
 }
 

@@ -121,7 +121,26 @@ pub fn translate(
         args.extend(file_args);
     }
 
-    // Environment variables supply the flags that are still missing.
+    add_flags_from_env(command, &mut args, file.as_deref(), env_var, warn);
+
+    let kept = dedup_flags(args).filter(|argument| !argument.is_blank());
+    Ok(kept
+        .map(|argument| {
+            argument
+                .replace_out_of_range(command, warn)
+                .into_os_string(command)
+        })
+        .collect())
+}
+
+/// Supplies the flags that `args` still lacks from environment variables.
+fn add_flags_from_env(
+    command: &Command,
+    args: &mut Vec<Argument>,
+    config_file: Option<&str>,
+    env_var: impl Fn(&str) -> Option<String>,
+    warn: &mut dyn FnMut(String),
+) {
     for arg in command.get_arguments() {
         let Some(name) = arg
             .get_long()
@@ -139,7 +158,7 @@ pub fn translate(
                 .map(etcd_variable_name)
                 .find_map(|name| Some((env_var(&name)?, name)))
         };
-        let value = match (quorate_value, &file) {
+        let value = match (quorate_value, config_file) {
             // clap reads it, unless it needs a replacement.
             (Some(quorate_value), _) => Some(quorate_value)
                 .filter(|quorate_value| bounds::replacement_value(arg, quorate_value).is_some()),
@@ -153,15 +172,6 @@ pub fn translate(
         };
         args.extend(value.map(|value| Argument::Flag(name.to_owned(), Some(value))));
     }
-
-    let kept = dedup_flags(args).filter(|argument| !argument.is_blank());
-    Ok(kept
-        .map(|argument| {
-            argument
-                .replace_out_of_range(command, warn)
-                .into_os_string(command)
-        })
-        .collect())
 }
 
 fn read_config_file(
@@ -170,6 +180,7 @@ fn read_config_file(
     read: impl Fn(&Path) -> io::Result<String>,
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<Argument>, ConfigFileError> {
+    // Choose between the path as given and the one without surrounding spaces and quotes.
     let file = settings::path("--config-file", raw_path, settings::clean(raw_path), warn)
         .unwrap_or(raw_path);
     let text = read(Path::new(file)).map_err(file::FileError::from);

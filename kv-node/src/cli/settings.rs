@@ -49,7 +49,7 @@ pub struct Settings {
     pub bootstrap: Bootstrap,
     /// Failure domain of this node, such as its rack; empty if unknown.
     pub zone: String,
-    /// Limits for autopilot.
+    /// Limits for the automatic promotion of learners and replacement of failed members.
     pub autopilot: Policy,
     /// Whether this node leaves its cluster for good when it is stopped.
     pub leave_on_terminate: bool,
@@ -91,7 +91,7 @@ pub struct Settings {
     pub wal_dir: Option<PathBuf>,
     /// The audit log.
     pub audit: Option<AuditOptions>,
-    /// The archive, and the source of a standby.
+    /// Where changes are archived, and which cluster this one replicates, if any.
     pub copies: CopyOptions,
     /// The release that must remain able to run this member.
     pub compatible_with: Option<String>,
@@ -109,7 +109,7 @@ pub struct Settings {
     pub resources: fn() -> Resources,
     /// How many more files can be created in a directory.
     pub free_inodes: fn(&std::path::Path) -> Option<u64>,
-    /// Whether the node probes its links and logs findings. Only simulations do without.
+    /// Whether the node probes its links to peers and logs problems. Off only in simulations.
     pub diagnoses: bool,
     /// The flags to persist in the data directory.
     pub(crate) flags_to_persist: Option<LastStart>,

@@ -1,6 +1,9 @@
 //! Keeps a node from starting with an empty store while its data are in a directory whose name
 //! differs only by stray characters. etcd and earlier releases create such directories if a value
 //! has a carriage return or quotes.
+//!
+//! `clean` strips the spaces, line ends and quotes around a value. `settings::path` chooses between
+//! a raw and a cleaned path by where the data are.
 
 use std::{
     fs,

@@ -1,4 +1,8 @@
 //! The applied point of a store, and the first frame of a snapshot.
+//!
+//! The applied point is the last applied log ID, with the membership and the cluster configuration
+//! at that entry. A `WireForm` is one version of a value's encoding, and `versions!` numbers them.
+//! `frame` adds the version and a checksum (seal), or verifies and removes them (open).
 
 use bytes::Bytes;
 use kv_store::SnapshotHeader;

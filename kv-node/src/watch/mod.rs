@@ -113,7 +113,8 @@ mod tests {
 
         let mut extra_feed = hub.feed().unwrap();
         assert!(extra_feed.add(watch()).is_err());
-        assert!(hub.subscribe(watch().interest, 0).is_err());
+        let from_now = 0;
+        assert!(hub.subscribe(watch().interest, from_now).is_err());
 
         feeds.pop();
         extra_feed.add(watch()).unwrap();

@@ -1,4 +1,8 @@
 //! Nodes whose log or identity is damaged.
+//!
+//! The identity is the file with the member and cluster IDs. `quorate salvage` makes a backup from
+//! what is still readable. `with_discovery(n)` starts nodes with `--join`, of which `n` bootstrap
+//! the cluster.
 
 use std::{
     fs::{self, File},

@@ -145,7 +145,8 @@ async fn cache_key_includes_forwarded_host_scheme_and_prefix() {
 #[tokio::test]
 async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
     let dir = tempfile::tempdir().unwrap();
-    let Pair { cert, key } = Authority::new(dir.path(), "ca").issue("balancer", Wanted::default());
+    let cert_options = Wanted::default();
+    let Pair { cert, key } = Authority::new(dir.path(), "ca").issue("balancer", cert_options);
     let files = ServerFiles {
         cert,
         key,

@@ -1,4 +1,7 @@
 //! The command line. Runs one seed, or many, each in its own process.
+//!
+//! A seed generates a plan: the cluster, the workload and the faults of a run. A planted mistake is
+//! a deliberate bug that the simulation should find.
 
 use std::{
     fs::{self, File},

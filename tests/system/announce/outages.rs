@@ -1,4 +1,6 @@
 //! A healthy service stays reachable through the balancer while the store fails.
+//!
+//! An announcement is a key that tells balancers the address of a service's instance.
 
 use std::path::Path;
 
@@ -16,6 +18,9 @@ use crate::routes::start_named_service;
 
 /// A TTL that outlasts every test.
 const LONG_TTL_S: i64 = 3600;
+const NO_LEASE: i64 = 0;
+const ANY_LEASE_ID: i64 = 0;
+const SHORT_TTL_S: i64 = 5;
 
 struct Balancer {
     process: Process,
@@ -77,7 +82,11 @@ async fn withdraw(client: &Client, name: &str) {
 }
 
 async fn grant_long_lease(client: &Client) -> i64 {
-    client.lease_grant(LONG_TTL_S, 0).await.unwrap().id
+    client
+        .lease_grant(LONG_TTL_S, ANY_LEASE_ID)
+        .await
+        .unwrap()
+        .id
 }
 
 async fn wait_for_announcements_on_last_node(cluster: &Cluster, count: usize) {
@@ -94,8 +103,8 @@ async fn wait_for_announcements_on_last_node(cluster: &Cluster, count: usize) {
 async fn a_balancer_that_starts_without_a_quorum_has_routes() {
     let mut cluster = Launcher::new(3).start().await;
     let client = cluster.client();
-    announce(&client, "site", 0).await;
-    let lease = client.lease(5).await.unwrap();
+    announce(&client, "site", NO_LEASE).await;
+    let lease = client.lease(SHORT_TTL_S).await.unwrap();
     announce(&client, "expired", lease.id()).await;
     wait_for_announcements_on_last_node(&cluster, 2).await;
     drop(lease);
@@ -127,7 +136,7 @@ async fn nospace_alarm_keeps_routes_of_expired_but_not_of_withdrawn_instances() 
     let flags = format!("--seed {} --web-routes", cluster.addresses());
     let running = Balancer::start(cluster.dir(), &flags);
 
-    let expiring = client.lease(5).await.unwrap();
+    let expiring = client.lease(SHORT_TTL_S).await.unwrap();
     let revoked = grant_long_lease(&client).await;
     announce(&client, "deleted", expiring.id()).await;
     announce(&client, "revoked", revoked).await;
@@ -182,11 +191,11 @@ async fn a_balancer_follows_a_restore_and_retains_what_the_backup_lacks() {
     restore.run_async().await.assert_success();
     cluster.start_all();
 
-    announce(&client, "after", 0).await;
+    announce(&client, "after", NO_LEASE).await;
     balancer.wait_for_status("/after", 200).await;
     assert_eq!(get(balancer.port, "/before").await.unwrap(), "before");
 
-    announce(&client, "before", 0).await;
+    announce(&client, "before", NO_LEASE).await;
     withdraw(&client, "before").await;
     balancer.wait_for_status("/before", 503).await;
 }
@@ -201,19 +210,19 @@ async fn announcements_of_another_cluster_are_not_used() {
         cluster.addresses()
     );
     let balancer = Balancer::start(cluster.dir(), &flags);
-    announce(&cluster.client(), "first", 0).await;
+    announce(&cluster.client(), "first", NO_LEASE).await;
     balancer.wait_for_status("/first", 200).await;
 
     cluster.kill_all();
     foreign_cluster.start_all();
-    announce(&foreign_cluster.client(), "foreign", 0).await;
+    announce(&foreign_cluster.client(), "foreign", NO_LEASE).await;
     balancer
         .process
         .until_logged("belongs to another cluster")
         .await;
 
     cluster.start_all();
-    announce(&cluster.client(), "second", 0).await;
+    announce(&cluster.client(), "second", NO_LEASE).await;
     balancer.wait_for_status("/second", 200).await;
     // A path that has ever had a route would return 503.
     balancer.wait_for_status("/foreign", 404).await;
@@ -248,7 +257,7 @@ async fn announcements_are_followed_over_tls_after_the_only_seed_has_died() {
         &format!("--seed {seed} --backend-cacert {ca} --web-routes"),
     );
 
-    announce(&client, "site", 0).await;
+    announce(&client, "site", NO_LEASE).await;
     balancer.wait_for_status("/site", 200).await;
     for member in &cluster.members {
         balancer

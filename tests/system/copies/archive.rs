@@ -1,4 +1,7 @@
 //! Continuous archiving: point-in-time restores, gaps, corruption and encryption.
+//!
+//! A site is a test cluster. A timeline is the part of an archive that one cluster wrote, and a gap
+//! is a range of revisions that were compacted before they were archived.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
@@ -6,6 +9,10 @@ use quorate_harness::eventually;
 use serde_json::Value;
 
 use super::TestEnvironment;
+
+const CURRENT_REVISION: i64 = 0;
+const NO_NEW_FLAGS: &str = "";
+const ONE_NODE: usize = 1;
 
 fn list_timelines(env: &TestEnvironment, url: &str) -> Vec<Value> {
     let listed: Value =
@@ -45,7 +52,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     site.run(&format!(
         "revert app/b --prefix --to {time} --from {url} --identity {identity} --yes"
     ));
-    assert_eq!(site.keys_at(0).await.len(), 5 + 2);
+    assert_eq!(site.keys_at(CURRENT_REVISION).await.len(), 5 + 2);
     site.wait_until_archived(last_revision + 1).await;
 
     for url in [url.clone(), format!("{url}/")] {
@@ -63,8 +70,8 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
         "{verified}"
     );
 
-    let mut other = env.prepare_site("other", 1);
-    other.start("").await;
+    let mut other = env.prepare_site("other", ONE_NODE);
+    other.start(NO_NEW_FLAGS).await;
     for (keys, message) in [(1, "the cluster has revision"), (20, "the cluster differs")] {
         other.write_keys("other", keys).await;
         let verify = format!("archive verify {url} --against-cluster --identity {identity}");
@@ -76,7 +83,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     other.destroy();
 
     site.destroy();
-    site.start("").await;
+    site.start(NO_NEW_FLAGS).await;
     site.wait_for_status("a refusal of the empty cluster", |copies| {
         copies
             .archive
@@ -100,8 +107,8 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
         ));
     }
 
-    site.start("").await;
-    assert_eq!(site.keys_at(0).await, expected_keys);
+    site.start(NO_NEW_FLAGS).await;
+    assert_eq!(site.keys_at(CURRENT_REVISION).await, expected_keys);
     assert_eq!(site.run("history app/ --prefix -w json"), history);
     assert_eq!(site.run("role list"), "reader\n");
     assert!(site.run("lease list").starts_with("found 1 leases"));
@@ -151,7 +158,7 @@ async fn hung_archive_blocks_no_write_and_reports_its_gap() {
     };
 
     let url = env.url("archive");
-    let mut site = env.prepare_site("n", 1);
+    let mut site = env.prepare_site("n", ONE_NODE);
     site.start(&format!("--archive={url}")).await;
     site.wait_until_archived(site.write_keys("a", 3).await)
         .await;
@@ -183,7 +190,7 @@ async fn hung_archive_blocks_no_write_and_reports_its_gap() {
     .await;
     site.wait_until_archived(site.write_keys("e", 1).await)
         .await;
-    let expected_keys = site.keys_at(0).await;
+    let expected_keys = site.keys_at(CURRENT_REVISION).await;
     assert!(
         site.run("status")
             .contains(&format!("Archive: {url} has revision"))
@@ -206,15 +213,15 @@ async fn hung_archive_blocks_no_write_and_reports_its_gap() {
         &["compacted before", "the last point that can be reached"],
     );
     env.run(&restore);
-    site.start("").await;
-    assert_eq!(site.keys_at(0).await, expected_keys);
+    site.start(NO_NEW_FLAGS).await;
+    assert_eq!(site.keys_at(CURRENT_REVISION).await, expected_keys);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut site = env.prepare_site("n", 1);
+    let mut site = env.prepare_site("n", ONE_NODE);
     site.start(&format!("--archive={url}")).await;
     site.wait_until_archived(1).await;
     for key in ["a", "b", "c"] {
@@ -279,7 +286,7 @@ async fn rotated_encryption_key_restores_the_latest_revision() {
     let url = env.url("archive");
     let (_, old) = env.generate_key_pair("old");
     let (identity, new) = env.generate_key_pair("new");
-    let mut site = env.prepare_site("n", 1);
+    let mut site = env.prepare_site("n", ONE_NODE);
     site.start(&format!("--archive={url} --encrypt-to={old}"))
         .await;
     site.wait_until_archived(site.write_keys("a", 1).await)
@@ -290,7 +297,7 @@ async fn rotated_encryption_key_restores_the_latest_revision() {
     site.start(&format!("--encrypt-to={new}")).await;
     site.wait_until_archived(site.write_keys("b", 1).await)
         .await;
-    let expected_keys = site.keys_at(0).await;
+    let expected_keys = site.keys_at(CURRENT_REVISION).await;
     eventually("a second full backup", || async {
         let listed = list_timelines(&env, &url);
         (listed[0]["spans"][0]["backups"] == 2)
@@ -304,8 +311,8 @@ async fn rotated_encryption_key_restores_the_latest_revision() {
         "snapshot restore {url} --data-dir {} --identity {identity}",
         env.path("n1")
     ));
-    site.start("").await;
-    assert_eq!(site.keys_at(0).await, expected_keys);
+    site.start(NO_NEW_FLAGS).await;
+    assert_eq!(site.keys_at(CURRENT_REVISION).await, expected_keys);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -317,10 +324,10 @@ async fn backups_support_urls_and_encryption() {
     let url = env.url("backups/one.db");
     let (identity, public_key) = env.generate_key_pair("identity");
     let (wrong_identity, _) = env.generate_key_pair("other");
-    let mut site = env.prepare_site("n", 1);
-    site.start("").await;
+    let mut site = env.prepare_site("n", ONE_NODE);
+    site.start(NO_NEW_FLAGS).await;
     site.write_keys("a", 3).await;
-    let expected_keys = site.keys_at(0).await;
+    let expected_keys = site.keys_at(CURRENT_REVISION).await;
 
     env.assert_fails(
         &format!("snapshot restore {url} --data-dir {}", env.path("missing")),
@@ -368,8 +375,8 @@ async fn backups_support_urls_and_encryption() {
     );
     env.assert_fails(&format!("{restore} --identity {wrong_identity}"), &["key"]);
     env.run(&format!("{restore} --identity {identity}"));
-    site.start("").await;
-    assert_eq!(site.keys_at(0).await, expected_keys);
+    site.start(NO_NEW_FLAGS).await;
+    assert_eq!(site.keys_at(CURRENT_REVISION).await, expected_keys);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -380,13 +387,13 @@ async fn an_archive_of_the_first_format_is_restored() {
         env!("CARGO_MANIFEST_DIR"),
         "/tests/system/copies/archive-1"
     );
-    let mut site = env.prepare_site("n", 1);
+    let mut site = env.prepare_site("n", ONE_NODE);
 
     env.run(&format!(
         "snapshot restore {url} --data-dir {}",
         env.path("n1")
     ));
-    site.start("").await;
+    site.start(NO_NEW_FLAGS).await;
 
     assert_eq!(site.run("get --prefix app/"), "app/held\n3\napp/kept\n2\n");
     assert_eq!(

@@ -1,5 +1,9 @@
 //! A standby keeps the last copy of data, only a successor fences a primary, and a fence ends all
 //! watches.
+//!
+//! A `Site` is a test cluster, and a standby replicates a primary. Promoting the standby fences the
+//! primary, which then rejects writes. A former primary that may have writes of its own is
+//! "diverged".
 
 use futures::{StreamExt, stream};
 use kv_proto::etcdserverpb::{WatchRequest, watch_client::WatchClient};
@@ -8,11 +12,15 @@ use tokio::time::timeout;
 
 use super::{Site, TestEnvironment};
 
+const ANY_REVISION: i64 = 0;
+const NO_NEW_FLAGS: &str = "";
+const ONE_NODE: usize = 1;
+
 /// A primary with one key, and a standby that has copied it.
 async fn start_primary_and_standby(env: &TestEnvironment) -> (Site<'_>, Site<'_>) {
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
-    east.start("").await;
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
+    east.start(NO_NEW_FLAGS).await;
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
     west.wait_for_standby_state("following", east.write_keys("shared/", 1).await)
@@ -38,16 +46,16 @@ async fn a_restarted_standby_remembers_a_rollback_until_the_right_disk_is_back()
     east.copy_disk(&env.path("right")).await;
 
     east.restore_disk(&env.path("older")).await;
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     west.wait_for_warning("another history").await;
     west.kill();
 
     east.restore_disk(&env.path("right")).await;
-    west.start("").await;
+    west.start(NO_NEW_FLAGS).await;
     west.wait_for_warning("another history").await;
     assert_eq!(west.keys_at(last_revision).await, expected_keys);
 
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     west.wait_for_standby_state("following", east.write_keys("later/", 1).await)
         .await;
 }
@@ -64,10 +72,10 @@ async fn a_standby_notices_a_rollback_that_was_compacted_in_its_absence() {
     west.kill();
 
     east.restore_disk(&env.path("older")).await;
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     write_past_and_compact(&east, last_revision).await;
 
-    west.start("").await;
+    west.start(NO_NEW_FLAGS).await;
     west.wait_for_warning("another history").await;
     assert!(west.run("status").contains("lag unknown"));
     assert_eq!(west.keys_at(last_revision).await, expected_keys);
@@ -94,7 +102,7 @@ async fn a_standby_notices_a_rollback_that_loses_only_a_role() {
     .await;
 
     east.restore_disk(&env.path("older")).await;
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     west.wait_for_warning("another history").await;
     assert_eq!(west.client.standby().await.unwrap().auth_revision, expected);
 }
@@ -119,7 +127,7 @@ async fn a_practice_restore_in_a_later_epoch_does_not_fence_production() {
         &mut practice,
         &format!("{backup} --bump-revision 1000000000000 --mark-compacted"),
     );
-    practice.start("").await;
+    practice.start(NO_NEW_FLAGS).await;
     practice
         .wait_for_warning("both clusters accept writes")
         .await;
@@ -130,14 +138,14 @@ async fn a_practice_restore_in_a_later_epoch_does_not_fence_production() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_is_not_seeded_from_a_primary_that_was_restored_from_the_same_backup_again() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
     let backup = env.path("backup.db");
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     east.write_keys("shared/", 1).await;
     east.run(&format!("snapshot save {backup}"));
     restore_backup(&mut east, &backup);
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
 
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
@@ -148,10 +156,10 @@ async fn a_standby_is_not_seeded_from_a_primary_that_was_restored_from_the_same_
     west.kill();
 
     restore_backup(&mut east, &backup);
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     write_past_and_compact(&east, last_revision).await;
 
-    west.start("").await;
+    west.start(NO_NEW_FLAGS).await;
     west.wait_for_warning("another history").await;
     assert_eq!(west.keys_at(last_revision).await, expected_keys);
 }
@@ -160,7 +168,7 @@ async fn a_standby_is_not_seeded_from_a_primary_that_was_restored_from_the_same_
 async fn a_source_that_is_a_lagging_standby_is_followed_again() {
     let env = TestEnvironment::without_s3();
     let (mut east, mut west) = start_primary_and_standby(&env).await;
-    let mut north = env.prepare_site("north", 1);
+    let mut north = env.prepare_site("north", ONE_NODE);
     west.copy_disk(&env.path("older")).await;
     north
         .start(&format!("--standby-of={}", west.endpoints()))
@@ -172,13 +180,13 @@ async fn a_source_that_is_a_lagging_standby_is_followed_again() {
 
     east.kill();
     west.restore_disk(&env.path("older")).await;
-    west.start("").await;
+    west.start(NO_NEW_FLAGS).await;
     north.wait_for_warning("behind this cluster").await;
 
     west.kill();
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     write_past_and_compact(&east, last_revision).await;
-    west.start("").await;
+    west.start(NO_NEW_FLAGS).await;
     north
         .wait_for_standby_state("following", east.write_keys("b", 1).await)
         .await;
@@ -192,8 +200,8 @@ async fn a_primary_whose_disk_predates_its_handover_is_fenced_again() {
     west.run("standby promote");
 
     east.restore_disk(&env.path("older")).await;
-    east.start("").await;
-    east.wait_for_standby_state("diverged", 0).await;
+    east.start(NO_NEW_FLAGS).await;
+    east.wait_for_standby_state("diverged", ANY_REVISION).await;
     west.run("put a 1");
 }
 
@@ -201,8 +209,8 @@ async fn a_primary_whose_disk_predates_its_handover_is_fenced_again() {
 async fn a_rolled_back_primary_learns_of_its_handover_from_the_archive() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
     east.start(&format!("--archive={url}")).await;
     east.wait_until_archived(east.write_keys("shared/", 1).await)
         .await;
@@ -213,8 +221,8 @@ async fn a_rolled_back_primary_learns_of_its_handover_from_the_archive() {
     west.run("standby promote");
 
     east.restore_disk(&env.path("older")).await;
-    east.start("").await;
-    east.wait_for_standby_state("diverged", 0).await;
+    east.start(NO_NEW_FLAGS).await;
+    east.wait_for_standby_state("diverged", ANY_REVISION).await;
     assert!(!std::fs::exists(env.path("archive/0002")).unwrap());
     west.run("put a 1");
 }
@@ -235,8 +243,8 @@ async fn a_rolled_back_primary_is_fenced_although_its_archive_missed_the_handove
     east.restore_disk(&env.path("older")).await;
     east.start(&archive).await;
     east.wait_until_archived(1).await;
-    west.start("").await;
-    east.wait_for_standby_state("diverged", 0).await;
+    west.start(NO_NEW_FLAGS).await;
+    east.wait_for_standby_state("diverged", ANY_REVISION).await;
     west.run("put a 1");
 }
 

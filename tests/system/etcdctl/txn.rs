@@ -3,6 +3,8 @@
 //! Both talk to a server that only records the request, because a store would not show what a
 //! compare or a read asked for. `QUORATE_SEED` selects other scripts, and `QUORATE_SCRIPTS` more of
 //! them.
+//!
+//! `oracle` locates the installed binaries of etcd.
 
 use std::io::{Seek, Write};
 use std::path::PathBuf;
@@ -125,16 +127,19 @@ async fn record_requests(
                 .send(without_default_order(request.unwrap()))
                 .unwrap();
 
+            let end_of_stream = false;
             let head = Response::builder().header("content-type", "application/grpc");
             let mut response = respond
-                .send_response(head.body(()).unwrap(), false)
+                .send_response(head.body(()).unwrap(), end_of_stream)
                 .unwrap();
             let txn_response = TxnResponse {
                 header: Some(ResponseHeader::default()),
                 succeeded: true,
                 responses: Vec::new(),
             };
-            response.send_data(framed(&txn_response), false).unwrap();
+            response
+                .send_data(framed(&txn_response), end_of_stream)
+                .unwrap();
 
             let mut trailers = HeaderMap::new();
             trailers.insert("grpc-status", HeaderValue::from(0));

@@ -1,6 +1,8 @@
 //! Sends the same requests through HAProxy and through the balancer to real servers, and compares
 //! what the clients get. The servers describe the requests that reach them, so this also compares
 //! what the proxies send.
+//!
+//! `Proxies::compare` takes the name of the Python client to run, such as `ask_http`.
 
 mod proxies;
 

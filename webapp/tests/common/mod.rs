@@ -82,9 +82,10 @@ impl TestApp {
 
         // 2026-11-20T10:00:00.000Z
         let clock = Arc::new(ManualClock(AtomicI64::new(1_795_168_800_000)));
+        let name_feed = Arc::default();
         let mut app = App::new(
             Registry::new(client),
-            Arc::default(),
+            name_feed,
             clock.clone(),
             host.to_owned(),
         )

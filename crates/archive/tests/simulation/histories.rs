@@ -1,5 +1,10 @@
 //! Tests that an archive keeps diverged histories apart, and reports a timeline whose newest
 //! segments are lost.
+//!
+//! A lineage is one continuous sequence of revisions, which got its ID at revision `since`; a fork
+//! branches off from it. An incarnation tells apart clusters with the same ID. A timeline is the
+//! part of an archive that one cluster wrote, and its `Head` is its newest segment. A `Shipper`
+//! uploads changes.
 
 use std::time::Duration;
 
@@ -27,7 +32,8 @@ impl Fixture {
     /// A cluster has got its configuration at [`IMAGE_REVISION`], and has archived everything up to
     /// [`LOST_END_REVISION`].
     async fn with_history() -> Fixture {
-        let mut fixture = Fixture::new(0);
+        let seed = 0;
+        let mut fixture = Fixture::new(seed);
         fixture.put_keys(3);
         fixture.source.writer = bootstrap_identity(1, LINEAGE_ID, IMAGE_REVISION);
         fixture.complete_archive().await;
@@ -39,7 +45,8 @@ impl Fixture {
     /// Replaces the cluster by its image. Later writes have other times and values than the lost
     /// ones.
     fn roll_back(&mut self, cluster_id: u64, writer: Option<WriterIdentity>) {
-        self.source = SourceCluster::with_cluster_id(cluster_id, 1 << 20);
+        let read_bytes_max = 1 << 20;
+        self.source = SourceCluster::with_cluster_id(cluster_id, read_bytes_max);
         self.put_keys(3);
         self.source.now_ms += 1_000;
         self.source.writer = writer;
@@ -114,10 +121,11 @@ async fn history_bootstrapped_twice_is_treated_as_a_fork() {
 
         // Start a new lineage, as the leader does when it detects a rollback.
         let lineage = &mut fixture.source.writer.as_mut().unwrap().lineage;
+        let is_forced_promotion = false;
         *lineage = Lineage::new(FORK_LINEAGE_ID, revision).forked_from(
             Some(lineage),
             shared_revision,
-            false,
+            is_forced_promotion,
         );
         fixture.complete_archive().await;
 

@@ -20,6 +20,7 @@ pub(crate) struct RevisionState {
     pub(crate) unix_ms: u64,
     /// The number of keys, and their hash.
     pub(crate) key_digest: (usize, u128),
+    /// Leases, users and roles.
     pub(crate) metadata: SharedMetadata,
 }
 
@@ -92,9 +93,11 @@ impl SourceCluster {
     pub(crate) fn apply(&mut self, command: Command) {
         self.now_ms += 10;
         let index = self.store.applied().map_or(1, |point| point.index + 1);
+        // Attach the caller, the time and the client's address.
         let command = command.sent(Caller::Anonymous, self.now_ms, "10.0.0.1".to_owned());
+        let raft_state = Bytes::new();
         self.store
-            .apply(&[(index, Some(command))], Bytes::new())
+            .apply(&[(index, Some(command))], raft_state)
             .unwrap();
 
         let all_keys = Range {
@@ -124,9 +127,10 @@ impl SourceCluster {
         let view = self.store.snapshot().unwrap();
         let header = view.header();
         let mut chunks = Vec::new();
+        let term = 1;
         let state = etcd::State {
             compacted: header.compacted,
-            applied: (header.index, 1),
+            applied: (header.index, term),
             metadata: view.metadata().to_vec(),
         };
 

@@ -58,7 +58,8 @@ pub async fn remove_leftover_guests(
             credentials: credentials.clone(),
             ..Config::new(urls)
         })?;
-        remove_member(&client, name, &[]).await?;
+        let protected_ids = [];
+        remove_member(&client, name, &protected_ids).await?;
         unregister(dir, name)?;
     }
     Ok(())

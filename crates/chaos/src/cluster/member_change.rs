@@ -17,7 +17,8 @@ pub(super) async fn remove_member(
     protected_ids: &[u64],
 ) -> anyhow::Result<()> {
     retry_member_change(|| async {
-        let members = client.member_list(true).await?.members;
+        let linearizable = true;
+        let members = client.member_list(linearizable).await?.members;
         if let Some(member) = members
             .iter()
             .find(|member| member.name == name && !protected_ids.contains(&member.id))

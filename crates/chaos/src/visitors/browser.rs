@@ -91,6 +91,7 @@ impl<'a> Browser<'a> {
         }
     }
 
+    /// `ticket` is an idempotency key; `unsure` says that an earlier attempt may have succeeded.
     async fn submit(&mut self, mut action: Url, name: &str) -> Page {
         // Web apps up to release 0.1.4 leave the ticket to the page's script.
         add_query_if_missing(

@@ -4,6 +4,9 @@
 //! Their observations form a [`SiteHistory`], which is saved and is the only input of the checks.
 //! People may use the site at the same time, so the run picks random names, and neither records nor
 //! removes any others.
+//!
+//! The site is the name-registration web app, and its live list streams new names. Shares are the
+//! portions of the requests that the balancer sends to each instance.
 
 mod browser;
 mod checks;

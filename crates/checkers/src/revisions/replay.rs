@@ -62,6 +62,7 @@ pub(super) struct Replayer<'r, 'a> {
     pub(super) history: &'a [Record],
     pub(super) key_index: &'a KeyIndex,
     pub(super) revision_times: &'r RevisionTimes,
+    /// For each revision of an acknowledged write, the index of that write in `history`.
     pub(super) writers: &'r HashMap<u64, usize>,
     /// The writes of clients outside the history, if there are such clients.
     pub(super) outside_writes: Option<&'r OutsideWrites>,
@@ -284,6 +285,7 @@ struct OriginSearch<'r, 'a> {
     chosen_origins: Vec<(u64, RevisionOrigin)>,
     used_origins: HashSet<RevisionOrigin>,
     choices: Vec<ChoicePoint>,
+    /// Groups of keys that can affect each other. Backtracking skips unrelated groups.
     key_groups: KeyGroups,
     /// The groups of keys with contradictions; `None` stands for all groups.
     contradicted_groups: HashSet<Option<KeyId>>,

@@ -1,4 +1,7 @@
 //! Builds a tree from keys in ascending order, level by level and without searching.
+//!
+//! A `Page` holds the entries of one B-tree node, and stores their common key prefix once. A
+//! `Summary` aggregates the values below a node.
 
 use super::node::{Node, NodeEntries, Summary};
 use super::page::{ENTRIES_MAX, Page};

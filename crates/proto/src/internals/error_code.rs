@@ -21,12 +21,15 @@ pub enum ErrorCode {
     Corrupt,
     NoSpace,
     DiskFull,
+    // A snapshot that is being read holds up maintenance.
     SnapshotRead,
+    // The cluster is a standby: a replica of another cluster.
     NotPromoted,
     EmptyKey,
     RequestTooLarge,
     TooManyOperations,
     DuplicateKey,
+    // A streamed range cannot be sorted.
     SortedStream,
     Compacted,
     FutureRevision,
@@ -52,10 +55,12 @@ pub enum ErrorCode {
     NotUpgraded,
     FutureTime,
     TimeUnknown,
+    // A key has changed after the revision to undo.
     ChangedSinceUndone,
     ChangedSincePreview,
     PartlyUndone,
     AlreadyUndone,
+    // Concurrent writes keep conflicting with an undo, revert or import.
     KeepsChanging,
     UnknownParameter,
 }

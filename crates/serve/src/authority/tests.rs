@@ -1,3 +1,5 @@
+//! `AuthorityRewriter` replaces an invalid HTTP/2 `:authority` with `-`, so that h2 accepts it.
+
 use std::collections::VecDeque;
 
 use futures::FutureExt;
@@ -11,7 +13,17 @@ use super::{
 };
 use crate::sniff::PREFACE;
 
+const DATA_FRAME: u8 = 0;
+const HEADERS_FRAME: u8 = 1;
+const SETTINGS_FRAME: u8 = 4;
+const CONTINUATION_FRAME: u8 = 9;
+
+const CONNECTION_STREAM: u32 = 0;
+const FIRST_STREAM: u32 = 1;
+const NO_FLAGS: u8 = 0;
+
 // Flags of a HEADERS frame.
+const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
@@ -101,7 +113,7 @@ impl RequestEncoding {
         if self.has_priority {
             flags |= PRIORITY;
         }
-        encode_frame(1, flags, 1, &payload)
+        encode_frame(HEADERS_FRAME, flags, FIRST_STREAM, &payload)
     }
 }
 
@@ -135,9 +147,15 @@ fn arb_noise() -> impl Strategy<Value = Vec<u8>> {
         any::<u8>(),
         select(vec![0, 1, 2, 0x41, 0x7f, 0x81, 0x82, 0xff])
     ];
-    let kind = select(vec![0, 1, 1, 1, 9]);
+    let kind = select(vec![
+        DATA_FRAME,
+        HEADERS_FRAME,
+        HEADERS_FRAME,
+        HEADERS_FRAME,
+        CONTINUATION_FRAME,
+    ]);
     let framed = (kind, any::<u8>(), vec(byte.clone(), 0..40))
-        .prop_map(|(kind, flags, payload)| encode_frame(kind, flags, 1, &payload));
+        .prop_map(|(kind, flags, payload)| encode_frame(kind, flags, FIRST_STREAM, &payload));
     let huffman_requests =
         (arb_encoding(), vec(any::<u8>(), 0..20)).prop_map(|(encoding, code)| {
             encoding.encode_request(&[&[0x80 | code.len() as u8], &code[..]].concat())
@@ -162,7 +180,7 @@ proptest! {
         for (encoding, authority) in requests {
             let request = encoding.encode_request(&encode_string(&authority, encoding.is_huffman));
             // Identical bytes in a DATA frame must not be rewritten.
-            let data = encode_frame(0, 0, 1, &request);
+            let data = encode_frame(DATA_FRAME, NO_FLAGS, FIRST_STREAM, &request);
             sent.extend([&request[..], &data].concat());
             let is_valid = Authority::try_from(authority).is_ok();
             expected.extend(if is_valid { request } else { encoding.encode_request(b"\x01-") });
@@ -182,7 +200,12 @@ proptest! {
 
 #[test]
 fn oversized_frame_is_not_buffered() {
-    let large = encode_frame(1, END_HEADERS, 1, &[0x81; PAYLOAD_BYTES_MAX as usize + 1]);
+    let large = encode_frame(
+        HEADERS_FRAME,
+        END_HEADERS,
+        FIRST_STREAM,
+        &[0x81; PAYLOAD_BYTES_MAX as usize + 1],
+    );
     assert_eq!(read_through_rewriter(&large[..100], 10, 10), large[..100]);
 }
 
@@ -190,13 +213,17 @@ fn oversized_frame_is_not_buffered() {
 /// ones.
 #[tokio::test]
 async fn h2_accepts_rewritten_authorities_and_their_table_references() {
-    let mut sent = [&PREFACE[..], &encode_frame(4, 0, 0, &[])].concat();
+    let mut sent = [
+        &PREFACE[..],
+        &encode_frame(SETTINGS_FRAME, NO_FLAGS, CONNECTION_STREAM, &[]),
+    ]
+    .concat();
     let mut expected = Vec::new();
     let mut add_request = |field: &[u8], authority: &str| {
         let stream = 2 * expected.len() as u32 + 1;
         sent.extend(encode_frame(
-            1,
-            0x5,
+            HEADERS_FRAME,
+            END_HEADERS | END_STREAM,
             stream,
             &[b"\x83\x86\x84", field].concat(),
         ));

@@ -78,8 +78,10 @@ pub struct SledEngine {
     db: Option<sled::Db>,
     /// The tree that contains everything.
     tree: Option<sled::Tree>,
+    /// Wakes threads that wait for a failed write, which sled can leave blocked.
     waker: Option<SledWaker>,
     dir: PathBuf,
+    /// Turns sled's panics into errors, and stops writes after a failure.
     guard: FailureGuard,
     reserve_bytes: u64,
     unflushed_bytes: AtomicU64,

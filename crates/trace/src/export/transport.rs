@@ -1,7 +1,7 @@
 //! OpenTelemetry's exporter on our connections, which use the same TLS as all others.
 //!
-//! The exporter adds the headers from the variables as they were written, after any that it is
-//! given. So the clean ones replace them last.
+//! The exporter adds the headers from the `OTEL_…` environment variables verbatim, after any that
+//! it is given. So the normalized ones in `CollectorSettings` replace them just before sending.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -118,9 +118,10 @@ fn build_http_exporter(
     connector: Connector,
     last_http_error: LastHttpError,
 ) -> Result<SpanExporter, ExporterBuildError> {
+    let authorization = None;
     let client = CollectorClient {
         // `OtlpExporter::send` has the timeout, which includes retries.
-        hyper: HyperClient::new(connector, Duration::MAX, None),
+        hyper: HyperClient::new(connector, Duration::MAX, authorization),
         headers: collector.headers.clone(),
         last_http_error,
     };

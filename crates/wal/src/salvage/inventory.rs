@@ -1,4 +1,7 @@
 //! Finds the intact records in the segments of a log, one segment at a time.
+//!
+//! A correction repairs a single wrong bit that a checksum has located. The watermark is a separate
+//! file that records how far the log was durable.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

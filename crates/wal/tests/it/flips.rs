@@ -1,4 +1,8 @@
 //! Damage to a log on disk is detected or harmless, and never served.
+//!
+//! A `Workload` sends random requests to a log, and keeps a `Model` of the expected contents after
+//! each. The log has no thread: `drive` performs its pending writes. A recycled segment reuses an
+//! old file. A durability mark is a record that says that those before it were synced.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -14,6 +14,9 @@ use tempfile::TempDir;
 /// Timeout for any event except the start and the end of the shop.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The distance of the payment provider's port from the base port.
+const PROVIDER_PORT_OFFSET: u16 = 5;
+
 /// The instances that `scripts/example shop` starts.
 pub(crate) const SERVICES: [&str; 13] = [
     "storefront-1",
@@ -271,7 +274,7 @@ impl Shop {
 
     /// Whether a request has reached the payment provider, which has not read it yet.
     pub(crate) fn provider_has_unread_request(&self) -> bool {
-        let port = format!(":{:04X}", self.port + 5);
+        let port = format!(":{:04X}", self.port + PROVIDER_PORT_OFFSET);
         fs::read_to_string("/proc/net/tcp")
             .unwrap()
             .lines()
@@ -312,7 +315,10 @@ impl Shop {
 
     /// All charges, by order, as the payment provider has them in its books.
     pub(crate) async fn charges(&self) -> Value {
-        let url = format!("http://127.0.0.1:{}/charges", self.port + 5);
+        let url = format!(
+            "http://127.0.0.1:{}/charges",
+            self.port + PROVIDER_PORT_OFFSET
+        );
         self.http
             .get(url)
             .send()

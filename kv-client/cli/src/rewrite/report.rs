@@ -1,4 +1,8 @@
 //! The report of a rewrite, or of all its parts, as text.
+//!
+//! A rewrite is an undo, a revert or an import. A large one is a job of several transactions, its
+//! parts. In a `Change`, `later` is a revision after the undone one that also wrote the key, `cut`
+//! means that the key or a value is truncated, and `object` describes a Kubernetes object.
 
 use kv_process::{
     errln,

@@ -1,4 +1,7 @@
 //! `snapshot restore`: creates a data directory from a backup.
+//!
+//! An archive holds full backups and the changes between them, in one timeline for each cluster
+//! that wrote to it. A `Founder` describes an initial member of the restored cluster.
 
 use std::fs::File;
 use std::io;
@@ -142,6 +145,7 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
         let saved = bootstrap_member.save(data_dir);
         saved.map_err(|error| write_failure(&Founder::file(data_dir), &error))?;
     }
+    // Under sudo, `hand_over` gives the new files to the owner of the directory.
     let finished = private::hand_over(data_dir).and_then(|()| unfinished.finish());
     finished.map_err(|error| write_failure(data_dir, &error))?;
 
@@ -180,8 +184,8 @@ fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
         BeginRestoreError::Io(error) => write_failure(data_dir, &error),
     })?;
 
-    // The directory may belong to another user, as a mounted volume can. The files in it are
-    // private in any case.
+    // Remove other users' access. That can fail if one of them owns the directory, as with a
+    // mounted volume. The files in it are private in any case.
     let _ = private::shut(data_dir, |name| name.starts_with(RESTORE_FILE));
     // If this attempt fails under sudo, the owner of the directory must be able to repeat it.
     private::hand_over(data_dir).map_err(|error| write_failure(data_dir, &error))?;
@@ -275,6 +279,7 @@ async fn restore_from_archive(
     written.map_err(Failure::from)?;
     drop(progress_display);
 
+    // Record which history the restored cluster continues.
     restored
         .parent()
         .save(data_dir)

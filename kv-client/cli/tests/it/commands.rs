@@ -9,6 +9,10 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use crate::process::{kv_client, run_to_completion};
 
+const EXIT_ERROR: i32 = 1;
+const EXIT_USAGE: i32 = 2;
+const EXIT_NOT_FOUND: i32 = 3;
+
 /// Our command, with etcd as its only endpoint.
 pub(crate) fn client_command(etcd: &Etcd, args: &[&str]) -> Command {
     kv_client(&etcd.address, args)
@@ -247,7 +251,7 @@ async fn watches_print_and_run_commands() {
     run_ok(&etcd, &["compact", "4"]).await;
     let output = run_with_input(&etcd, &["watch", "w/k", "--rev", "2"], "").await;
     let stderr = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(output.status.code(), Some(EXIT_ERROR));
     assert!(
         stderr.contains("required revision has been compacted (revision 4 "),
         "{stderr}"
@@ -306,13 +310,13 @@ async fn lease_and_user_commands_return_the_expected_exit_codes() {
         &["lease", "keep-alive", "77"],
         &["lease", "keep-alive", "--once", "77"],
     ] {
-        assert_eq!(run(&etcd, args).await.0, 3, "{args:?}");
+        assert_eq!(run(&etcd, args).await.0, EXIT_NOT_FOUND, "{args:?}");
     }
-    assert_eq!(run(&etcd, &["lease", "revoke", "77"]).await.0, 1);
-    assert_eq!(run(&etcd, &["lease", "grant", "0"]).await.0, 2);
-    assert_eq!(run(&etcd, &["move-leader", "77"]).await.0, 1);
-    assert_eq!(run(&etcd, &["watch"]).await.0, 2);
-    assert_eq!(run(&etcd, &[]).await.0, 2);
+    assert_eq!(run(&etcd, &["lease", "revoke", "77"]).await.0, EXIT_ERROR);
+    assert_eq!(run(&etcd, &["lease", "grant", "0"]).await.0, EXIT_USAGE);
+    assert_eq!(run(&etcd, &["move-leader", "77"]).await.0, EXIT_ERROR);
+    assert_eq!(run(&etcd, &["watch"]).await.0, EXIT_USAGE);
+    assert_eq!(run(&etcd, &[]).await.0, EXIT_USAGE);
 
     run_ok(&etcd, &["user", "add", "root:secret"]).await;
     run_ok(&etcd, &["role", "add", "root"]).await;
@@ -326,20 +330,26 @@ async fn lease_and_user_commands_return_the_expected_exit_codes() {
     assert!(changed.status.success(), "{changed:?}");
     run_ok(&etcd, &["auth", "enable"]).await;
 
-    assert_eq!(run(&etcd, &["get", "k"]).await.0, 1);
+    assert_eq!(run(&etcd, &["get", "k"]).await.0, EXIT_ERROR);
     assert_eq!(
         run(&etcd, &["get", "k", "--user", "root:secret"]).await.0,
-        1
+        EXIT_ERROR
     );
-    assert_eq!(run(&etcd, &["get", "k", "--user", "root:new"]).await.0, 3);
+    assert_eq!(
+        run(&etcd, &["get", "k", "--user", "root:new"]).await.0,
+        EXIT_NOT_FOUND
+    );
     assert_eq!(
         run(&etcd, &["get", "k", "--user", "root", "--password", "new"])
             .await
             .0,
-        3
+        EXIT_NOT_FOUND
     );
     // There is no terminal to prompt for the password.
-    assert_eq!(run(&etcd, &["get", "k", "--user", "root"]).await.0, 2);
+    assert_eq!(
+        run(&etcd, &["get", "k", "--user", "root"]).await.0,
+        EXIT_USAGE
+    );
 
     let bench = [
         "bench", "put", "--total", "10", "--conns", "1", "--user", "root:new",
@@ -409,10 +419,10 @@ async fn repl_runs_script_lines_in_order() {
     );
     assert_eq!(
         output.status.code(),
-        Some(2),
+        Some(EXIT_USAGE),
         "the exit code of the last command that failed"
     );
-    assert_eq!(run(&etcd, &["get", "never"]).await.0, 3);
+    assert_eq!(run(&etcd, &["get", "never"]).await.0, EXIT_NOT_FOUND);
 }
 
 #[tokio::test]
@@ -437,5 +447,5 @@ async fn check_perf_prints_its_result_and_deletes_its_keys() {
     assert_eq!(run(&etcd, &prefix).await, (0, "0\n".to_owned()));
 
     run_ok(&etcd, &["put", "/etcdctl-check-perf/x", "mine"]).await;
-    assert_eq!(run(&etcd, &["check", "perf"]).await.0, 2);
+    assert_eq!(run(&etcd, &["check", "perf"]).await.0, EXIT_USAGE);
 }

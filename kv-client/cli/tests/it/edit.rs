@@ -5,6 +5,8 @@ use std::fs;
 use crate::process::{kv_client, run_to_completion};
 use crate::support::{ScriptStep, ScriptedServer};
 
+const EXIT_OUTCOME_UNKNOWN: i32 = 7;
+
 #[tokio::test]
 async fn an_unknown_outcome_keeps_the_file() {
     let server = ScriptedServer::start([ScriptStep::Respond, ScriptStep::Disconnect]).await;
@@ -15,7 +17,7 @@ async fn an_unknown_outcome_keeps_the_file() {
 
     let result = run_to_completion(&mut edit, "").await;
     let stderr = String::from_utf8(result.stderr).unwrap();
-    assert_eq!(result.status.code(), Some(7), "{stderr}");
+    assert_eq!(result.status.code(), Some(EXIT_OUTCOME_UNKNOWN), "{stderr}");
     assert_eq!(server.request_count(), 2, "the write is not repeated");
 
     let file = stderr

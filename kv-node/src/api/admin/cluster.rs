@@ -12,6 +12,9 @@
 //! | `POST /v1/cluster/leader/{id}` | makes a member the leader, through any member; requires the role root |
 //! | `POST /v1/cluster/priority/{id}/{priority}` | changes a member's `--leader-priority` until its next start, through any member; requires the role root |
 //! | `POST /v1/cluster/trace` | writes a new key below `quorate/trace/`, deletes it again, and returns when the write reached each stage on each member |
+//!
+//! `Overview` polls all members and merges their responses into reports. Diagnosis access is the
+//! right to read those reports, and a diagnosis token grants nothing else.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -121,9 +124,10 @@ async fn transfer_leader(
             .into_response();
     };
 
+    let error = None;
     session
         .audit_context()
-        .log(MOVE_LEADER_ACTION, None, |line| {
+        .log(MOVE_LEADER_ACTION, error, |line| {
             line.outcome = "allowed";
             line.detail = Some(format!("member {member_id:x}"));
         });
@@ -160,9 +164,10 @@ async fn set_priority(
             .into_response();
     };
 
+    let error = None;
     session
         .audit_context()
-        .log(SET_PRIORITY_ACTION, None, |line| {
+        .log(SET_PRIORITY_ACTION, error, |line| {
             line.outcome = "allowed";
             line.detail = Some(format!("member {member_id:x}, priority {priority}"));
         });
@@ -365,6 +370,7 @@ impl HandlerState {
         // In a box, because the future is large.
         let (put_result, forwarded_at) = track_forwarding(Box::pin(session.propose(put))).await;
         let put_result = match put_result {
+            // The error's row in the table of API errors says whether the write may have happened.
             Err(error) if error.row().executed == Executed::No => return Err(error),
             // After any other error, the key may exist all the same.
             put_result => put_result,
@@ -402,7 +408,8 @@ impl HandlerState {
             key,
             range_end: Bytes::new(),
         };
-        let watch = self.api.node().hub().subscribe(interest, 0);
+        let from_now = 0;
+        let watch = self.api.node().hub().subscribe(interest, from_now);
 
         tokio::spawn(async move {
             let mut watch = watch.ok()?;

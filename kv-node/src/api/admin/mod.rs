@@ -5,7 +5,7 @@
 //! | `probes`, `version` | `/health`, `/livez`, `/readyz`, `/version` and the route of `/metrics` |
 //! | `health` | gRPC's standard health service |
 //! | `cluster`, `console` | the state of the whole cluster, and the web page that shows it |
-//! | `autopilot` | `/v1/cluster/autopilot` |
+//! | `autopilot` | `/v1/cluster/autopilot`: the leader's automatic membership changes |
 //! | `standby` | the calls with which a cluster copies another one |
 
 pub(super) mod autopilot;

@@ -1,5 +1,8 @@
 //! Responses of the client port before the node serves clients: errors in each protocol's own form,
 //! which say that nothing was executed and that the request can be retried.
+//!
+//! `HoldPolicy` says which kind of client sent a request, and whether the request can wait or be
+//! retried. `ApiError::row` is an error's entry in the table of codes and messages.
 
 use axum::{
     Router,
@@ -54,11 +57,12 @@ pub(super) fn router(progress: watch::Receiver<String>) -> Router {
         }
     };
 
+    let is_demo = false;
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz_handler))
         .route("/v1/cluster", get(status_handler))
-        .merge(console::router(false))
+        .merge(console::router(is_demo))
         .fallback(async || default_starting_problem().into_response())
 }
 

@@ -6,6 +6,9 @@
 //!
 //! A read of a single key runs on the worker thread, which hands its other tasks over only if the
 //! kernel has not cached the value. Scans and transactions go through [`block_in_place`].
+//!
+//! A standby is a cluster that replicates another one, its source. It rejects linearizable reads
+//! until it is promoted to primary. A sweep removes compacted revisions from disk.
 
 use std::time::Duration;
 
@@ -451,6 +454,7 @@ impl Api {
 
     /// Removes compacted revisions from disk. Waits a few seconds for open snapshots.
     pub(in crate::api) async fn sweep_compacted(&self) -> Result<(), ApiError> {
+        // On a full disk, release the space that the node has set aside.
         self.0.node.inner.space.make_room().await;
 
         let snapshot_deadline = Instant::now() + SNAPSHOT_WAIT_MAX;
@@ -487,6 +491,7 @@ mod tests {
 
     use super::*;
 
+    /// The hold is how long a lagging node keeps a watch open.
     #[tokio::test(start_paused = true)]
     async fn the_hold_of_a_watch_ends_after_a_minute_of_uninterrupted_lag() {
         let is_lagging = watch::Sender::new(true);

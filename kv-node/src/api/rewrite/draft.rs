@@ -1,4 +1,7 @@
 //! Collects the transaction of a rewrite, key by key and in order.
+//!
+//! A rewrite is an undo, a revert or an import. A `Candidate` is a key that it may change, with its
+//! current state.
 
 use bytes::Bytes;
 use kv_core::{
@@ -90,7 +93,8 @@ impl TxnBuilder {
                 if latest.is_none_or(|(revision, _)| candidate.last_write > *revision) {
                     self.latest_write = Some((candidate.last_write, key.clone()));
                 }
-                self.advance_to(key, false)?;
+                let is_exempt = false;
+                self.advance_to(key, is_exempt)?;
 
                 let is_covered_by_range = candidate.current.is_none() && self.remaining.is_some();
                 if !is_covered_by_range {
@@ -100,7 +104,8 @@ impl TxnBuilder {
             }
             KeyGuard::Value(kv) => {
                 self.count_operation(key.len() + kv.value.len())?;
-                self.advance_to(key, true)?;
+                let is_exempt = true;
+                self.advance_to(key, is_exempt)?;
                 self.require_equal(key, CompareTarget::Value(kv.value));
                 self.require_equal(key, CompareTarget::Lease(kv.lease));
             }

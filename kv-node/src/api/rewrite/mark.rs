@@ -3,6 +3,9 @@
 //! The mark follows the address of the author, as in `10.0.0.9;undo=1433;part_of=1500`. So it
 //! reaches all members, backups, archives and standbys without a new format, and release 0.1.2
 //! shows it as a part of the address.
+//!
+//! A rewrite is an undo, a revert or an import. A large one takes several revisions, its parts,
+//! which have the same `part_of`. A revision's author is the user and address that wrote it.
 
 use kv_core::{Author, Authorship};
 use kv_proto::history::Mark;
@@ -63,7 +66,8 @@ fn multi_part_identity(authorship: &Authorship) -> Option<(&str, Mark)> {
 
 /// The mark of a revision.
 pub(super) fn read(store: &Store, revision: i64) -> Result<Option<Mark>, RewriteError> {
-    let authorship = store.authors(revision..=revision, 1)?.pop();
+    let limit = 1;
+    let authorship = store.authors(revision..=revision, limit)?.pop();
     match authorship.map(|authorship| authorship.author) {
         Some(Author::Client { address, .. }) => Ok(split_address(&address).1),
         _ => Ok(None),
@@ -81,7 +85,8 @@ pub(in crate::api) fn next_parts(
 }
 
 fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i64>), RewriteError> {
-    let authorship = store.authors(revision..=revision, 1)?.pop();
+    let limit = 1;
+    let authorship = store.authors(revision..=revision, limit)?.pop();
     let Some(identity) = authorship.as_ref().and_then(multi_part_identity) else {
         return Ok((revision, None));
     };

@@ -54,6 +54,7 @@ impl Membership {
 
     async fn locate_member(&self, id: u64, member: &Member, network: &Network) {
         for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
+            // Ask the node at this URL for its identity, which it reports in `seen`.
             let hello = self.client.hello(url).await;
             if hello.is_ok_and(|hello| {
                 hello.seen.cluster_id == Some(self.cluster_id) && hello.seen.node_id == id

@@ -107,7 +107,7 @@ pub(crate) struct PeerState {
     /// itself.
     pub is_responsive: bool,
     /// Whether the member's data is known to differ from the leader's: its history has forked, or
-    /// it has the alarm CORRUPT.
+    /// it has the alarm CORRUPT. It may then hold writes that no other member has.
     pub may_be_last_copy: bool,
     /// Whether the member's log has (nearly) caught up with the leader's.
     pub is_in_sync: bool,
@@ -151,7 +151,7 @@ pub(crate) struct Roster {
     pub peers: BTreeMap<u64, PeerState>,
     /// Maximum number of learners that clients may add.
     pub learners_max: usize,
-    /// The settings for autopilot.
+    /// Limits for the automatic promotion of learners and replacement of failed members.
     pub policy: Policy,
 }
 
@@ -309,6 +309,8 @@ mod tests {
 
     use super::*;
 
+    const UNUSED_ID: u64 = 98;
+
     fn url(id: u64) -> Vec<String> {
         vec![format!("http://n{id}:2380")]
     }
@@ -404,7 +406,7 @@ mod tests {
             ("vppl", promote(3), Err(NotEnoughStarted)),
         ] {
             assert_eq!(
-                parse_roster(kinds).check(&change, 98),
+                parse_roster(kinds).check(&change, UNUSED_ID),
                 expected,
                 "{kinds}: {change:?}"
             );
@@ -416,7 +418,7 @@ mod tests {
             is_learner: false,
         };
         assert_eq!(
-            parse_roster("v").check(&duplicate_url, 98),
+            parse_roster("v").check(&duplicate_url, UNUSED_ID),
             Err(PeerUrlsExist)
         );
     }

@@ -71,7 +71,13 @@ mod tests {
             };
             let store = Store::open_simulated(&SimDir::new(), options).unwrap();
 
-            let network = Network::new(1, 2, Arc::new(dial), None);
+            let cluster_id = 1;
+            let node_id = 2;
+            let tls = None;
+            let network = Network::new(cluster_id, node_id, Arc::new(dial), tls);
+            let applied_index = Arc::new(watch::Sender::new(None));
+            let instruments = Default::default();
+            let stop_token = Default::default();
             let machine = StateMachine::new(
                 RaftStorage {
                     wal: wal.clone(),
@@ -79,11 +85,11 @@ mod tests {
                     history: network.history().clone(),
                 },
                 Hub::new(store.clone()),
-                Arc::new(watch::Sender::new(None)),
+                applied_index,
                 ClusterClock::new(Arc::new(Duration::default)),
                 network.snapshot_transfers().clone(),
-                Default::default(),
-                Default::default(),
+                instruments,
+                stop_token,
             );
 
             let config = Arc::new(openraft::Config {
@@ -92,7 +98,7 @@ mod tests {
                 ..openraft::Config::default()
             });
             let raft = Raft::new(
-                2,
+                node_id,
                 config,
                 network,
                 LogStore::new(wal.clone()),
@@ -111,6 +117,7 @@ mod tests {
             assert!(response.is_err(), "the response waits for the disk");
         }
 
+        /// With `Drive::Caller` the log has no thread, so `drive` performs its pending writes.
         fn flush(&self) {
             while self.wal.drive() == Driven::Worked {}
         }

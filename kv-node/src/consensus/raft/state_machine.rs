@@ -3,6 +3,10 @@
 //! Committed entries are applied in batches, together with the applied index. If the disk is full,
 //! or an entry needs a damaged value, applying waits: nothing is lost, because the log has all
 //! entries.
+//!
+//! An amendment is an entry that changes the replicated cluster configuration. That includes the
+//! lineage, which identifies this sequence of revisions and those it forked from. A standby is a
+//! cluster that replicates another one, its source. It is seeding until it has a full backup.
 
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 
@@ -91,6 +95,7 @@ pub(crate) struct RaftStorage {
 pub(crate) struct StateMachine {
     wal: Wal,
     store: Store,
+    /// Delivers events to watches. `replaced` tells it that the store has skipped events.
     hub: Hub,
     /// The last applied entry, with the membership and the cluster configuration at that entry.
     point: RaftPoint,
@@ -407,10 +412,8 @@ impl StateMachine {
 
     /// Whether entries that failed on a damaged value can be retried.
     fn can_wait_for_repair(&self) -> bool {
-        matches!(
-            self.store.trouble(),
-            None | Some(StoreFault::NoSpace { .. })
-        ) && !self.stop.is_cancelled()
+        let write_fault = self.store.trouble();
+        matches!(write_fault, None | Some(StoreFault::NoSpace { .. })) && !self.stop.is_cancelled()
     }
 }
 
@@ -623,7 +626,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// A planted mistake: the point of a new snapshot, but with the membership before it.
+/// A deliberate bug for tests: the point of a new snapshot, but with the membership before it.
 #[cfg(feature = "planted")]
 fn with_stale_membership(before: &RaftPoint, point: RaftPoint) -> RaftPoint {
     RaftPoint {

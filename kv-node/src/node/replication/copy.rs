@@ -1,4 +1,7 @@
 //! Proposes replicated changes to a standby's log, split into entries within the log's size limit.
+//!
+//! A standby is a cluster that replicates another one, its source. A copy (`Copied`) is a part of
+//! the source's data. `Authorship` says who wrote a revision, and when.
 
 use kv_core::{
     Authorship, Copied, Record, Revision, StandbyChange,
@@ -113,6 +116,7 @@ impl StandbyLeader<'_> {
             let authors = &authors[authors.partition_point(|author| author.revision < first)..];
             let authors = &authors[..authors.partition_point(|author| author.revision <= last)];
 
+            // `CopyLarge` requires that all members understand a cluster configuration.
             let is_large =
                 estimated_bytes(part) > self.entry_bytes_max && self.node.can_amend_config();
             test_only_bug!("large-revision-stops-standby" if is_large => return Err(ReplicationError::Unreadable));

@@ -1,3 +1,6 @@
+//! Tests how the states polled from all members are merged into one status of the cluster. An
+//! `AutopilotReport` is the leader's view of their health.
+
 use std::collections::BTreeMap;
 
 use kv_proto::cluster::{Log, Node as NodeReport};
@@ -638,6 +641,7 @@ fn load_is_counted_between_two_responses() {
     let member = &mut results.members[0];
     let mut before = member.latest.clone().unwrap();
     before.node.uptime_ms = 9_000;
+    // Histograms: the number of writes in each latency bucket.
     before.writes = vec![0, 10];
     member.latest.as_mut().unwrap().writes = vec![0, 10, 0, 0, 8];
     member.previous = Some(before);

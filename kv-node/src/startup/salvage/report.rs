@@ -1,4 +1,7 @@
 //! The report of `quorate salvage`, as text or JSON.
+//!
+//! A salvage creates a backup from the readable parts of a damaged data directory. `Plain` escapes
+//! control characters for the terminal.
 
 use std::{fmt, io, path::Path};
 
@@ -19,6 +22,7 @@ use super::attempt::SalvageAttempt;
 pub(super) struct SalvageReport<'a> {
     #[serde(skip)]
     file: &'a Path,
+    /// Whether the data come from a cluster that replicated another one.
     #[serde(skip)]
     is_standby: bool,
     /// Whether nothing is lost.

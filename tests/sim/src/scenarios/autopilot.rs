@@ -1,4 +1,6 @@
 //! Autopilot: how the leader handles members that die, lose their data, join and leave.
+//!
+//! `World` is the simulated environment. `Node::led` returns the latest known term and its leader.
 
 use std::{
     sync::{
@@ -30,8 +32,8 @@ use super::{
 const REAP_AFTER: Duration = Duration::from_secs(5);
 
 /// Nodes that discover each other, and soon remove a dead member.
-fn cluster_with_reaping(world: &World, count: usize, founders: usize) -> TestCluster {
-    TestCluster::with_discovery(world, count, founders)
+fn cluster_with_reaping(world: &World, count: usize, initial_members: usize) -> TestCluster {
+    TestCluster::with_discovery(world, count, initial_members)
         .with_flags(&format!("--reap-after={}s", REAP_AFTER.as_secs()))
 }
 

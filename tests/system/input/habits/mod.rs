@@ -15,6 +15,7 @@ use crate::etcdctl::target::Target;
 
 /// A directory with `./kv` and `./etcdctl`, which connect to a store.
 struct Shell {
+    /// The server under test.
     target: Target,
     dir: TempDir,
 }

@@ -15,6 +15,7 @@ use regex::Regex;
 use super::routes;
 use super::servers::{Node, Server};
 
+const NO_FLAGS: &str = "";
 const SCRIPTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/surface/openapi");
 const MANUAL_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/http-api.md");
 /// The rest of the page is generated.
@@ -85,7 +86,7 @@ fn assert_operations_match_routes(operations: &BTreeSet<String>, routes: &BTreeS
 
 #[tokio::test]
 async fn the_documents_list_exactly_the_routes() {
-    let node = Node::start("").await;
+    let node = Node::start(NO_FLAGS).await;
     let requests = [
         routes::REST,
         routes::GATEWAY,
@@ -109,7 +110,7 @@ async fn the_documents_list_exactly_the_routes() {
 
 #[tokio::test]
 async fn the_manual_shows_the_documents() {
-    let node = Node::start("").await;
+    let node = Node::start(NO_FLAGS).await;
     let (web, _balancer) = node.start_web_and_balancer().await;
     let Some(generated) = run_python("page.py", &[&node.server.url(""), &web.url("")]) else {
         return;
@@ -146,7 +147,7 @@ async fn schemathesis_finds_no_fault_in_a_node() {
 
 #[tokio::test]
 async fn schemathesis_finds_no_fault_in_the_web_app() {
-    let node = Node::start("").await;
+    let node = Node::start(NO_FLAGS).await;
     let (web, _balancer) = node.start_web_and_balancer().await;
     run_python("fuzz.py", &["web.toml", &web.url("")]);
 }

@@ -1,5 +1,8 @@
 //! If sled turns out to be damaged while the engine is open, an index in memory, read from the
 //! manifest, takes its place until a new one is built.
+//!
+//! The index maps keys to locations in the value files. The manifest is a file with a second copy
+//! of it, and an `IndexImage` is a loaded copy with its digest.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,7 @@
 //! The value files. They contain nothing but values, and only the newest file grows.
+//!
+//! The index maps each key to an `Extent`: a file, an offset and a length. Cleaning moves the live
+//! values out of a file, so that it can be deleted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,8 @@
 //! The state behind the engine's writer lock: pending writes, and the progress of `clean`,
 //! `rebuild` and `checkpoint`.
+//!
+//! Cleaning moves live values out of files with garbage. A rebuild replaces the index in sled, and
+//! a checkpoint replaces the manifest, a file with a second copy of the index.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +21,7 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State that only the writer needs.
 pub(super) struct WriterState {
-    /// False while the engine is only a candidate, see `open`.
+    /// False until the state read at the start has been verified, and files may be changed.
     pub(super) is_active: bool,
     /// Whether both copies of the index agreed at the start.
     pub(super) is_confirmed: bool,

@@ -1,3 +1,7 @@
+//! Autopilot is the leader's task that promotes learners and replaces failed members. A `Roster` is
+//! the leader's view of the members. One whose data differ from the leader's may hold the last copy
+//! of some writes.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -247,7 +251,8 @@ fn stalled_voter_does_not_count_towards_the_quorum() {
         );
     }
 
-    let remove = |id| parse_roster("v v v~").check(&Change::Remove { id }, 9);
+    let unused_id = 9;
+    let remove = |id| parse_roster("v v v~").check(&Change::Remove { id }, unused_id);
     assert_eq!((remove(1), remove(2)), (Err(Refusal::Unhealthy), Ok(())));
 }
 

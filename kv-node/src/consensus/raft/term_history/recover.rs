@@ -1,5 +1,9 @@
 //! Recovers the summary of the log at a start, from the log itself and from what `identity.json`
 //! has kept.
+//!
+//! The summary lists the first index and the ID of each term, so that members can tell whether
+//! their logs have diverged. Its lineage is the ID of the cluster's history. The commit mark is the
+//! last position that the log has recorded as committed.
 
 use kv_wal::{Position, Wal};
 
@@ -85,7 +89,9 @@ fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
 /// The IDs in the first entry of a term. An entry that cannot be read has none: whoever needs its
 /// contents reports the damage.
 fn read_term_start(wal: &Wal, index: u64) -> Option<TermStart> {
-    let entries = wal.read(index..index + 1, 0).ok()?;
+    // The first entry is returned whatever its size.
+    let bytes_max = 0;
+    let entries = wal.read(index..index + 1, bytes_max).ok()?;
     entry::term_start(entries.first()?)
 }
 
