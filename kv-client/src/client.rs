@@ -108,7 +108,11 @@ pub fn single_node_client(
 /// is disabled.
 pub fn without_login(client: &Client) -> Client {
     let connections = client.pool().connections().cloned().collect();
-    client.with_pool(EndpointPool::new(connections, Arc::new(Auth::new(None))))
+    let credentials = None;
+    client.with_pool(EndpointPool::new(
+        connections,
+        Arc::new(Auth::new(credentials)),
+    ))
 }
 
 /// Whether the client was configured with this endpoint.
@@ -198,7 +202,8 @@ impl Client {
         request: PutRequest,
         ttl_s: i64,
     ) -> Result<(PutResponse, i64), Error> {
-        let lease = self.lease_grant(ttl_s, 0).await?.id;
+        let any_id = 0;
+        let lease = self.lease_grant(ttl_s, any_id).await?.id;
         let result = self.put(PutRequest { lease, ..request }).await;
         if matches!(result, Err(Error::Rejected { .. })) {
             // If this fails too, the lease still expires.
@@ -226,7 +231,8 @@ impl Client {
     /// Those of [`Client::range`] or [`Client::put`].
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         if is_read_only(&request) {
-            self.read(&request, true).await
+            let needs_leader = true;
+            self.read(&request, needs_leader).await
         } else {
             self.write(&request).await
         }
@@ -314,8 +320,9 @@ impl Client {
 
     /// Sends a write. Retries only if it was certainly not executed.
     pub(crate) async fn write<C: Call>(&self, request: &C) -> Result<C::Response, Error> {
+        let needs_leader = true;
         let response = self
-            .write_encoded(EncodedRequest::new(request, true))
+            .write_encoded(EncodedRequest::new(request, needs_leader))
             .await?;
         C::Response::decode(response).map_err(|error| Error::OutcomeUnknown {
             message: format!("cannot decode the response: {error}"),
@@ -333,7 +340,8 @@ impl Client {
         endpoint: &str,
         request: &C,
     ) -> Result<C::Response, Error> {
-        let request = EncodedRequest::new(request, false);
+        let needs_leader = false;
+        let request = EncodedRequest::new(request, needs_leader);
         let response = self.call_endpoint_encoded(endpoint, request).await?;
         C::Response::decode(response).map_err(invalid_response_error)
     }

@@ -344,7 +344,8 @@ mod tests {
     const BACKEND: ([u8; 4], u16) = ([10, 0, 0, 7], 3000);
 
     fn client() -> ClientInfo {
-        ClientInfo::new([10, 0, 0, 9].into(), false)
+        let is_tls = false;
+        ClientInfo::new([10, 0, 0, 9].into(), is_tls)
     }
 
     fn forwarded_request<'a>(parts: &'a Parts, client: &'a ClientInfo) -> ForwardedRequest<'a> {

@@ -1,4 +1,6 @@
 //! TLS flags for connections to backends and from clients.
+//!
+//! A `Seed` is a configured backend address. `TlsError::Half` reports a flag that needs another.
 
 use std::path::PathBuf;
 
@@ -143,12 +145,13 @@ impl TlsArgs {
         let allowed = restrictions.into_allowed(self.trusted_ca_file.is_some())?;
         let cert = self.cert_file.as_ref();
         let key = self.key_file.as_ref();
+        let client_cert_auth = false;
         let files = ServerFiles::of_flags(
             LISTENER_FLAGS,
             cert,
             key,
             self.trusted_ca_file.as_ref(),
-            false,
+            client_cert_auth,
         )?;
         let Some(files) = files else {
             return Ok([None, None]);

@@ -1,4 +1,6 @@
 //! The history from which a data directory was restored.
+//!
+//! A `Lineage` identifies one continuous sequence of revisions. Each restore starts a new one.
 
 use std::{fs, io, path::Path};
 
@@ -29,6 +31,7 @@ impl ParentHistory {
     /// # Errors
     /// If the file cannot be written.
     pub fn save(&self, dir: &Path) -> io::Result<()> {
+        // Atomic, and readable only by the owner.
         private::replace(&ParentHistory::file_path(dir), &serde_json::to_vec(self)?)
     }
 

@@ -20,9 +20,10 @@ pub fn with_fault_help(command: Command, arguments: &[OsString]) -> Command {
         return command;
     }
 
+    let ignore_case = false;
     let fault = arguments
         .first()
-        .and_then(|word| Scenario::from_str(word.to_str()?, false).ok());
+        .and_then(|word| Scenario::from_str(word.to_str()?, ignore_case).ok());
     let Some(fault) = fault else {
         return command;
     };

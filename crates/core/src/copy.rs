@@ -7,6 +7,10 @@
 //! `quorate migrate` makes etcd reject writes with its own alarm CORRUPT, which is an entry of
 //! etcd's log: every write is either before it, and copied, or rejected. A standby that passed
 //! writes on to etcd would avoid the pause, but two places would then decide on a write.
+//!
+//! The `Source` is the cluster that is copied, and a *cutover* is an attempt to take over from it.
+//! A *redirect* sets a new source, which can also stop a primary's writes. A former primary has
+//! *diverged* if its standby was promoted by force.
 
 use crate::auth::AuthRestorer;
 use crate::history::REVISION_MAX;

@@ -233,6 +233,7 @@ mod tests {
         let deepest = nested_txn(NESTING_MAX - 1);
         assert_eq!(deepest.validate(&limits), Ok(()));
 
+        // `by` wraps a command in `Command::As`, which names the user who sent it.
         let with_caller = deepest.by(Caller::User {
             name: "alice".into(),
             revision: 1,

@@ -56,6 +56,7 @@ impl LocalListener {
             listener,
             path: path.to_owned(),
         };
+        // New files are private to this user. Apply the original umask instead.
         private::share(path)?;
         Ok(listener)
     }

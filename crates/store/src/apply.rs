@@ -1,4 +1,8 @@
 //! Applies committed entries to the state, and queues their effects for the engine.
+//!
+//! `LiveGeneration` is the open store. Each revision gets an *author*, from the command's user and
+//! its *origin* (time and client address). A standby cluster copies the authors from its source
+//! instead. The *journal* lists recent changes of leases, users and roles.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
 //! The meta record: the applied point, and tallies of the records and metadata. Every batch that
 //! changes these also writes the meta record.
+//!
+//! A record is a stored put or deletion, and a block has consecutive records. `codec::seal` adds a
+//! checksum, and `codec::unseal` verifies it.
 
 use bytes::{BufMut, Bytes};
 use kv_core::{Revision, State};

@@ -8,6 +8,9 @@
 //! Kubernetes updates a key with a transaction that compares its revision, and reads the key if
 //! that fails, which is rare. The index tells beforehand that it will succeed, so that value is not
 //! read.
+//!
+//! `LiveGeneration` is the open store: its state in memory and its storage engine. `Command::bare`
+//! strips the caller's identity (`Command::As`). `Command::Standby` replicates another cluster.
 
 use std::collections::BTreeMap;
 

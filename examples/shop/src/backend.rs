@@ -1,4 +1,6 @@
 //! The client with which pages call the other services, through the balancer.
+//!
+//! A `Problem` is an error response: an HTTP status and a message.
 
 use std::time::Duration;
 
@@ -120,6 +122,7 @@ impl Backend {
             StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
                 Err(outcome_unknown(call, &response.status()))
             }
+            // `reported` parses the error, unless it came from elsewhere, such as the balancer.
             status => Err(match Problem::reported(&response) {
                 Some(problem) => problem,
                 None if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED]

@@ -33,8 +33,10 @@ pub fn line(input: &[u8]) {
         assert_has_message(&error);
     }
 
-    match script::read(&mut MemoryLines::new(input), None) {
+    let prompt = None;
+    match script::read(&mut MemoryLines::new(input), prompt) {
         Ok(script) => {
+            // Each request has a view, which says how to print its response.
             assert_eq!(script.success_views.len(), script.request.success.len());
             assert_eq!(script.failure_views.len(), script.request.failure.len());
         }

@@ -166,7 +166,8 @@ pub(super) fn to_line(json: &Json) -> String {
     // Fails only if a map has keys that are not strings. There are no such maps here.
     let line =
         serde_json::to_string(json).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
-    plain::json(&line) + "\n"
+    let with_escaped_controls = plain::json(&line);
+    with_escaped_controls + "\n"
 }
 
 /// The fields of a header.

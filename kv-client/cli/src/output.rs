@@ -1,4 +1,6 @@
 //! Responses as lines and as tables.
+//!
+//! `plain` and `Plain` escape control characters. `Notation` prints bytes as text or as hex.
 
 use std::io::IsTerminal;
 

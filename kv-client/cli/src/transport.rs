@@ -191,10 +191,16 @@ mod tests {
     use super::*;
     use crate::args::Cli;
 
+    const PROGRAM: &str = "q";
+    const VERSION: &str = "1";
+
     fn parse_flags(flags: &str) -> TransportArgs {
         let words = format!("q get k {flags}");
         let words: Vec<_> = words.split_whitespace().map(OsString::from).collect();
-        Cli::read("q", "1", &words).unwrap().global.transport
+        Cli::read(PROGRAM, VERSION, &words)
+            .unwrap()
+            .global
+            .transport
     }
 
     #[tokio::test]
@@ -252,7 +258,7 @@ mod tests {
                 "q user add a --new-user-password {secret} --user root --password {secret}"
             );
             let words: Vec<_> = words.split_whitespace().map(OsString::from).collect();
-            let global = Cli::read("q", "1", &words).unwrap().global;
+            let global = Cli::read(PROGRAM, VERSION, &words).unwrap().global;
             assert_eq!(global.password.as_deref(), Some(secret));
         }
     }

@@ -7,6 +7,9 @@
 //!
 //! The leader decides whether a write is refused, and transfers the leadership if only its own disk
 //! is nearly full. A follower with a full disk pauses until there is space.
+//!
+//! The *reserve* is a file that sets disk space aside, because freeing space also takes some. The
+//! *allowance* exempts part of the memory of a store that was filled before memory was counted.
 
 use std::{
     os::unix::fs::MetadataExt,
@@ -193,7 +196,8 @@ impl SpaceMonitor {
     /// Prepares for a backup, or for freeing space: on a full disk, releases the reserve, and waits
     /// until the store writes again.
     pub(crate) async fn make_room(&self) {
-        self.adjust_reserve(true).await;
+        let is_needed = true;
+        self.adjust_reserve(is_needed).await;
         let wait_deadline = Instant::now() + RESUME_TIMEOUT;
         while self.is_store_waiting_for_space() && Instant::now() < wait_deadline {
             tokio::time::sleep(RESUME_POLL_INTERVAL).await;

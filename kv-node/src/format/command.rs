@@ -1,5 +1,8 @@
-//! Records without a separate form: commands, their results, and the header of a snapshot, which
-//! contains its own version.
+//! Records that are serialized directly: commands, their results, and the header of a snapshot,
+//! which contains its own version.
+//!
+//! A `Record` is a value that is stored or sent as a frame: a format version and a body. `Attempt`
+//! is the leader's result for a forwarded command.
 
 use bytes::Bytes;
 use kv_core::Command;
@@ -13,7 +16,8 @@ macro_rules! impl_plain_record {
     ($($record:ty),+) => {$(
         impl Record for $record {
             fn to_frame(&self) -> Result<Bytes, FormatError> {
-                frame::seal(1, self)
+                let version = 1;
+                frame::seal(version, self)
             }
 
             fn from_body(version: u8, body: &[u8]) -> Result<Self, FormatError> {

@@ -1,10 +1,13 @@
 //! Builds cluster reports while there are subscribers, and broadcasts them.
+//!
+//! `Overview` monitors the cluster from this node. Findings are the problems that it derives from
+//! the members' measurements (the evidence). `copies` is the status of the archive and the standby.
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_process::panics::contained;
+use kv_process::panics;
 use kv_proto::{cluster::Busy, usage::Usage};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -129,8 +132,8 @@ impl Overview {
                 let stopping = overview.0.node.shutdown_token();
                 while overview.should_keep_collecting() {
                     // A panic while building a report must not stop the node.
-                    let reporting =
-                        AssertUnwindSafe(contained(overview.collect_reports())).catch_unwind();
+                    let reporting = AssertUnwindSafe(panics::contained(overview.collect_reports()))
+                        .catch_unwind();
                     tokio::select! {
                         result = reporting => match result {
                             // There are no subscribers. The next one may already have started
@@ -176,8 +179,8 @@ impl Overview {
         loop {
             roles.borrow_and_update();
             await_quorum(&self.0.node, &mut won_term).await;
-            let previous_leader =
-                std::mem::replace(&mut leader, self.0.node.led().map(|(_, leader)| leader));
+            let last_known_leader = self.0.node.led().map(|(_term, leader)| leader);
+            let previous_leader = std::mem::replace(&mut leader, last_known_leader);
             if previous_leader != leader {
                 // The old leader may hang, which must not delay the report of the new one.
                 poll_state.mark_unresponsive(previous_leader);

@@ -4,6 +4,8 @@
 //! happened, and half of the round trip is added. Of several responses, the fastest one is the most
 //! accurate. What remains wrong with these estimates is corrected as far as the order of the steps
 //! is known (`causal_order`).
+//!
+//! `Overview` monitors the cluster from this node. `instruments` are the node's own measurements.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The snapshot as JSON.
+//! A snapshot of the balancer's statistics as JSON.
 
 use super::snapshot::Snapshot;
 

@@ -35,7 +35,7 @@ pub(crate) struct Plan {
 /// The settings of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ClusterSettings {
-    /// The machine of the first founder.
+    /// The machine of the first founder (initial member).
     #[serde(default)]
     pub first_host: usize,
     /// Number of founders.
@@ -50,7 +50,7 @@ pub(crate) struct ClusterSettings {
     pub sync_ms_max: u64,
     /// How fast the clock of each node is, in parts per million.
     pub drift_ppm: Vec<i64>,
-    /// The network without faults.
+    /// The delay and packet loss of the network without faults.
     pub weather: Weather,
     /// Further flags of every node.
     #[serde(default)]
@@ -195,7 +195,7 @@ pub(crate) enum Fault {
     CrashedChange {
         /// The change.
         change: Box<Fault>,
-        /// What happens at each step.
+        /// The crash of the leader at each step.
         blows: Vec<LeaderCrash>,
     },
     /// Bits flip in the store of a node.
@@ -263,8 +263,8 @@ impl Plan {
             ..plan.cluster
         };
 
-        // The observers write keys too, so no watcher can have all, and explain what tenants have
-        // done without a response.
+        // The clients that measure availability write keys too, so no watcher can cover all keys.
+        // Tenants need such a watcher to resolve their unknown outcomes.
         plan.load = Load {
             clients: 3,
             watchers: 1,

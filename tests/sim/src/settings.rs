@@ -1,5 +1,8 @@
 //! The settings of a simulated node. They come from flags, like those of a real one, so a plan can
 //! give it any of them.
+//!
+//! A plan describes one simulated run, and founders are the initial members. `Settings::copies`
+//! configures the archive, and the `upstream` that a standby cluster replicates.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -79,6 +82,7 @@ pub(crate) fn node_settings(
     settings.names = net.resolver();
     settings.resources = Default::default;
     settings.free_inodes = |_| None;
+    // Whether the node probes its links and logs the problems that it finds.
     settings.diagnoses = cluster.diagnoses;
 
     if let Some(archive) = &mut settings.copies.archive {

@@ -14,9 +14,14 @@ fn testcontainers_example_detects_readiness() {
     let Some(library) = install_pypi_package("testcontainers==4.15.0") else {
         return;
     };
-    let Some(project) =
-        ComposeProject::build(ComposeVersion::Current, "", "Dockerfile", &["quorate"])
-    else {
+    let repository_root = "";
+    let binaries = ["quorate"];
+    let Some(project) = ComposeProject::build(
+        ComposeVersion::Current,
+        repository_root,
+        "Dockerfile",
+        &binaries,
+    ) else {
         return;
     };
 

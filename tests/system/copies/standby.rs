@@ -1,4 +1,8 @@
 //! Standby clusters: replication, promotion, and fencing of the former primary.
+//!
+//! A `Site` is one cluster. A standby is *seeding* until it has copied a full backup. A primary is
+//! *fenced* when it stops writes for its successor, and *diverged* after a forced promotion. A
+//! timeline is the part of an archive (a continuous backup) that one cluster wrote.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,6 +16,12 @@ use quorate_harness::{DEADLINE, eventually, put};
 use serde_json::Value;
 
 use super::{Site, TestEnvironment, value_for_key};
+
+const CURRENT_REVISION: i64 = 0;
+const ANY_REVISION: i64 = 0;
+const ONE_NODE: usize = 1;
+const THREE_NODES: usize = 3;
+const NO_NEW_FLAGS: &str = "";
 
 /// Writes until the cluster refuses because it is a standby. Returns the acknowledged keys.
 async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {
@@ -35,7 +45,11 @@ async fn switch_over_during_puts(primary: &Site<'_>, standby: &Site<'_>, prefix:
     // Otherwise the primary could be fenced before its first write.
     let first = format!("{prefix}0");
     eventually("the first write", || async {
-        let is_written = primary.keys_at(0).await.iter().any(|kv| kv.key == first);
+        let is_written = primary
+            .keys_at(CURRENT_REVISION)
+            .await
+            .iter()
+            .any(|kv| kv.key == first);
         is_written.then_some(()).ok_or(String::new())
     })
     .await;
@@ -45,7 +59,7 @@ async fn switch_over_during_puts(primary: &Site<'_>, standby: &Site<'_>, prefix:
 
     let acknowledged = writer.await.unwrap();
     let keys: BTreeSet<_> = standby
-        .keys_at(0)
+        .keys_at(CURRENT_REVISION)
         .await
         .into_iter()
         .map(|kv| kv.key)
@@ -109,9 +123,9 @@ async fn assert_caught_up(standby: &Site<'_>, primary: &Site<'_>, revision: i64)
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 3);
-    let mut west = env.prepare_site("west", 3);
-    east.start("").await;
+    let mut east = env.prepare_site("east", THREE_NODES);
+    let mut west = env.prepare_site("west", THREE_NODES);
+    east.start(NO_NEW_FLAGS).await;
     east.run(&format!("compact {}", east.write_keys("before", 5).await));
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
@@ -138,7 +152,7 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
         5
     );
 
-    east.wait_for_standby_state("fenced", 0).await;
+    east.wait_for_standby_state("fenced", ANY_REVISION).await;
     west.write_keys("d", 5).await;
     east.kill();
     east.start(&format!("--standby-of={}", west.endpoints()))
@@ -155,8 +169,8 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
 async fn fenced_primary_copies_nothing_from_a_lagging_successor() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
     east.start(&format!("--archive={url}")).await;
     east.write_keys("before", 1).await;
     east.kill();
@@ -169,7 +183,7 @@ async fn fenced_primary_copies_nothing_from_a_lagging_successor() {
     switch_over_during_role_adds(&east, &west, "first").await;
     // No revision separates this from the role's creation, which the archive still has.
     west.run("role delete first0");
-    east.wait_for_standby_state("following", 0).await;
+    east.wait_for_standby_state("following", ANY_REVISION).await;
     switch_over_during_role_adds(&west, &east, "second").await;
     assert!(!east.run("role list").contains("first0"));
     assert_caught_up(&west, &east, east.write_keys("c", 1).await).await;
@@ -190,9 +204,9 @@ async fn fenced_primary_copies_nothing_from_a_lagging_successor() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
-    east.start("").await;
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
+    east.start(NO_NEW_FLAGS).await;
     east.write_keys("before", 1).await;
     east.kill();
     east.start(&format!("--standby-of={}", west.endpoints()))
@@ -206,25 +220,27 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
     west.cluster.nodes[0].program().arguments.pop();
     west.start(&format!(
         "--standby-of={}",
-        env.prepare_site("down", 1).endpoints()
+        env.prepare_site("down", ONE_NODE).endpoints()
     ))
     .await;
 
     east.run("role add last");
+    let linearizable = true;
     let successor = west
         .client
-        .member_list(true)
+        .member_list(linearizable)
         .await
         .unwrap()
         .header
         .unwrap()
         .cluster_id;
-    let fence = StandbyChange::redirect(Source::fenced(successor, 1));
+    let attempt_id = 1;
+    let fence = StandbyChange::redirect(Source::fenced(successor, attempt_id));
     east.client
         .change_standby(fence.to_bytes().unwrap().into())
         .await
         .unwrap();
-    east.wait_for_standby_state("fenced", 0).await;
+    east.wait_for_standby_state("fenced", ANY_REVISION).await;
 
     env.assert_fails(
         &east.with_endpoints("standby promote"),
@@ -264,8 +280,8 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
 async fn a_forced_promotion_has_all_of_the_newest_timeline() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
     east.start(&format!("--archive={url}")).await;
     let first = east.write_keys("a", 1).await;
     west.start(&format!("--archive={url} --standby-of={url}"))
@@ -282,18 +298,18 @@ async fn a_forced_promotion_has_all_of_the_newest_timeline() {
     east.run("standby promote");
     east.wait_until_archived(east.write_keys("c", 10).await)
         .await;
-    let archived = east.keys_at(0).await;
+    let archived = east.keys_at(CURRENT_REVISION).await;
     east.kill();
 
     west.run("standby promote --force --yes");
-    assert_eq!(west.keys_at(0).await, archived);
+    assert_eq!(west.keys_at(CURRENT_REVISION).await, archived);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_empty_standbys_of_each_other_report_an_error() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
     east.start(&format!("--standby-of={}", west.endpoints()))
         .await;
     west.start(&format!("--standby-of={}", east.endpoints()))
@@ -315,8 +331,8 @@ async fn two_empty_standbys_of_each_other_report_an_error() {
 async fn a_revision_that_a_standby_has_archived_late_keeps_its_time() {
     let env = TestEnvironment::without_s3();
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
     east.start(&format!("--archive={url}")).await;
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
@@ -347,9 +363,9 @@ async fn a_revision_that_a_standby_has_archived_late_keeps_its_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_behind_the_compacted_revision_catches_up() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
-    east.start("").await;
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
+    east.start(NO_NEW_FLAGS).await;
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
     assert_caught_up(&west, &east, east.write_keys("gone", 5).await).await;
@@ -358,7 +374,7 @@ async fn standby_behind_the_compacted_revision_catches_up() {
     east.run("del gone --prefix");
     east.run(&format!("compact {}", east.write_keys("a", 5).await));
 
-    west.start("").await;
+    west.start(NO_NEW_FLAGS).await;
     assert_caught_up(&west, &east, east.write_keys("b", 1).await).await;
 }
 
@@ -369,8 +385,8 @@ async fn archive_standby_supports_switchover_and_forced_promotion() {
     };
 
     let url = env.url("archive");
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
     east.start(&format!("--archive={url}")).await;
     east.write_keys("before", 3).await;
     west.start(&format!("--archive={url} --standby-of={url}"))
@@ -399,7 +415,7 @@ async fn archive_standby_supports_switchover_and_forced_promotion() {
 
     let printed = east.run("standby promote --force --yes");
     assert!(printed.starts_with("Promoted by force"), "{printed}");
-    assert_eq!(east.keys_at(0).await, expected_keys);
+    assert_eq!(east.keys_at(CURRENT_REVISION).await, expected_keys);
     env.assert_fails(
         &east.with_endpoints(&format!("get a0 --rev {last_revision}")),
         &["compacted"],
@@ -422,20 +438,20 @@ async fn archive_standby_supports_switchover_and_forced_promotion() {
         "{printed}"
     );
 
-    west.start("").await;
-    west.wait_for_standby_state("diverged", 0).await;
+    west.start(NO_NEW_FLAGS).await;
+    west.wait_for_standby_state("diverged", ANY_REVISION).await;
     env.assert_fails(&west.with_endpoints("put a 1"), &["is a standby"]);
     west.destroy();
-    west.start("").await;
+    west.start(NO_NEW_FLAGS).await;
     assert_caught_up(&west, &east, east.write_keys("d", 1).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn promotion_requires_force_when_the_primary_is_down() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
-    east.start("").await;
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
+    east.start(NO_NEW_FLAGS).await;
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
     assert_caught_up(&west, &east, east.write_keys("a", 3).await).await;
@@ -447,8 +463,8 @@ async fn promotion_requires_force_when_the_primary_is_down() {
     );
 
     west.run("standby promote --force --yes");
-    east.start("").await;
-    east.wait_for_standby_state("diverged", 0).await;
+    east.start(NO_NEW_FLAGS).await;
+    east.wait_for_standby_state("diverged", ANY_REVISION).await;
 
     east.destroy();
     east.start(&format!("--standby-of={}", west.endpoints()))
@@ -459,8 +475,8 @@ async fn promotion_requires_force_when_the_primary_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_reports_seeding_until_it_reaches_its_source() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
 
@@ -473,7 +489,7 @@ async fn standby_reports_seeding_until_it_reaches_its_source() {
     })
     .await;
 
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     west.wait_for_standby_state("following", east.write_keys("a", 1).await)
         .await;
 }
@@ -481,13 +497,15 @@ async fn standby_reports_seeding_until_it_reaches_its_source() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
-    east.start("").await;
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
+    east.start(NO_NEW_FLAGS).await;
     east.write_keys("before", 1).await;
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
-    let lease = east.client.lease_grant(600, 0).await.unwrap().id;
+    let ttl_s = 600;
+    let any_id = 0;
+    let lease = east.client.lease_grant(ttl_s, any_id).await.unwrap().id;
     assert_caught_up(&west, &east, east.write_keys("a", 1).await).await;
 
     let renew = format!("lease keep-alive --once {lease:x}");
@@ -523,9 +541,9 @@ async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader(
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_watch_behind_the_compacted_revision_fails() {
     let env = TestEnvironment::without_s3();
-    let mut east = env.prepare_site("east", 1);
-    let mut west = env.prepare_site("west", 1);
-    east.start("").await;
+    let mut east = env.prepare_site("east", ONE_NODE);
+    let mut west = env.prepare_site("west", ONE_NODE);
+    east.start(NO_NEW_FLAGS).await;
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
     assert_caught_up(&west, &east, east.write_keys("a", 1).await).await;
@@ -536,14 +554,14 @@ async fn standby_watch_behind_the_compacted_revision_fails() {
     east.run(&format!("compact {}", east.write_keys("b", 1).await));
     east.kill();
 
-    west.start("").await;
+    west.start(NO_NEW_FLAGS).await;
     let watch = WatchCreateRequest {
         key: "a0".into(),
         ..WatchCreateRequest::default()
     };
     let mut watch = west.client.watch(watch).await.unwrap();
 
-    east.start("").await;
+    east.start(NO_NEW_FLAGS).await;
     let first = tokio::time::timeout(DEADLINE, watch.next()).await.unwrap();
     assert!(
         matches!(first, Some(Err(Error::Compacted { .. }))),

@@ -1,7 +1,10 @@
 //! The fields in the reports about a cluster, over HTTP and from the commands. Many appear only
 //! when something is wrong.
+//!
+//! The fields (`Entries`) are compared with a listing of the public interface. Autopilot is the
+//! leader's task that removes dead members after `--reap-after`.
 
-use quorate_surface::{Entries, Kind, check};
+use quorate_surface::{Entries, Kind};
 use serde_json::json;
 
 use super::fields;
@@ -171,5 +174,5 @@ async fn report_fields_match_the_listing() {
         Box::pin(history_fields()),
     );
     entries.extend([kept, removed, replication, history].into_iter().flatten());
-    check(Kind::ReportFields, &entries).unwrap();
+    quorate_surface::check(Kind::ReportFields, &entries).unwrap();
 }

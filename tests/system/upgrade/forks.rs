@@ -1,5 +1,9 @@
 //! The records with which an earlier build has detected forked histories and rolled-back disks, and
 //! has marked its backups.
+//!
+//! A member's history has *forked* if its log conflicts with the cluster's in a way that Raft
+//! cannot repair. A *lineage* identifies one continuous sequence of revisions. `answers.jsonl` has
+//! commands (`ask`) and the earlier build's output (`answer`).
 
 use std::fs;
 use std::path::Path;
@@ -39,6 +43,7 @@ fn stored_terms(data_dir: &Path) -> Vec<Vec<Value>> {
 /// Removes the terms from the identity, which leaves their IDs only in the log.
 fn remove_stored_terms(data_dir: &Path) {
     let mut identity = read_identity(data_dir);
+    // The seal contains the checksum of the file.
     for field in ["seal", "terms"] {
         identity.as_object_mut().unwrap().remove(field).unwrap();
     }

@@ -3,6 +3,10 @@
 //!
 //! Two leaders upload at the same time, without knowing of each other. `QUORATE_ARCHIVE_SEEDS` sets
 //! the number of runs.
+//!
+//! A `Shipper` uploads one leader's changes as segments. A timeline is what one cluster has
+//! archived, and `Head` is its newest segment. A span is a range of revisions that can be restored.
+//! A gap has revisions that were compacted before their upload.
 
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]
@@ -41,10 +45,11 @@ struct Fixture {
 impl Fixture {
     /// The three lowest bits of the seed select small reads, compactions and retention.
     fn new(seed: u64) -> Fixture {
+        let read_bytes_max = if seed & 1 == 0 { 1 << 20 } else { 30 };
         let objects = Arc::new(FlakyStore::default());
         let archive = Archive::in_store(objects.clone(), "archive".into(), "simulated://archive");
         Fixture {
-            source: SourceCluster::new(if seed & 1 == 0 { 1 << 20 } else { 30 }),
+            source: SourceCluster::new(read_bytes_max),
             leaders: [(); 2].map(|()| Shipper::new(archive.clone())),
             has_compactions: seed & 2 != 0,
             has_retention: seed & 4 != 0,
@@ -101,9 +106,11 @@ impl Fixture {
         while leader.step(&self.source).await.unwrap() != Shipped::All {}
 
         let head = leader.head().unwrap();
+        let now_ms = 0;
+        let retention = Duration::MAX;
         let (_, is_backup_due) = self
             .archive
-            .last_backup(head, 0, Duration::MAX)
+            .last_backup(head, now_ms, retention)
             .await
             .unwrap();
         if is_backup_due {
@@ -125,7 +132,7 @@ impl Fixture {
                 &pair[0],
                 Point::UpTo(to),
                 dir.path(),
-                &|_, _, _| {},
+                &|_step, _bytes, _total| {},
             );
             let restored = restored.await.unwrap();
 
@@ -175,7 +182,7 @@ impl Fixture {
             };
             let restored = match self
                 .archive
-                .restore(timelines, point, dir.path(), &|_, _, _| {})
+                .restore(timelines, point, dir.path(), &|_step, _bytes, _total| {})
                 .await
             {
                 Ok(restored) => restored,

@@ -55,7 +55,8 @@ pub(crate) fn check(file: &[u8]) -> CheckResult<BTreeMap<String, Pairs>> {
     }
 
     let mut buckets = BTreeMap::new();
-    for bucket in walker.visit_tree(meta.root, true)?.entries {
+    let is_root = true;
+    for bucket in walker.visit_tree(meta.root, is_root)?.entries {
         require!(bucket.is_bucket, "the root contains a value");
         let entries = walker.visit_bucket(bucket.value)?;
         require!(

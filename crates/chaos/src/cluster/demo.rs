@@ -99,7 +99,8 @@ pub(crate) fn find(dir: &Path, run_dir: &Path) -> anyhow::Result<(Demo, Vec<Node
 fn process_property<T>(pid: sysinfo::Pid, property: fn(&sysinfo::Process) -> T) -> Option<T> {
     let mut system = System::new();
     let refresh_kind = ProcessRefreshKind::nothing().without_tasks();
-    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, refresh_kind);
+    let remove_dead = true;
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), remove_dead, refresh_kind);
     system.process(pid).map(property)
 }
 

@@ -1,5 +1,8 @@
 //! The report's chart: faults, leaders, the visitors' waits and the store's load, on one time axis
 //! that ends with the load.
+//!
+//! Visitors are simulated users who register names on the site, which is the example web app behind
+//! the balancer.
 
 use std::fmt::Write as _;
 use std::ops::Range;

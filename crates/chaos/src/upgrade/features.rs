@@ -1,4 +1,7 @@
 //! Tries undo, a standby and `quorate status` during an upgrade, and collects the results.
+//!
+//! Undo reverses a revision by writing a new one. A standby is a cluster that replicates the
+//! primary until it is promoted.
 
 use kv_process::outln;
 use quorate_checkers::Check;
@@ -103,6 +106,7 @@ impl FeatureChecks {
         let promoted = standby::check_promotion(&self.standby, primary).await;
         self.standby.shut_down().await?;
 
+        let promotion_count = 1;
         Ok([
             self.undo_results
                 .into_check("undo works through every member at every stage", "attempts"),
@@ -112,7 +116,7 @@ impl FeatureChecks {
                 .into_check("the standby follows at every stage (HashKV)", "comparisons"),
             check_from_result(
                 "the standby takes over with the same data",
-                1,
+                promotion_count,
                 "promotion",
                 promoted,
             ),

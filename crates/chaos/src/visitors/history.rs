@@ -1,4 +1,7 @@
 //! What the visitors of a run observed. Times are nanoseconds since the run began.
+//!
+//! Visitors are simulated users who register names on the site, which is the example web app behind
+//! the balancer. A live list is an open page that receives new names as events.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

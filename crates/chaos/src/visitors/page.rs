@@ -17,7 +17,7 @@ pub(super) struct Page {
 
 impl Page {
     /// Sends a request with the headers of a browser's navigation, by which the balancer chooses a
-    /// rotation.
+    /// round-robin sequence.
     pub(super) async fn navigate(request: RequestBuilder) -> reqwest::Result<Page> {
         Page::fetch(request.header(header::UPGRADE_INSECURE_REQUESTS, "1")).await
     }

@@ -1,5 +1,7 @@
 //! Checks strict serializability: every write transaction has a revision, and the order of
 //! revisions must explain every response and agree with real time.
+//!
+//! `OutsideWrites` are the revisions created by clients that the history does not record.
 
 mod key_groups;
 mod observations;
@@ -103,7 +105,8 @@ fn replay_history<'a>(
         observations: Observations::from_history(history, key_index),
     };
 
-    let undecided_reason = match replayer.run(|_| true) {
+    let all_records = |_: &Record| true;
+    let undecided_reason = match replayer.run(all_records) {
         Ok(result) => return Ok((result, None)),
         Err(ReplayError::Violation(_)) => None,
         Err(ReplayError::Undecided(why)) => Some(why),
@@ -113,7 +116,7 @@ fn replay_history<'a>(
     replayer.checks_lock_order = false;
     replayer.checks_lease_expiry = false;
     replayer.observations = Observations::default();
-    let (result, failure) = match replayer.run(|_| true) {
+    let (result, failure) = match replayer.run(all_records) {
         Ok(result) => (result, None),
         Err(failure) => (replayer.run(|record| !is_past_read(record))?, Some(failure)),
     };

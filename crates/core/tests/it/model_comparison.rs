@@ -1,5 +1,7 @@
 //! Random histories: the state machine and the reference model must return the same results,
 //! regardless of sweeps and restarts.
+//!
+//! A sweep deletes, a few keys at a time, the records that a compaction has made unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -251,7 +253,8 @@ impl Fixture {
         self.check_kept_records(&kept)?;
         self.check_previous_values()?;
 
-        self.disk.sweep(&mut self.state, 3);
+        let keys_per_step = 3;
+        self.disk.sweep(&mut self.state, keys_per_step);
         prop_assert_eq!(self.disk.records.keys().copied().collect::<Vec<_>>(), kept);
         Ok(())
     }

@@ -1,4 +1,7 @@
 //! Checks the readers of blocks, for a fuzz target and a property test.
+//!
+//! A block stores consecutive records under one key. Sealing adds an envelope with a checksum, and
+//! a draft is a block that is not sealed yet. A sweep removes compacted records.
 
 use std::sync::Arc;
 
@@ -15,6 +18,8 @@ use crate::{
 
 /// The key of every block.
 const FIRST_REVISION: Revision = Revision { main: 2, sub: 0 };
+/// The sample size for training a dictionary, which is never reached.
+const SAMPLE_BYTES: usize = usize::MAX;
 /// zstd takes any text as a dictionary.
 const DICTIONARY: &[u8] =
     b"a value that has much in common with the dictionary of its store, and little with itself";
@@ -59,17 +64,19 @@ pub fn block(input: &[u8]) {
 /// A block of format 3, and blocks with frames that are plain, compressed, and compressed with a
 /// dictionary.
 pub fn block_seeds() -> Vec<Vec<u8>> {
+    let format_3 = StoreFormat::new(false);
+    let current_format = || StoreFormat::new(true);
     vec![
-        seed_block(StoreFormat::new(false), Arc::default(), b"value"),
-        seed_block(StoreFormat::new(true), Arc::default(), b"value"),
-        seed_block(StoreFormat::new(true), Arc::default(), &[b'v'; 5_000]),
-        seed_block(StoreFormat::new(true), test_dictionaries(), DICTIONARY),
+        seed_block(format_3, Arc::default(), b"value"),
+        seed_block(current_format(), Arc::default(), b"value"),
+        seed_block(current_format(), Arc::default(), &[b'v'; 5_000]),
+        seed_block(current_format(), test_dictionaries(), DICTIONARY),
     ]
 }
 
 /// The stored bytes of a block with four records, one of which has `value`.
 fn seed_block(format: StoreFormat, dictionaries: Arc<Dictionaries>, value: &[u8]) -> Vec<u8> {
-    let mut builder = BlockBuilder::new(format, dictionaries, usize::MAX);
+    let mut builder = BlockBuilder::new(format, dictionaries, SAMPLE_BYTES);
     for (main, sub, record) in [
         (2, 0, put_record(2, b"1")),
         (2, 1, Record::Delete { key: "d".into() }),
@@ -163,7 +170,7 @@ fn check_rewriting(block: &Block, records: &Records, dictionaries: &Arc<Dictiona
         let mut builder = BlockBuilder::new(
             StoreFormat::new(is_current_format),
             dictionaries.clone(),
-            usize::MAX,
+            SAMPLE_BYTES,
         );
         let mut draft = block.to_draft(builder.layout()).expect("it was verified");
         assert_eq!(

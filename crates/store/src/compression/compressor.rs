@@ -40,11 +40,12 @@ pub(crate) struct Compressor {
 impl Compressor {
     /// `sample_bytes` is how much data a dictionary is learned from.
     pub(crate) fn new(dictionaries: Arc<Dictionaries>, sample_bytes: usize) -> Compressor {
+        let dictionary_count = 0;
         let mut compressor = Compressor {
             context: CCtx::create(),
             newest_dictionary: None,
             retiring: BTreeSet::new(),
-            trainer: DictionaryTrainer::new(sample_bytes, 0),
+            trainer: DictionaryTrainer::new(sample_bytes, dictionary_count),
             dictionaries,
             consecutive_failures: 0,
             inputs_to_skip: 0,
@@ -188,8 +189,9 @@ impl Compressor {
         self.retiring = numbers & &self.dictionaries.numbers();
         self.select_newest_dictionary();
 
+        let dictionary_to_beat = None;
         if self.newest_dictionary.is_none()
-            && let Some(dictionary) = sample.train(&mut self.context, None)
+            && let Some(dictionary) = sample.train(&mut self.context, dictionary_to_beat)
         {
             self.add_dictionary(engine, &dictionary)?;
         }

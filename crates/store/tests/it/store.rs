@@ -1,4 +1,8 @@
 //! The store's public API: opening, syncing, snapshots, compaction.
+//!
+//! A generation is a directory with a complete copy of the data, and `CURRENT` names the live one.
+//! A sweep deletes compacted records. `apply_log(store, last_index, batch_size)` applies generated
+//! entries. The last argument of `Store::apply` is Raft's opaque state.
 
 use std::{
     fs,
@@ -15,6 +19,8 @@ use kv_store::{
 };
 
 use crate::common::{all_keys, apply_log, options, sweep, transfer_snapshot};
+
+const CURRENT_REVISION: i64 = 0;
 
 fn put(key: &str, value: impl Into<Bytes>) -> Option<Command> {
     Some(Command::Put(Put {
@@ -166,7 +172,8 @@ fn store_rejects_another_cluster_id() {
     ));
 
     let unassigned_store = Store::in_memory(options()).expect("opens");
-    transfer_snapshot(&store, &unassigned_store, 1000);
+    let chunk_bytes = 1000;
+    transfer_snapshot(&store, &unassigned_store, chunk_bytes);
     assert_eq!(
         unassigned_store
             .snapshot()
@@ -238,7 +245,7 @@ fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
     let target = open(&parent.path().join("to"));
     apply_log(&source, 400, 32);
     apply_log(&target, 30, 32);
-    let hash = source.hash_kv(0).expect("hashes");
+    let hash = source.hash_kv(CURRENT_REVISION).expect("hashes");
     let range = source.range(&all_keys()).expect("reads");
     let view = source.snapshot().expect("a view");
 
@@ -272,7 +279,7 @@ fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
         }
     );
     assert_eq!(target.durable_index(), 400);
-    assert_eq!(target.hash_kv(0).expect("hashes"), hash);
+    assert_eq!(target.hash_kv(CURRENT_REVISION).expect("hashes"), hash);
     assert_eq!(target.range(&all_keys()).expect("reads"), range);
 
     // A view of the old contents stays complete. Dropping it deletes the old files.
@@ -303,13 +310,13 @@ fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
     let target = open(&parent.path().join("to"));
     compact_all(&target, 901);
     assert_eq!(
-        target.hash_kv(0).expect("hashes"),
-        source.hash_kv(0).expect("hashes")
+        target.hash_kv(CURRENT_REVISION).expect("hashes"),
+        source.hash_kv(CURRENT_REVISION).expect("hashes")
     );
     sweep(&source);
     assert_eq!(
-        target.hash_kv(0).expect("hashes"),
-        source.hash_kv(0).expect("hashes")
+        target.hash_kv(CURRENT_REVISION).expect("hashes"),
+        source.hash_kv(CURRENT_REVISION).expect("hashes")
     );
 }
 
@@ -357,7 +364,7 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
         source.sync().expect("syncs");
     }
 
-    let hash = source.hash_kv(0).expect("hashes");
+    let hash = source.hash_kv(CURRENT_REVISION).expect("hashes");
     let view = source.snapshot().expect("a view");
     let unwrap_chunk = |chunk: Result<_, _>| chunk.expect("a chunk");
     let sent: Vec<_> = view.chunks(CHUNK_BYTES).map(unwrap_chunk).collect();
@@ -365,7 +372,8 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
         sent.len() > 130,
         "too few chunks for the view to remember positions"
     );
-    assert_eq!(view.made(), sent.len() as u64 - 1);
+    let chunks_without_trailer = view.made();
+    assert_eq!(chunks_without_trailer, sent.len() as u64 - 1);
 
     // The sender continues to write, and compacts.
     apply_log(&source, 3_300, 32);
@@ -399,7 +407,7 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
         let prepared = install.finish().expect("complete");
         if received == 64 {
             target.install(prepared).expect("installs");
-            assert_eq!(target.hash_kv(0).expect("hashes"), hash);
+            assert_eq!(target.hash_kv(CURRENT_REVISION).expect("hashes"), hash);
         }
     }
 
@@ -450,7 +458,8 @@ fn snapshot_install_is_atomic_for_readers() {
             let puts = (0..50).map(|n| put(&format!("k{n}"), format!("{round}")));
             let entries: Vec<_> = (first..).zip(puts).collect();
             source.apply(&entries, Bytes::new()).expect("applies");
-            transfer_snapshot(&source, &store, 700);
+            let chunk_bytes = 700;
+            transfer_snapshot(&source, &store, chunk_bytes);
         }
 
         stop.store(true, Ordering::Relaxed);
@@ -498,6 +507,7 @@ fn full_disk_rejects_writes_but_serves_reads() {
         "the refused entry is not applied"
     );
     assert!(matches!(store.sync(), Err(StoreFault::NoSpace { .. })));
+    // `trouble` returns the fault that currently prevents writes.
     assert!(matches!(store.trouble(), Some(StoreFault::NoSpace { .. })));
     assert_eq!(store.durable_index(), 20);
 
@@ -537,7 +547,7 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
         .apply(&[(3001, Some(compact))], Bytes::new())
         .expect("applies");
 
-    let hash = store.hash_kv(0).expect("hashes");
+    let hash = store.hash_kv(CURRENT_REVISION).expect("hashes");
     let live_bytes = store.live_bytes();
     let compacted_range = Range {
         revision: 2899,
@@ -559,11 +569,11 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
     assert_eq!(store.sweep_step().expect("continues"), SweepStep::Removed);
     sweep(&store);
     assert!(store.live_bytes() < live_bytes / 10);
-    assert_eq!(store.hash_kv(0).expect("hashes"), hash);
+    assert_eq!(store.hash_kv(CURRENT_REVISION).expect("hashes"), hash);
     drop(store);
 
     let store = open(dir.path());
-    assert_eq!(store.hash_kv(0).expect("hashes"), hash);
+    assert_eq!(store.hash_kv(CURRENT_REVISION).expect("hashes"), hash);
     assert!(
         store.loaded().records < 200,
         "{} records",
@@ -643,9 +653,11 @@ fn failed_sync_is_reported_before_the_next_write() {
     store
         .apply(&[(1, put("a", "1"))], Bytes::new())
         .expect("applies");
+    // This store has no writer thread, so `drive` writes the applied entries.
     assert!(store.drive().expect("writes"));
 
-    dir.crash(0);
+    let kept_batches = 0;
+    dir.crash(kept_batches);
     assert!(store.trouble().is_none());
     store.sync().expect_err("the power is off");
     assert!(matches!(store.trouble(), Some(StoreFault::Engine(_))));

@@ -4,6 +4,9 @@
 //! are copied to a new segment, whose header marks all earlier entries as purged. The old segments
 //! are removed once the new one is durable. The new segment does not link to them, so after an
 //! interruption the log still counts as damaged, and is repaired again.
+//!
+//! `SalvagedLog` is what could be read of the log, and its `inventory` is the result of scanning
+//! the segments. A spare is a file that is ready to become a segment.
 
 use std::io;
 

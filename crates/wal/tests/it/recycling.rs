@@ -1,4 +1,7 @@
 //! Purged segments become new ones. Their old records stay in the files, and must not matter.
+//!
+//! A spare is a file that is ready to become a segment. These logs have no writer thread: each
+//! `Wal::drive` writes one batch. `SimDisk::fork` copies the simulated disk.
 
 use std::sync::atomic::Ordering;
 
@@ -10,6 +13,7 @@ use crate::support::{
 };
 
 const SEGMENT_BYTES: u64 = 20 << 10;
+const TERM: u64 = 1;
 
 fn open(disk: &SimDisk) -> (Wal, kv_wal::Recovery) {
     Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)).expect("it opens")
@@ -27,7 +31,7 @@ fn recycled_log(seed: u64) -> (SimDisk, Workload) {
 fn append(wal: &Wal, count: u64) {
     let next = wal.last().map_or(0, |last| last.index + 1);
     for index in next..next + count {
-        wal.append(vec![entry(1, index, &[7; 1000])], |_| {});
+        wal.append(vec![entry(TERM, index, &[7; 1000])], |_| {});
         assert_eq!(wal.drive(), Driven::Worked);
     }
 }
@@ -106,7 +110,7 @@ fn lost_write_is_reported_as_damage_or_as_torn() {
     let name = segment_names(&disk).pop().unwrap();
     let before = disk.contents(&name).unwrap();
     let next = wal.last().unwrap().index + 1;
-    let batch = (next..next + 10).map(|index| entry(1, index, &[7; 1000]));
+    let batch = (next..next + 10).map(|index| entry(TERM, index, &[7; 1000]));
     wal.append(batch.collect(), |_| {});
     assert_eq!(wal.drive(), Driven::Worked);
 
@@ -154,7 +158,7 @@ fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
         for is_reopened in [false, true] {
             let disk = SimDisk::new();
             let mut wal = open(&disk).0;
-            wal.append(vec![entry(1, 0, payload)], |_| {});
+            wal.append(vec![entry(TERM, 0, payload)], |_| {});
             assert_eq!(wal.drive(), Driven::Worked);
             if is_reopened {
                 wal.close();
@@ -184,7 +188,8 @@ fn spares_are_deleted_if_overwriting_needs_space() {
     assert!(has_trailing_data(&disk) && spare_count(&disk) == 2);
 
     let start = Model::from_wal(&wal).unwrap();
-    let mut workload = Workload::new(wal, start, 1);
+    let seed = 1;
+    let mut workload = Workload::new(wal, start, seed);
     disk.refuse_writes(true);
     for _ in 0..20 {
         workload.send_random_request();
@@ -232,7 +237,7 @@ fn a_segment_of_another_size_is_deleted() {
     wal.close();
 
     let (wal, _) = Wal::open(disk.mount(), options).unwrap();
-    assert_eq!(wal.last(), Some(Position::new(1, 219)));
+    assert_eq!(wal.last(), Some(Position::new(TERM, 219)));
     assert_eq!(wal.stats().disk_bytes, 2 * SEGMENT_BYTES);
 }
 
@@ -252,7 +257,7 @@ fn an_entry_that_exceeds_a_segment_gets_a_larger_one() {
             append(&wal, entries_before);
             purge_all(&wal);
 
-            let large = entry(1, entries_before, &vec![9; bytes]);
+            let large = entry(TERM, entries_before, &vec![9; bytes]);
             wal.append(vec![large.clone()], |_| {});
             disk.refuse_writes(entries_before == 10);
             wal.drive();
@@ -263,8 +268,11 @@ fn an_entry_that_exceeds_a_segment_gets_a_larger_one() {
             disk.crash(Crash::LoseAll);
             let (wal, recovery) = Wal::open(disk.mount(), options.clone()).unwrap();
             assert_eq!((recovery.entries, recovery.torn), (21, None));
+            // A read returns at least one entry.
+            let max_bytes = 0;
             assert_eq!(
-                wal.read(entries_before..entries_before + 1, 0).unwrap(),
+                wal.read(entries_before..entries_before + 1, max_bytes)
+                    .unwrap(),
                 [large]
             );
         }

@@ -209,10 +209,11 @@ async fn check_interrupted_loans_are_finished(library: &Library, unreserved: &st
     .await;
     assert_eq!(library.available_copies(&returned).await, 1);
 
-    // The copy is still taken after all reservations have ended. Announcements have much shorter
-    // leases.
+    // The copy is still taken after all reservations have ended. The leases with which services
+    // register at the balancer are much shorter.
+    let with_keys = false;
     for lease in leases {
-        let response = library.store.lease_time_to_live(lease, false).await;
+        let response = library.store.lease_time_to_live(lease, with_keys).await;
         if response.unwrap().granted_ttl == 600 {
             library.store.lease_revoke(lease).await.unwrap();
         }

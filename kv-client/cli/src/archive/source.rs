@@ -1,4 +1,8 @@
 //! The arguments that select an archive.
+//!
+//! An archive has full backups and the changes between them. A timeline is the part that one
+//! cluster wrote, and a `Point` is a revision or time to restore. `Plain` escapes control
+//! characters.
 
 use std::{
     io::IsTerminal,

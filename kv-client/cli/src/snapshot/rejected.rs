@@ -1,5 +1,5 @@
 //! Marks the data directory of a restore whose command line is invalid, as any other failed restore
-//! does.
+//! does. The mark keeps a node from starting on the empty directory.
 //!
 //! The line is parsed again without checking values. If that fails too, the directory is not known:
 //! an unknown flag may be a misspelled `--data-dir`.

@@ -3,6 +3,8 @@
 //!
 //! A database begins with its length. So nothing is written before it is known to be one that fits
 //! on the disk, and a stream is cut off when it goes far beyond that length.
+//!
+//! `Beginning` is the parsed header of a backup, in etcd's format or in Quorate's legacy one.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, BufReader, Read, Seek, Write};

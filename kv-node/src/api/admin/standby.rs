@@ -8,6 +8,10 @@
 //! | `GET /v1/cluster/changes?revision=&index=` | the encoded [`kv_core::Changes`] after a position; nothing if some are compacted |
 //!
 //! The answers to `GET` have the cluster's history in a header, once it has an identity.
+//!
+//! A *history* (`Lineage`) is a continuous sequence of revisions with a random ID. A *primary term*
+//! is the period in which one cluster accepts its writes. A *fence* stops these writes so that a
+//! standby can take over, which is the *cutover*.
 
 use std::time::Duration;
 
@@ -82,9 +86,11 @@ async fn get_changes(
             .await
             .map_err(|error| conflict(error.to_string()))?;
         let changes = node.changes(from).await.map_err(conflict)?;
+        let all_keys = KeyRange::From(&[0]);
+        let error = None;
         session
             .audit_context()
-            .record_read("changes", KeyRange::From(&[0]), None);
+            .record_read("changes", all_keys, error);
 
         let encoded = session
             .run_scan(|| changes.map(|changes| changes.to_bytes()))
@@ -190,6 +196,7 @@ async fn propose_change(
         return Err(kv_core::Error::from(StandbyError::OtherCutover).into());
     }
 
+    // The serial number is 0 until a cluster configuration has been stored.
     match cluster_config.serial {
         0 => session.propose(command).await.map(drop),
         _ => session.propose_fence(&cluster_config, command).await,

@@ -1,4 +1,7 @@
 //! Errors that occur while a gRPC request is received, or its response is sent.
+//!
+//! A `Row` is an entry of the error table. `row` builds one for a request that was not executed,
+//! and `unknown` for one that may have been. Their strings are the identifier and the message.
 
 use http::{HeaderMap, StatusCode as Http};
 use kv_proto::internals::ERROR_HEADER;

@@ -109,6 +109,7 @@ pub(super) async fn unary_response(
 
     let mut text = Vec::new();
     json::write(&message, &mut text)?;
+    // The memory reservation is passed on with the response.
     Ok(([(header::CONTENT_TYPE, JSON)], responses.reservation, text).into_response())
 }
 

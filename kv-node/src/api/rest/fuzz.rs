@@ -109,7 +109,8 @@ fn handle_request(
         (&Method::GET, false) => {
             let query = Query::parse(uri, &["rev", "consistency"])?;
             query.consistency(headers)?;
-            single::is_cached_by_client(headers, 7);
+            let mod_revision = 7;
+            single::is_cached_by_client(headers, mod_revision);
             plan_read(&Range {
                 key,
                 revision: query.rev.unwrap_or(0),

@@ -1,5 +1,8 @@
 //! The leader's side of leader transfer: runs the connectivity checks that [`super::watchdog`] asks
 //! for, picks a successor with [`super::choice`], and makes the transfer.
+//!
+//! A check sends probes between the voters: `Large` ones, `Small` ones, or `Slow` ones with a long
+//! timeout. A voter is in *cooldown* if it has recently given up the leadership because of a fault.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

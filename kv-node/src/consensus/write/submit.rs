@@ -121,6 +121,7 @@ async fn run_batcher(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
             return;
         }
 
+        // If requests have been concurrent lately, yield so that more can join this batch.
         let is_busy = window.available_permits() < BATCHES_MAX - 1;
         overlap.yield_if_overlapping(is_busy).await;
         fill_batch(&mut queue, &mut batch, BATCH_MAX);

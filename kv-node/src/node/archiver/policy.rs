@@ -1,6 +1,9 @@
 //! Archiving and encryption are cluster-wide settings. A leader that has the flags records them in
 //! the cluster configuration. A leader that lacks them refuses to upload and warns, instead of
 //! silently archiving less. Only the flag value `none` removes a setting.
+//!
+//! The archive is a continuous backup. `CopyOptions` has the flags, in which `recipients` are the
+//! public keys for encryption. An amendment is a log entry that changes the cluster configuration.
 
 use std::time::Duration;
 
@@ -78,10 +81,12 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
 
         let current_config = node.cluster_config();
         if needs_update(&current_config) && node.can_amend_config() {
-            let amendment =
-                LogCommand::Amend(current_config.prepare_amendment(None, |cluster_config| {
+            let accompanying_command = None;
+            let amendment = LogCommand::Amend(
+                current_config.prepare_amendment(accompanying_command, |cluster_config| {
                     apply_flags(&options, cluster_config)
-                }));
+                }),
+            );
             if let Err(error) = node.apply_in_term(term, &amendment).await {
                 tracing::debug!(%error, "cannot record the archive and encryption settings yet");
             }
@@ -113,8 +118,8 @@ async fn warn_while_leading(node: &Node, term: u64, url: String) {
     publish_report(node, None);
 }
 
-/// Waits briefly until the cluster can have a configuration, so that even its first segment names
-/// its history.
+/// Waits briefly until the cluster can have a configuration, so that even the first upload has the
+/// ID of the cluster's revision history.
 pub(super) async fn wait_for_config_support(node: &Node) {
     while !node.can_amend_config()
         && node.uptime() < RELEASE_DISCOVERY_TIMEOUT

@@ -1,6 +1,8 @@
 //! Raises and clears the alarm NOSPACE automatically, for the leader.
 //!
 //! A follower without disk space raises no alarm: it pauses, and clients are not affected.
+//!
+//! `Alarm::by_itself` marks an alarm that was raised automatically, not by an administrator.
 
 use std::time::Duration;
 

@@ -13,6 +13,7 @@ const UNREADABLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until Raft stops.
 pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
+    // A watch channel with the log indexes that this task shares with replication.
     let extent = network.log_extent();
     let applied = store.applied().map_or(0, |applied| applied.index);
     // Returning `false` changes the value without waking the receivers.

@@ -15,6 +15,9 @@
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |
 //! | `replicas` | the advice to scale a service back up |
 //! | `tolerance`, `summary` | what the cluster can lose |
+//!
+//! Evidence is what the members have measured. A fork is a conflict between logs that Raft cannot
+//! repair. `Copies` is the status of the archive and of replication to a standby cluster.
 
 mod archive_status;
 mod blame;

@@ -60,8 +60,8 @@ impl Source {
         }
     }
 
-    /// The address of an author: that of the client, and after a space that of its proxy. Stores
-    /// keep this form.
+    /// The address that stores record for a write: that of the client, and after a space that of
+    /// its proxy.
     pub(crate) fn to_address(self) -> String {
         match self.client_and_proxy() {
             (Some(client), Some(proxy)) => format!("{client} {proxy}"),
@@ -70,7 +70,7 @@ impl Source {
     }
 
     /// Normalizes the addresses so that each host has one. With IPv6, a host can use any address in
-    /// its /64 network.
+    /// its /64 network, so `client_of` keeps only that prefix.
     #[must_use]
     pub(crate) fn normalized(self) -> Source {
         Source {

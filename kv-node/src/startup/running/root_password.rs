@@ -11,6 +11,7 @@ const ROOT_PASSWORD_VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PAS
 pub(super) fn check(bootstrap: &Bootstrap) -> Result<(), ConfigError> {
     let may_create_cluster = match bootstrap {
         Bootstrap::Static { existing, .. } | Bootstrap::Srv { existing, .. } => !existing,
+        // `expect` is the size of a new cluster, from `--bootstrap-expect`.
         Bootstrap::Dynamic { expect, .. } => expect.is_some(),
     };
     let variable = ROOT_PASSWORD_VARIABLES

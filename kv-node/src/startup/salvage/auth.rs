@@ -1,5 +1,7 @@
 //! Damage must not open a cluster to everybody: if it may have hidden that authentication was
 //! enabled, the backup has it enabled.
+//!
+//! `Salvage` has the readable parts of a damaged store, from which the backup is made.
 
 use kv_core::{AuthMetadata, MetadataEntry, Secret};
 use kv_store::internals::salvage::{LossReport, Salvage};
@@ -36,7 +38,7 @@ pub(super) fn backup_metadata(
     let mut metadata = salvage.metadata();
     for entry in &mut metadata {
         if let MetadataEntry::Auth(AuthMetadata::Settings(settings)) = entry {
-            // A backup only says whether there is one.
+            // A token secret means that authentication is enabled. A backup omits its value.
             settings.secret = is_enabled.then(|| Secret(rand::random()));
         }
     }

@@ -28,7 +28,9 @@ async fn roll_back(cluster: &TestCluster, nodes: &mut Vec<RunningNode>) -> u64 {
 #[test]
 fn rolled_back_static_member_exits_with_advice_even_without_peers() {
     simulate(async |world| {
-        let cluster = TestCluster::new(world, 3, 3);
+        let machine_count = 3;
+        let initial_members = 3;
+        let cluster = TestCluster::new(world, machine_count, initial_members);
         let mut nodes = cluster.bootstrap().await;
         let id = roll_back(&cluster, &mut nodes).await;
         nodes.push(cluster.start(1).await);

@@ -1,4 +1,8 @@
 //! Checks what visitors observed. No check depends on how long anything took.
+//!
+//! Visitors are simulated users who register names on the site, which is the example web app behind
+//! the balancer. A live list is an open page that receives new names as events. A name is contested
+//! if several visitors try to register it.
 
 mod lists;
 pub(super) mod names;
@@ -100,8 +104,8 @@ fn check_equal_shares(history: &SiteHistory) -> Verdict {
     }
 }
 
-/// In a rotation, counts differ by at most one, and by one more for each turn that another client
-/// takes.
+/// With round robin, counts differ by at most one, and by one more for each turn that another
+/// client takes.
 fn describe_imbalance(shares: &RequestShares) -> Option<String> {
     let difference = shares.served.values().max()? - shares.served.values().min()?;
     if difference <= 1 + shares.other_turns {

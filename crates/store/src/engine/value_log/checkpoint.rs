@@ -3,6 +3,10 @@
 //!
 //! The entries are copied in slices while writes continue. Concurrent commits go to both manifests,
 //! and so supersede entries that were already copied.
+//!
+//! The index maps keys to the locations of their values. It is kept in sled, and a second time in
+//! the *manifest*, a log of its changes. A slot is an index entry, and the digest is a hash of all
+//! entries.
 
 use std::ops::Bound;
 
@@ -10,10 +14,14 @@ use bytes::Bytes;
 
 use super::{
     Batch, EngineError, ValueLog, borrow_bound,
+    digest::IndexDigest,
     manifest::Manifest,
     writer_state::{CheckpointProgress, WriterState},
 };
 use crate::engine::guard::to_sync_error;
+
+/// Records have no digest until the manifest describes the whole index.
+const NO_DIGEST: Option<IndexDigest> = None;
 
 impl ValueLog {
     /// Does a slice of the work; false if there is nothing to do.
@@ -69,7 +77,7 @@ impl ValueLog {
             .writes
             .last()
             .map(|(key, _)| Bound::Excluded(key.clone()));
-        checkpoint.manifest.append(&batch, None)?;
+        checkpoint.manifest.append(&batch, NO_DIGEST)?;
 
         if checkpoint.manifest.size_bytes
             >= checkpoint.synced_bytes + self.options.pending_bytes_max
@@ -122,7 +130,7 @@ impl ValueLog {
 /// Adds a commit to the manifest that is being written.
 pub(super) fn mirror_batch(writer: &mut WriterState, batch: &Batch) {
     if let Some(checkpoint) = &mut writer.checkpoint
-        && let Err(error) = checkpoint.manifest.append(batch, None)
+        && let Err(error) = checkpoint.manifest.append(batch, NO_DIGEST)
     {
         tracing::warn!("cannot write the next manifest yet: {error}");
         writer.checkpoint = None;

@@ -1,5 +1,8 @@
 //! A sum over all entries of an index. It tells whether sled and the manifest describe the same
 //! state.
+//!
+//! The index maps keys to the locations of their values. It is kept in sled, and a second time in
+//! the *manifest*, a log of its changes.
 
 use super::slot::{Extent, Location};
 

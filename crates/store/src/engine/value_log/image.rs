@@ -1,4 +1,8 @@
 //! The state that one copy of the index describes: sled's, or the manifest's.
+//!
+//! The index maps keys to the locations of their values. It is kept in sled, and a second time in
+//! the *manifest*, a log of its changes. A slot is an index entry, and the digest is a hash of all
+//! entries.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,5 +1,5 @@
-//! Corrects single wrong bits in a copy of sled's file, for the salvage of a store that has no
-//! manifest.
+//! Corrects single wrong bits in a copy of sled's file, to recover data from a damaged store that
+//! has no second copy of its index.
 //!
 //! sled gives up at the first wrong checksum. A false correction does no harm: the store verifies
 //! all that an index leads to.

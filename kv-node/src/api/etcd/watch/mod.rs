@@ -2,6 +2,8 @@
 //!
 //! tonic accepts the call and decodes the requests, but the body of the response is ours (`body`).
 //! It passes tonic in the extensions of the response.
+//!
+//! The node's *hub* distributes events, and a *feed* has the watches of one stream.
 
 mod body;
 mod encoding;
@@ -144,7 +146,9 @@ impl watch_server::Watch for WatchService {
         let session = self.api.session(&request);
         let batches = serve_stream(session, request.into_inner(), needs_leader).await?;
 
+        // Gives late events priority over new writes.
         let priority = self.api.node().hub().priority().clone();
+        // Lets the server count a message that spans several frames towards its memory limit.
         let next_message = NextMessageSize::default();
         let body = WatchBody::new(
             batches,
