@@ -32,8 +32,12 @@ pub async fn status_with_downgrade(
     client: &Client,
     endpoint: &str,
 ) -> Result<(StatusResponse, Downgrade), Error> {
+    let needs_leader = false;
     let response = client
-        .call_endpoint_encoded(endpoint, EncodedRequest::new(&StatusRequest {}, false))
+        .call_endpoint_encoded(
+            endpoint,
+            EncodedRequest::new(&StatusRequest {}, needs_leader),
+        )
         .await?;
     decode(&response).map_err(invalid_response_error)
 }

@@ -1,5 +1,7 @@
 //! Clusters with TLS: mutual authentication, rejected clients and members, and ports that accept
 //! both http and https.
+//!
+//! `Wanted` describes a certificate to issue, and a `Pair` is a certificate with its key.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -31,6 +33,7 @@ use crate::common::{
     Machine, TEST_TIMEOUT, free_address, start, stop_all, wait_for_readyz_message, wait_until,
 };
 
+/// The flag names for error messages.
 const FLAGS: Flags = Flags {
     cert: "--cert",
     key: "--key",
@@ -75,7 +78,8 @@ fn config(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls)
     let machine = Machine::new(dir.path(), name);
     let client = format!("https://{}", machine.client_address);
     let peer = format!("https://{peer}");
-    let listen = |url: &String| listen_urls(std::slice::from_ref(url), "").unwrap();
+    let flag_name = "";
+    let listen = |url: &String| listen_urls(std::slice::from_ref(url), flag_name).unwrap();
     Config {
         listen_client: listen(&client),
         client_urls: vec![client],
@@ -215,8 +219,9 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
         expect: None,
     };
     let metrics_address = free_address();
+    let flag_name = "";
     let joiner = Config {
-        listen_metrics: listen_urls(&[format!("http://{metrics_address}")], "").unwrap(),
+        listen_metrics: listen_urls(&[format!("http://{metrics_address}")], flag_name).unwrap(),
         ..config(
             &dir,
             "late",
@@ -298,13 +303,14 @@ async fn one_port_serves_http_and_https() {
     };
     let stop = CancellationToken::new();
     let service = Router::new().route("/", get(echo_common_name));
+    let drain_timeout = Duration::MAX;
     let serving = tokio::spawn(serve(
         listener,
         Security::Either(tls),
         Bounds::for_members(),
         service,
         stop.clone(),
-        Duration::MAX,
+        drain_timeout,
     ));
 
     let http_get = async |mut stream: kv_tls::Stream| {

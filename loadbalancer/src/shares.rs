@@ -22,6 +22,7 @@ impl ClientShares {
     /// Counts a request; `None` if its client already has `free_slots` or more in flight. This is
     /// the rule of [`kv_serve`] for a whole listener: a client gets at most half of what was free.
     pub(crate) fn try_acquire(&self, address: IpAddr, free_slots: usize) -> Option<ShareGuard> {
+        // All addresses of an IPv6 /64 network count as one client.
         let client = kv_serve::client_of(address);
         let mut counts = self.0.lock();
         let in_flight = counts.get(&client).copied().unwrap_or(0);

@@ -1,5 +1,7 @@
 //! The console of `quorate demo`, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, the tests also
 //! save pictures of it: `scripts/screenshots` does that for the documentation.
+//!
+//! The console is the web UI of a cluster, and the *tour* is its interactive tutorial.
 
 mod live;
 mod restricted;
@@ -23,6 +25,10 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::demo::{Demo, PORT_COUNT};
+
+const WITH_TOUR: bool = true;
+const WITHOUT_TOUR: bool = false;
+const WITH_SCRIPTS: bool = true;
 
 /// Size of the pictures.
 const SCREENSHOT_SIZE: (u32, u32) = (1280, 1060);
@@ -117,7 +123,7 @@ impl ConsoleFixture {
         let line = demo.wait_for_line(&["see the cluster"]).await;
         demo.wait_for_line(&["Ctrl-C"]).await;
 
-        let browser = Browser::open(SCREENSHOT_SIZE.0, true).await;
+        let browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
         let address = line.split_whitespace().last().unwrap();
         let plain_address = address.split('#').next().unwrap();
         browser
@@ -249,7 +255,7 @@ async fn an_election_and_a_partition_can_be_watched() {
         return;
     }
 
-    let console = ConsoleFixture::open(true).await;
+    let console = ConsoleFixture::open(WITH_TOUR).await;
     let browser = &console.browser;
     browser.press("Next").await;
 
@@ -302,7 +308,7 @@ async fn assert_partition_is_shown(console: &ConsoleFixture) {
     browser.press(&format!("Cut off: {isolated}")).await;
     console.wait_for_new_leader(&isolated).await;
     let number: u16 = isolated.trim_start_matches('n').parse().unwrap();
-    let isolated_browser = Browser::open(SCREENSHOT_SIZE.0, true).await;
+    let isolated_browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
     isolated_browser
         .go(&format!(
             "http://127.0.0.1:{}/",
@@ -384,7 +390,7 @@ async fn console_fails_over_from_a_hung_node() {
         return;
     }
 
-    let console = ConsoleFixture::open(true).await;
+    let console = ConsoleFixture::open(WITH_TOUR).await;
     let browser = &console.browser;
     let serving_node_script =
         "return document.querySelector('.state').textContent.match(/as seen by (n.)/)[1]";
@@ -414,7 +420,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
         return;
     }
 
-    let console = ConsoleFixture::open(true).await;
+    let console = ConsoleFixture::open(WITH_TOUR).await;
     let browser = &console.browser;
     browser.resize(1280, 800).await;
     browser.press("Next").await;
@@ -489,7 +495,7 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     browser.add_init_script(FAKE_SEVEN_NODES).await;
     // Another page, so that the console is loaded again.
@@ -553,7 +559,7 @@ async fn keys_can_be_browsed_and_changed() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let client = console.client();
     check_key_browsing(&console, &client).await;
     check_key_editing(&console.browser, &client).await;
@@ -753,7 +759,7 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     let client = console.client();
     write_folders(&client, 300).await;
@@ -818,7 +824,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     write_folders(&console.client(), 10_000).await;
     // A name is text, whatever it contains.
@@ -896,7 +902,7 @@ async fn only_administrators_see_who_loads_the_store() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     write_folders(&console.client(), 300).await;
     enable_auth(&console.client(), &["root", "ada"], &["bob"]).await;
@@ -941,7 +947,7 @@ async fn tables_have_a_search_and_menus() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     let client = console.client();
     for number in 0..120 {
@@ -989,12 +995,14 @@ async fn buttons_and_problems_come_with_commands() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     let client = console.client();
     // The second one has no name, like all clients that wait for a lock.
     for name in ["worker-7", ""] {
-        let lease = client.lease_grant(600, 0).await.unwrap().id;
+        let ttl_s = 600;
+        let any_id = 0;
+        let lease = client.lease_grant(ttl_s, any_id).await.unwrap().id;
         let request = PutRequest {
             key: format!("jobs/{lease:x}").into(),
             value: name.into(),
@@ -1095,9 +1103,10 @@ async fn check_member_roles(console: &ConsoleFixture) {
 
 async fn check_alarm_command(console: &ConsoleFixture, client: &Client) {
     let browser = &console.browser;
+    let linearizable = true;
     let alarm = AlarmRequest {
         action: AlarmAction::Activate.into(),
-        member_id: client.member_list(true).await.unwrap().members[0].id,
+        member_id: client.member_list(linearizable).await.unwrap().members[0].id,
         alarm: AlarmType::Corrupt.into(),
     };
     client.alarm(alarm).await.unwrap();
@@ -1131,7 +1140,7 @@ async fn console_requires_login_when_auth_is_enabled() {
         return;
     }
 
-    let console = ConsoleFixture::open(false).await;
+    let console = ConsoleFixture::open(WITHOUT_TOUR).await;
     let browser = &console.browser;
     enable_auth(&console.client(), &["root"], &[]).await;
     // Another page, so that the console is loaded again.
@@ -1166,7 +1175,7 @@ async fn a_password_user_sees_how_to_recover_without_a_leader() {
     enable_auth(&Client::new(config).unwrap(), &["root"], &[]).await;
     cluster.nodes[1].kill();
 
-    let browser = Browser::open(SCREENSHOT_SIZE.0, true).await;
+    let browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
     browser.go(&format!("{url}/console/")).await;
     log_in(&browser, "root", "secret").await;
     browser.sees("quorate recover --help").await;

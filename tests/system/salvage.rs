@@ -1,5 +1,7 @@
 //! `quorate salvage` on the directories of real nodes, and clusters that are restored from its
 //! backups.
+//!
+//! The command creates a backup from the readable parts of a damaged data directory.
 
 mod incomplete;
 mod permissions;
@@ -18,6 +20,10 @@ use std::{
 use quorate_harness::{DEADLINE, Execute, Finished, Process, free_ports, quorate};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+/// The exit codes for a complete backup, and for one that may lack data.
+const EXIT_COMPLETE: i32 = 0;
+const EXIT_PARTIAL: i32 = 3;
 
 const LOGIN_FLAG: &str = "--user root:secret";
 const ENABLE_AUTH: [&str; 4] = [
@@ -119,7 +125,7 @@ impl Fixture {
             self.run(command);
         }
         first.kill();
-        self.salvage("first", 0);
+        self.salvage("first", EXIT_COMPLETE);
         self.restore("data").await
     }
 
@@ -189,7 +195,7 @@ async fn quarantined_store_is_salvaged_with_leases_users_and_authors() {
     fixture.rename("data/store", "data/store.damaged-1");
     for path_part in ["identity.", "LOCK", "CURRENT", "MANIFEST"] {
         fixture.remove_files(path_part);
-        fixture.salvage("data", 0);
+        fixture.salvage("data", EXIT_COMPLETE);
     }
 
     for marker in fixture.find_files("COMPLETE") {
@@ -204,7 +210,7 @@ async fn quarantined_store_is_salvaged_with_leases_users_and_authors() {
         )
         .unwrap();
     }
-    fixture.salvage("data/store.damaged-1", 0);
+    fixture.salvage("data/store.damaged-1", EXIT_COMPLETE);
 
     let _node = fixture.restore("restored").await;
     assert_eq!(read_state(), before);
@@ -222,14 +228,20 @@ async fn complete_log_is_salvaged_without_a_store_from_any_directory() {
         .await;
     fixture.run("put a 1");
     node.terminate(DEADLINE).await;
-    fixture.salvage("data", 0);
+    fixture.salvage("data", EXIT_COMPLETE);
 
     fixture.rename("disk", "moved");
-    assert_eq!(fixture.salvage("data", 3)["doubtful"], json!(["YQ=="]));
+    assert_eq!(
+        fixture.salvage("data", EXIT_PARTIAL)["doubtful"],
+        json!(["YQ=="])
+    );
 
     fixture.remove_files("store/");
     fixture.assert_fails("salvage data --to new.db", "no key can be salvaged");
-    assert_eq!(fixture.salvage("data --wal-dir moved", 0)["keys"], 1);
+    assert_eq!(
+        fixture.salvage("data --wal-dir moved", EXIT_COMPLETE)["keys"],
+        1
+    );
 }
 
 #[tokio::test]
@@ -249,7 +261,10 @@ async fn the_log_of_another_member_is_refused() {
     );
 
     fs::create_dir(fixture.path("empty")).unwrap();
-    assert_eq!(fixture.salvage("data --wal-dir empty", 3)["keys"], 1);
+    assert_eq!(
+        fixture.salvage("data --wal-dir empty", EXIT_PARTIAL)["keys"],
+        1
+    );
 }
 
 #[tokio::test]
@@ -261,7 +276,7 @@ async fn salvage_without_users_requires_the_without_auth_flag() {
 
     fixture.remove_files("store/");
     fixture.assert_fails("salvage data --to new.db", "--without-auth");
-    let report = fixture.salvage("data --without-auth", 3);
+    let report = fixture.salvage("data --without-auth", EXIT_PARTIAL);
     assert_eq!(report["missing_entries"], json!([{"first": 0, "last": 0}]));
     assert_eq!(report["doubtful"], json!(["YQ=="]));
 
@@ -277,7 +292,7 @@ async fn salvage_enables_authentication_if_the_lost_log_may_have_enabled_it() {
         .await
         .kill();
     fixture.remove_files("wal/");
-    fixture.salvage("data", 3);
+    fixture.salvage("data", EXIT_PARTIAL);
 
     let _node = fixture.restore("restored").await;
     assert!(!fixture.output("get a").status.success());
@@ -306,7 +321,7 @@ async fn recover_changes_nothing_and_names_salvage_for_lost_values() {
 
     fixture.remove_files(".values");
     fixture.assert_fails("recover data", "quorate salvage data --to");
-    let report = fixture.salvage("data", 3);
+    let report = fixture.salvage("data", EXIT_PARTIAL);
     assert_eq!(
         report["unknown_revisions"],
         json!([{"first": 2, "last": 2}])
@@ -336,7 +351,7 @@ fn data_directories_of_all_releases_are_salvaged_completely() {
         assert!(unpacked.unwrap().success());
 
         assert!(
-            fixture.salvage("n1", 0)["source"].is_string(),
+            fixture.salvage("n1", EXIT_COMPLETE)["source"].is_string(),
             "{archive:?}"
         );
         fixture.run("snapshot status out.db");

@@ -1,4 +1,7 @@
 //! Interprets the timestamps of a timeline whose cluster's clock has stepped back.
+//!
+//! A *timeline* is the part of an archive that one cluster wrote, and its `head` describes its
+//! newest changes. An *author* records who wrote a revision, and when.
 
 use std::time::SystemTime;
 
@@ -30,6 +33,7 @@ impl TimelineClock {
             clock.clone_from(&head.clock);
             clock.observe_reader_clock(head.to.revision, now_ms);
         }
+        // A deliberate bug that test builds can enable, to prove that the tests detect it.
         test_only_bug!("clock-steps-ignored" => let clock = ClockSteps::default());
 
         TimelineClock {

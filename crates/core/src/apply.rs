@@ -1,4 +1,7 @@
 //! Applies commands to the state.
+//!
+//! `Command::As` wraps a command with its caller. A *standby* is a cluster that replicates another
+//! one, and rejects the writes of clients.
 
 use crate::txn::{self, TxnBranch};
 use crate::write::{CommandWriter, WriteError};

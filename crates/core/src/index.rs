@@ -1,4 +1,6 @@
 //! The ordered index from keys to their histories, with running totals.
+//!
+//! A *sweep* removes the writes that a compaction has made unreachable.
 
 use bytes::Bytes;
 
@@ -51,7 +53,7 @@ impl KeyIndex {
         self.bytes
     }
 
-    /// See [`footprint`].
+    /// The estimated memory usage, see [`footprint`].
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }

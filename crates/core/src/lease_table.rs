@@ -1,5 +1,8 @@
 //! The table of leases: their terms, their keys, and the order in which they expire. `lease` has
 //! the commands.
+//!
+//! A lease's *term* is its TTL and expiry, and is unrelated to Raft's terms. `Effects` collects the
+//! changes that the store must persist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -59,7 +62,7 @@ pub(crate) struct LeaseTable {
 }
 
 impl LeaseTable {
-    /// See [`footprint`].
+    /// The estimated memory usage, see [`footprint`].
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.by_id.len() as u64 * LEASE_BYTES + self.attached_bytes
     }

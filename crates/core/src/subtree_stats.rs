@@ -6,6 +6,8 @@
 //! quadratic again on a busy cluster. Instead, a subtree remembers the revisions of its latest
 //! creations and deletions, and takes those back that came after the read. Updates leave no trace.
 //! For a revision that it no longer remembers, its children are asked, and in the end the keys.
+//!
+//! *Garbage* is the writes that a compaction has made unreachable, and a *sweep* removes them.
 
 use std::ops::Add;
 

@@ -8,7 +8,7 @@ pub trait Values {
     type Error;
 
     /// Returns the content of the [`crate::Record::Put`] at `at`. It is only called for puts that
-    /// have not been swept.
+    /// have not been removed after a compaction.
     ///
     /// # Errors
     /// If the value cannot be read.

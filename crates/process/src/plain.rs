@@ -83,7 +83,8 @@ impl<'a> MakeVisitor<Writer<'a>> for LogFields {
     type Visitor = LogVisitor<'a>;
 
     fn make_visitor(&self, target: Writer<'a>) -> LogVisitor<'a> {
-        LogVisitor(DefaultVisitor::new(target, true))
+        let is_first_field = true;
+        LogVisitor(DefaultVisitor::new(target, is_first_field))
     }
 }
 

@@ -3,6 +3,9 @@
 //! Records and authors come from the store, so a reader can be as far behind as compaction allows.
 //! The steps of leases, users and roles are only in memory, on every node. A reader that has missed
 //! some gets all metadata instead, as soon as it has caught up.
+//!
+//! A *standby* is a cluster that replicates this one. An *author* says who wrote a revision, and
+//! when. A *step* is one change of metadata, and the `journal` keeps the recent ones.
 
 use kv_core::{Changes, MetadataStep, Position};
 
@@ -29,6 +32,7 @@ impl Store {
         bytes_max: usize,
         visibility: Visibility,
     ) -> Result<Changes, HistoryError> {
+        // The current engine and state, which a snapshot can replace.
         let live = self.live();
         let mut changes = Changes::default();
         let (end, source, steps) = {
@@ -46,6 +50,7 @@ impl Store {
                 .steps_after(from.index)
                 .filter(|_| from.index <= end.index);
             let steps = journal_steps.ok_or_else(|| core.state.metadata().collect::<Vec<_>>());
+            // `source` is the cluster that this one replicates, if it is a standby.
             (end, core.state.source().copied(), steps)
         };
 
@@ -67,7 +72,8 @@ impl Store {
             .read()
             .oldest_revision(visibility)
             .max(from.revision);
-        changes.authors = stored_authors(&live, first_revision..=last_revision, usize::MAX)
+        let authors_max = usize::MAX;
+        changes.authors = stored_authors(&live, first_revision..=last_revision, authors_max)
             .map_err(|fault| live.record_damage(fault))?;
         if changes
             .authors

@@ -3,6 +3,9 @@
 //! Without merging, a store would end up with a block for each key. Only records below the
 //! compacted revision move, because a scan of the history could miss a record that moves to a block
 //! which it has passed. Snapshots and hashes keep sweeps from running.
+//!
+//! A *sweep* deletes compacted records. A *block* stores consecutive records as one value, and a
+//! *draft* is its editable form. The *tallies* are totals that reveal missing records or blocks.
 
 use std::ops::Bound;
 
@@ -112,8 +115,8 @@ impl RecordRemoval<'_> {
         }
     }
 
-    /// Leaves the first revisions in their damaged block, see `leftover`. Returns those of later
-    /// blocks.
+    /// Leaves the first revisions in their damaged block, marked so that loading skips them.
+    /// Returns those of later blocks.
     fn skip_damaged_block<'r>(
         &mut self,
         dropped: &'r [Revision],

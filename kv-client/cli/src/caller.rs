@@ -1,6 +1,6 @@
 //! How a command was started.
 
-/// Selects the guards of a command, and the form of the commands that it prints.
+/// Selects the safety checks of a command, and the form of the commands that it prints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// A shell or a script, under one of our own names.

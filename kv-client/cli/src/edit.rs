@@ -114,7 +114,8 @@ impl Session {
         match put_if_unchanged(&self.client, request, original.mod_revision).await {
             Ok(PutOutcome::Written(response)) => {
                 draft.remove();
-                self.show_put(&response, false)
+                let has_prev_kv = false;
+                self.show_put(&response, has_prev_kv)
             }
             Ok(PutOutcome::Conflict(current)) => {
                 Err(self.report_edit_conflict(&draft, &original.key, current))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use kv_process::{errln, numbers, output::closed, plain::Plain};
+use kv_process::{errln, numbers, plain::Plain};
 use kv_proto::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse,
     ResponseHeader,
@@ -114,12 +114,13 @@ impl Session {
         id: i64,
         mut outcome: Result<T, Failure>,
     ) -> Result<T, Failure> {
+        let with_keys = false;
         if let Err(failure) = &mut outcome
             && (failure.exit == Exit::NotFound
                 || failure.error_code() == Some(ErrorCode::LeaseNotFound))
             && let Some(decimal_id) =
                 numbers::id_if_decimal(id.cast_unsigned()).map(u64::cast_signed)
-            && let Ok(lease) = self.client.lease_time_to_live(decimal_id, false).await
+            && let Ok(lease) = self.client.lease_time_to_live(decimal_id, with_keys).await
             && lease.ttl >= 0
         {
             failure.hint = format!(
@@ -193,7 +194,7 @@ impl Session {
 
         tokio::select! {
             result = self.renew_until_expired(id) => result,
-            () = closed() => Ok(Exit::Ok),
+            () = kv_process::output::closed() => Ok(Exit::Ok),
         }
     }
 
@@ -253,6 +254,7 @@ where
                 errln!(
                     "warning: cannot renew lease {}, still trying: {}",
                     format_lease_id(id),
+                    // `Plain` escapes control characters.
                     Plain(error)
                 );
             }

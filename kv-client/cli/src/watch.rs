@@ -5,7 +5,7 @@ mod interactive;
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use kv_process::{errln, output::closed};
+use kv_process::errln;
 use kv_proto::etcdserverpb::watch_create_request::FilterType;
 use kv_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use kv_proto::mvccpb::event::EventType;
@@ -141,7 +141,7 @@ impl Session {
             let item = tokio::select! {
                 item = watch.next() => item,
                 // A command has effects even if nobody reads the output.
-                () = closed(), if program.is_none() => return Ok(Exit::Ok),
+                () = kv_process::output::closed(), if program.is_none() => return Ok(Exit::Ok),
                 Ok(()) = progress_requests.changed() => {
                     watch.request_progress();
                     continue;
@@ -159,6 +159,7 @@ impl Session {
                 Some(Ok(WatchItem::Interrupted { reason })) => {
                     errln!(
                         "watch interrupted: {}; resuming as soon as a server is available",
+                        // `Plain` escapes control characters.
                         kv_process::plain::Plain(reason)
                     );
                 }
@@ -190,8 +191,8 @@ impl Session {
                 .map(|event| event_lines(event, self.global.notation()))
                 .collect()
         };
-        let forms = output_formats(&response, lines).table(|| events_table(&response.events));
-        self.show(forms).map(drop)
+        let formats = output_formats(&response, lines).table(|| events_table(&response.events));
+        self.show(formats).map(drop)
     }
 
     fn print_watch_progress(&self, header: ResponseHeader) -> Result<(), Failure> {

@@ -3,6 +3,8 @@
 //! Watches often fall behind together, and each would read and decode the same part of the store.
 //! Keeping events costs memory and time too, so they are only kept while somebody needs them: from
 //! when an inbox overflows, until the whole space has been filled without a read.
+//!
+//! An *inbox* is the bounded queue through which a watch receives new events.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -38,7 +40,7 @@ impl RecentEvents {
         self.budget_bytes = RECENT_BYTES_MAX;
     }
 
-    /// Adds a publication. `delivered` has the events that exist already for some of its records,
+    /// Adds newly applied records. `delivered` has the events that exist already for some of them,
     /// in the same order.
     pub(super) fn add(&mut self, records: &[(Revision, Record)], delivered: Vec<Arc<Event>>) {
         let bytes = records.iter().map(|(_, record)| event_bytes(record)).sum();

@@ -1,11 +1,11 @@
-//! Autopilot replaces a dead member.
+//! Autopilot, the leader's task for automatic membership changes, replaces a dead member.
 //!
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/autopilot.rs`.
 
 use super::{membership::existing_cluster_bootstrap, *};
 
-/// Short enough for a test. Running voters are not at risk, because no voter is removed without a
-/// replacement.
+/// How long a member may be unreachable before it is removed. Running voters are not at risk,
+/// because no voter is removed without a replacement.
 const REAP_AFTER: Duration = Duration::from_secs(3);
 
 /// The names of the members, sorted.

@@ -23,10 +23,11 @@ async fn the_leader_corrects_the_time_of_a_follower() {
     let leader_config = machines[0].config("n0", static_bootstrap(&machines[..1]));
     let leader = start_with_env(env_with_frozen_clock(LEADER_TIME_MS), leader_config).await;
 
+    let expected_members = 1;
     // The long election timeout keeps this node a follower.
     let follower_config = Config {
         election_timeout_ms: 50_000,
-        ..machines[1].config("n1", dynamic_bootstrap(&machines[..1], 1))
+        ..machines[1].config("n1", dynamic_bootstrap(&machines[..1], expected_members))
     };
     let follower = start_with_env(
         env_with_frozen_clock(LEADER_TIME_MS + DAY_MS),
@@ -49,12 +50,14 @@ async fn the_leader_corrects_the_time_of_a_follower() {
     };
     follower.execute(Command::LeaseGrant(grant)).await;
 
-    let mut changes = store.changes(start_position, 1 << 20).unwrap();
+    let bytes_max = 1 << 20;
+    let mut changes = store.changes(start_position, bytes_max).unwrap();
     assert_eq!(
         changes.time_of(start_position.revision + 1),
         Some(LEADER_TIME_MS)
     );
-    changes.end_at(i64::MAX, LEADER_TIME_MS);
+    let revision_max = i64::MAX;
+    changes.end_at(revision_max, LEADER_TIME_MS);
     assert_eq!(
         changes.metadata.len(),
         1,

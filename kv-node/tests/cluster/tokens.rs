@@ -171,7 +171,7 @@ async fn without_quorum_failed_calls_renew_tokens_and_expiry_returns_unavailable
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest::default())),
     };
     let mut request = idle.request(futures::stream::iter([create]));
-    // etcd's Go client is held only briefly.
+    // This header identifies etcd's Go client, whose calls wait only briefly for a leader.
     request
         .metadata_mut()
         .insert("client-api-version", "3.6".parse().unwrap());
@@ -182,7 +182,7 @@ async fn without_quorum_failed_calls_renew_tokens_and_expiry_returns_unavailable
         .into_inner();
     assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
 
-    // The console must learn that it needs a login for diagnosis.
+    // The console must learn that it needs a new login to read the state of the cluster.
     let url = format!(
         "http://{}/v1/cluster",
         cluster.launcher.machines[0].client_address
@@ -194,12 +194,12 @@ async fn without_quorum_failed_calls_renew_tokens_and_expiry_returns_unavailable
         .unwrap()
         .as_bytes()
         .to_vec();
-    let overview = reqwest::Client::new()
+    let cluster_report = reqwest::Client::new()
         .get(url)
         .header("authorization", token)
         .send()
         .await;
-    assert_eq!(overview.unwrap().status(), 401);
+    assert_eq!(cluster_report.unwrap().status(), 401);
 
     cluster.start_node(1).await;
     assert_eq!(cluster.read_after(PAUSE, 1).await, Ok(()));

@@ -1,4 +1,7 @@
 //! Sends a request to one backend, in the protocol that suits both.
+//!
+//! A backend is *frozen* if it does not answer health checks at all. That is only conclusive if it
+//! is *concurrent*: it answers them even during slow requests.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -28,7 +31,9 @@ use crate::upstream::{ReusePolicy, UpstreamError, open_tunnel};
 /// What all attempts to deliver a request have in common.
 pub(crate) struct Attempt<'a> {
     pub parts: Cow<'a, Parts>,
+    /// The client that sent the request.
     pub visitor: &'a ClientInfo,
+    /// Keeps the request body for another attempt.
     pub replay: &'a ReplayBuffer,
     /// Cancelled when the balancer stops waiting for requests that may never finish.
     pub end_streams: &'a CancellationToken,
@@ -97,6 +102,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
+    /// Whether an unresponsive node should get time to recover before the call is interrupted.
     fn needs_grace_period(&self) -> bool {
         self.hold.is_some_and(|hold| hold.needs_grace_period())
     }
@@ -154,6 +160,7 @@ impl<'a> Attempt<'a> {
             let is_repeatable = match &result {
                 // A node only sends GOAWAY when it stops.
                 Err(UpstreamError::Closing(_)) => is_http1 || backend.kind == Kind::Web,
+                // An idle connection ended after the request was sent, so it may have been read.
                 Err(UpstreamError::Stale(_)) => self.is_idempotent,
                 _ => false,
             };
@@ -256,7 +263,8 @@ impl<'a> Attempt<'a> {
         } else {
             &backend.http2
         };
-        let connection = pool.get_or_connect(reuse == ReusePolicy::Never).await?;
+        let needs_new_connection = reuse == ReusePolicy::Never;
+        let connection = pool.get_or_connect(needs_new_connection).await?;
         let pending_response = connection.send(head, body);
         if self.is_grpc {
             // No timeout: the head of a stream may come with its first message. Calls have

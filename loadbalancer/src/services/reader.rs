@@ -8,6 +8,8 @@
 //! Announcements that a restore has lost, or that have expired and cannot be written again, are
 //! retained until the store has accepted writes for [`RETENTION_GRACE`]. Until then, health checks
 //! alone decide whether their instances get requests.
+//!
+//! An *announcement* is a leased key with the address of one instance of a service.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -132,7 +134,8 @@ impl AnnouncementReader {
         }
 
         self.has_warned.store(false, Relaxed);
-        self.send_list(client, list, true).await;
+        let is_linearizable = true;
+        self.send_list(client, list, is_linearizable).await;
 
         let deleted = Notify::new();
         tokio::select! {
@@ -238,8 +241,9 @@ impl AnnouncementReader {
         };
 
         let client = without_login(&source.client);
+        let is_linearizable = false;
         match client.range(request).await {
-            Ok(list) => self.send_list(&client, list, false).await,
+            Ok(list) => self.send_list(&client, list, is_linearizable).await,
             Err(error) => {
                 tracing::debug!(%error, "cannot read the list of instances without a quorum")
             }

@@ -58,7 +58,12 @@ async fn stream_limit_opens_another_connection() {
         let mut open_streams = Vec::new();
         while let Some(Ok((request, mut respond))) = connection.accept().await {
             if request.uri().path() == WATCH {
-                open_streams.push(respond.send_response(Response::new(()), false).unwrap());
+                let end_of_stream = false;
+                open_streams.push(
+                    respond
+                        .send_response(Response::new(()), end_of_stream)
+                        .unwrap(),
+                );
             }
         }
     });
@@ -85,11 +90,16 @@ async fn cancelled_stream_does_not_eject_the_backend() {
     let fixture = start_balancer(node.await, test_config()).await;
     let client = fixture.connect_http2().await;
 
+    let grpc_unavailable = "14";
     for _ in 0..10 {
-        assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "14");
+        assert_eq!(
+            client.call("/etcdserverpb.KV/Put", "x").await.status,
+            grpc_unavailable
+        );
     }
 
     let pool = fixture.pool(Kind::Node);
+    // `broken` counts the requests with an unknown outcome.
     assert_eq!((pool.broken, pool.backends[0].ejections), (10, 0));
 }
 

@@ -253,10 +253,11 @@ impl Resolve for FakeResolver {
 /// A configuration with short intervals. Its seeds are the host names `nodes` and `apps`.
 pub(crate) fn test_config() -> Config {
     let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
+    let default_port = 1;
     let pool = |flag, name: &str| PoolConfig {
         flag,
         listen: any_port,
-        seeds: vec![Seed::parse(name, 1).unwrap()],
+        seeds: vec![Seed::parse(name, default_port).unwrap()],
         service: None,
         has_routes: false,
         tls: None,

@@ -72,7 +72,8 @@ impl Etcd {
         }
 
         let data = tempfile::tempdir().unwrap();
-        let port = kv_process::ports::reserve(2).unwrap();
+        let port_count = 2;
+        let port = kv_process::ports::reserve(port_count).unwrap();
         let [client, peer] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
         let child = Command::new(dir().join("etcd"))
             .arg("--data-dir")

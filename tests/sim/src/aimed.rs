@@ -1,5 +1,8 @@
 //! Plans with faults that random schedules hardly ever produce: they need a certain moment, or a
 //! cluster in which nothing else goes wrong.
+//!
+//! A `Plan` describes one run of the simulation. `Weather` is the delay and packet loss of its
+//! network.
 
 use crate::{
     net::Weather,
@@ -70,10 +73,12 @@ fn plan_without_faults(seed: u64) -> Plan {
         load: Load {
             clients: 3,
             watchers: 1,
+            // Clients with leases and locks.
             tenants: 0,
             keys: 1,
             pause_ms_max: 200,
             compaction_ms_max: 0,
+            // Clients that import, undo and revert keys.
             operators: 0,
         },
         ..plan
@@ -94,6 +99,7 @@ fn schedule_power_cuts(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFau
             fault: Fault::PowerCut {
                 nodes: vec![0],
                 for_ms: 10,
+                // The seed that decides which unsynced writes survive.
                 chance: random.next(),
                 after_write: true,
             },
@@ -186,13 +192,14 @@ fn schedule_crashed_changes(random: &mut Random, plan: &mut Plan) -> Vec<Schedul
 
     let mut with_leader_crashes = |at_ms, change| {
         let mut draw_crash = |sent_percent| LeaderCrash {
+            // Whether the membership entry reaches the followers.
             is_sent: random.chance_percent(sent_percent),
             // Often short enough to be back for the first campaign of a follower.
             for_ms: heartbeat_ms * *random.pick(&[1, 1, 3, 30]),
         };
         let fault = Fault::CrashedChange {
             change: Box::new(change),
-            // The later steps are only reached if the earlier ones arrive.
+            // One crash for each step. The later steps are only reached if the earlier ones arrive.
             blows: vec![draw_crash(80), draw_crash(30), draw_crash(50)],
         };
         ScheduledFault { at_ms, fault }

@@ -1,4 +1,6 @@
 //! Clients that import, undo and revert keys of their own, all at once.
+//!
+//! Each such request is a *rewrite*. Its `Ending` is `Needless` if there was nothing to change.
 
 use std::{sync::Arc, time::Duration};
 
@@ -64,10 +66,11 @@ fn draw_rewrite(client: &mut Client, requests: &RewriteHistory) -> Rewrite {
     let recent: Vec<u64> = written.take(3).collect();
 
     match client.random.below(3) {
-        0 if !recent.is_empty() => Rewrite::Undo(
-            *client.random.pick(&recent),
-            client.random.chance_percent(30),
-        ),
+        0 if !recent.is_empty() => {
+            let revision = *client.random.pick(&recent);
+            let force = client.random.chance_percent(30);
+            Rewrite::Undo(revision, force)
+        }
         1 if !recent.is_empty() => {
             Rewrite::Revert(*client.random.pick(&recent) - client.random.below(2))
         }
@@ -78,7 +81,9 @@ fn draw_rewrite(client: &mut Client, requests: &RewriteHistory) -> Rewrite {
                     client.unique_value(),
                 )
             });
-            Rewrite::Import(keys.collect(), client.random.chance_percent(30))
+            let keys = keys.collect();
+            let prune = client.random.chance_percent(30);
+            Rewrite::Import(keys, prune)
         }
     }
 }
@@ -123,9 +128,12 @@ pub(crate) fn check(requests: &RewriteHistory, node: &Node) -> Result<(), String
         bytes_max: usize::MAX,
         records_max: usize::MAX,
     };
-    let history = node
-        .store()
-        .history(1, |key| key.starts_with(PREFIX.as_bytes()), limits);
+    let first_revision = 1;
+    let history = node.store().history(
+        first_revision,
+        |key| key.starts_with(PREFIX.as_bytes()),
+        limits,
+    );
 
     let mut writes = Writes::new();
     let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

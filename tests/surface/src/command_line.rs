@@ -1,5 +1,7 @@
 //! The entries for a command line, from clap's tree of commands. Unlike the help, the tree also has
 //! what is hidden.
+//!
+//! `Entries` is a set of lines, each naming something that later releases must still accept.
 
 use clap::{Arg, Command};
 

@@ -7,6 +7,18 @@ use quorate_harness::{Execute, quorate};
 
 use super::{ComposeProject, ComposeVersion, ROOT, docker, sorted_names};
 
+/// Starts the Compose project in the root of the repository. `None` if the test must be skipped.
+fn start_project() -> Option<ComposeProject> {
+    let subdirectory = "";
+    let binaries = ["quorate"];
+    ComposeProject::up(
+        ComposeVersion::Current,
+        subdirectory,
+        "Dockerfile",
+        &binaries,
+    )
+}
+
 /// Injects a fault once, and checks the exit code and the output.
 fn assert_chaos_run(project: &ComposeProject, fault: &str, exit_code: i32, expected_text: &str) {
     let out = tempfile::tempdir().unwrap();
@@ -52,8 +64,7 @@ fn assert_chaos_run(project: &ComposeProject, fault: &str, exit_code: i32, expec
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_keeps_the_members_even_if_one_is_stopped() {
-    let Some(project) = ComposeProject::up(ComposeVersion::Current, "", "Dockerfile", &["quorate"])
-    else {
+    let Some(project) = start_project() else {
         return;
     };
 
@@ -78,8 +89,7 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_keeps_the_web_apps_and_never_passes_without_them() {
-    let Some(project) = ComposeProject::up(ComposeVersion::Current, "", "Dockerfile", &["quorate"])
-    else {
+    let Some(project) = start_project() else {
         return;
     };
 

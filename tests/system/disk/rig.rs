@@ -1,5 +1,8 @@
 //! A cluster that runs one case after the other. Unlike the rest of the harness, it returns
 //! failures, so that a sweep can continue.
+//!
+//! A *sweep* tries many disk faults, one per case. The `Ledger` makes the writes, and tracks what
+//! the store must contain.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -192,11 +195,12 @@ impl SweepCluster {
     /// Writes until so many writes are acknowledged. An election may leave some without an answer.
     pub(super) async fn write(&mut self, count: usize) -> CaseResult {
         let client = self.cluster.client_of(self.cluster.running());
+        let writes_per_attempt = 1;
         for _ in 0..count {
             self.retry("a write", async |sweep_cluster| {
                 sweep_cluster
                     .ledger
-                    .write(&client, 1)
+                    .write(&client, writes_per_attempt)
                     .await
                     .map_err(error_text)
             })
@@ -244,9 +248,10 @@ impl SweepCluster {
         let mut hashes = Vec::new();
         for index in self.cluster.running() {
             if self.compares_hashes {
+                let latest_revision = 0;
                 hashes.push(
                     client
-                        .hash_kv(self.url(index), 0)
+                        .hash_kv(self.url(index), latest_revision)
                         .await
                         .map_err(error_text)?
                         .hash,

@@ -1,4 +1,7 @@
 //! Members that start with restored, empty or foreign disks must not cause the loss of a write.
+//!
+//! Otherwise the history could *fork*: members would commit different writes at the same revisions.
+//! `salvage_pairs` reads the keys and values in a stopped member's data directory.
 
 use quorate_harness::{DEADLINE, Launcher, eventually, put};
 
@@ -190,7 +193,8 @@ async fn rebootstrapped_cluster_sends_the_survivor_no_snapshot() {
 
 #[tokio::test]
 async fn survivor_with_join_keeps_its_data_beside_a_rebootstrapped_cluster() {
-    let mut fixture = rebootstrap_majority(Launcher::new(3).joining(2)).await;
+    let initial_size = 2;
+    let mut fixture = rebootstrap_majority(Launcher::new(3).joining(initial_size)).await;
     fixture.cluster.nodes[0].start_again();
     eventually("the survivor reports the other cluster", || async {
         let output = fixture

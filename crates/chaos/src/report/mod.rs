@@ -1,4 +1,7 @@
 //! Writes the results of a run: the history, the faults, the verdict, and an HTML report.
+//!
+//! *Visitors* are simulated users who register names through the *form* of the example web app, the
+//! *site*.
 
 mod chart;
 mod escape;

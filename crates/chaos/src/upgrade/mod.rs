@@ -18,7 +18,7 @@ pub(crate) async fn run(
     mut feature_checks: Option<&mut FeatureChecks>,
 ) -> anyhow::Result<()> {
     for (index, node) in order.iter().enumerate() {
-        // A standby is never behind its primary in an upgrade.
+        // A standby cluster, which replicates this one, must be upgraded first.
         if let Some(feature_checks) = &mut feature_checks {
             feature_checks.upgrade_standby(node).await?;
         }
@@ -31,8 +31,10 @@ pub(crate) async fn run(
         for (leader, joining_build) in [(old_node, Build::Current), (node, Build::Initial)] {
             cluster.transfer_leadership(leader).await?;
             if let Some(feature_checks) = &mut feature_checks {
+                let upgraded = &order[..=index];
+                let standby_leaders = [old_node, node];
                 feature_checks
-                    .check(cluster, &order[..=index], &[old_node, node])
+                    .check(cluster, upgraded, &standby_leaders)
                     .await?;
             }
             tokio::time::sleep(step_interval).await;
@@ -45,7 +47,10 @@ pub(crate) async fn run(
     }
 
     if let Some(feature_checks) = feature_checks {
-        feature_checks.check(cluster, order, &[&order[0]]).await?;
+        let standby_leaders = [&order[0]];
+        feature_checks
+            .check(cluster, order, &standby_leaders)
+            .await?;
     }
     Ok(())
 }

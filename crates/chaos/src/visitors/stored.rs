@@ -1,5 +1,7 @@
 //! Reads and removes the names of a run directly in the store, so that a faulty web app cannot
 //! vouch for itself. `webapp/src/keys.rs` describes the keys.
+//!
+//! During a chaos run, simulated visitors register names through the form of the example web app.
 
 use std::collections::BTreeSet;
 

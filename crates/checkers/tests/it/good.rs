@@ -1,4 +1,6 @@
 //! Correct histories pass with any seed.
+//!
+//! `simulated::run` generates a correct history from a `Plan`, which describes the workload.
 
 use proptest::prelude::*;
 use quorate_checkers::{Report, Settings, Verdict, check, history};

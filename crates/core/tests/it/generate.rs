@@ -12,7 +12,7 @@ use proptest::prelude::*;
 pub(crate) enum Step {
     Apply(Command),
     Read(Range),
-    /// One slice of a sweep, with the maximum number of keys.
+    /// One slice of a sweep, which removes compacted writes, with the maximum number of keys.
     Sweep(usize),
     /// One slice of a sweep, with the maximum number of keys, and the number of records that the
     /// disk deletes before a restart interrupts it.

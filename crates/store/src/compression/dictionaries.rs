@@ -3,6 +3,9 @@
 //! Release 0.1.2 needs a dictionary for every number up to the highest, and compresses with that
 //! one. So a retired dictionary leaves a placeholder until its number is used again, and the
 //! highest number is never a placeholder: no frame may depend on one.
+//!
+//! A *frame* is one unit of zstd-compressed data in a block of records. Each dictionary is stored
+//! twice in the local storage engine, as two *replicas*. It is *retired* once no frame needs it.
 
 use std::{
     cell::RefCell,

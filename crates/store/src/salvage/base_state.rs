@@ -2,6 +2,10 @@
 //!
 //! The saved index knows the keys of a damaged block. Without it, the block is a range of revisions
 //! in which any key may have changed.
+//!
+//! The *saved index* is an on-disk copy of the key index. The *meta record* has the store's
+//! revisions and *tallies*, the totals that reveal missing records or blocks. A block is
+//! *corrected* if a flipped bit was repaired. A *sweep* removes compacted records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -156,9 +160,10 @@ pub(super) fn read_state(
         .block_starts
         .last()
         .map_or(State::FIRST_REVISION, |first| first.main);
+    let cluster_id = None;
     let fallback_meta = MetaRecord {
         revision: scan.last_revision.main.max(last_block),
-        ..MetaRecord::empty(None)
+        ..MetaRecord::empty(cluster_id)
     };
     report.lacks_metadata = meta.is_none();
     let meta = meta.unwrap_or(&fallback_meta);

@@ -1,5 +1,9 @@
 //! Finds the states that the directories of stores describe: one for each generation and copy of
 //! its index.
+//!
+//! A salvage creates a backup from such a state. A *generation* is a subdirectory with one complete
+//! store, and `CURRENT` names the active one. Its index locates the values, and is kept both in
+//! sled and in a manifest. A `ReadOnlyLog` reads the values through one of these copies.
 
 use std::{
     fs, io,
@@ -155,7 +159,10 @@ fn read_meta(engine: &ReadOnlyLog) -> Result<MetaRecord> {
         None if !engine.is_complete && engine.size()?.used_bytes > 0 => {
             Err(unusable_error("no meta record"))
         }
-        None => Ok(MetaRecord::empty(None)),
+        None => {
+            let cluster_id = None;
+            Ok(MetaRecord::empty(cluster_id))
+        }
     }
 }
 

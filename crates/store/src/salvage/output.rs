@@ -2,6 +2,10 @@
 //!
 //! History with a hole would give wrong answers to reads of past revisions, so it counts as
 //! compacted. That also removes the older values of lost keys.
+//!
+//! A *salvage* creates a backup from the readable parts of a damaged store and its log. The `spill`
+//! has the records from replaying that log. A *placeholder lease* stands in for a lost one that
+//! keys still refer to. An `Authorship` says who wrote a revision, and when.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -103,9 +107,11 @@ impl Salvage {
             return self.state.revision() + 1;
         }
 
+        let max_keys = usize::MAX;
+        let through_revision = i64::MAX;
         let mut from = self.state.compacted();
         self.state
-            .visit_writes(ALL_KEYS, usize::MAX, i64::MAX, |_, write| {
+            .visit_writes(ALL_KEYS, max_keys, through_revision, |_, write| {
                 if self.report.is_unreadable(write.at) {
                     from = from.max(write.at.main + 1);
                 }

@@ -1,4 +1,8 @@
 //! `archive verify`: restores an archive in a scratch folder, and compares hashes.
+//!
+//! An archive has full backups and the changes between them. A *timeline* is the part that one
+//! cluster wrote, and a `Span` is a range of its restorable points. A *lineage* is one continuous
+//! sequence of revisions: a restore starts a new one.
 
 use std::{io::BufWriter, path::Path};
 
@@ -49,6 +53,7 @@ impl From<Digest> for KeyspaceHash {
 /// The result of restoring a point from one full backup.
 struct RestoreResult {
     backup_contents: KeyspaceHash,
+    /// The point at which the restore ended.
     reached: Reached,
     restored_contents: KeyspaceHash,
 }
@@ -108,6 +113,7 @@ pub(super) fn first_backup_index(
 
     for corruption in &timeline.problems {
         errln!(
+            // `Plain` escapes control characters.
             "warning: {}, so only points from {} on are checked",
             Plain(corruption),
             timeline.backups[first_intact].reached()

@@ -48,7 +48,8 @@ mod tests {
 
     fn parse_format(line: &str) -> Result<Option<WriteOut>, clap::Error> {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
-        Ok(Cli::read(words[0].to_str().unwrap(), "1", &words)?
+        let version = "1";
+        Ok(Cli::read(words[0].to_str().unwrap(), version, &words)?
             .global
             .write_out)
     }

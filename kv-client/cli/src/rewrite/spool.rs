@@ -1,5 +1,8 @@
 //! The keys of a file or a backup, in order. Their names are in memory, and their values in a
 //! temporary file once there are many.
+//!
+//! A large import is sent in *parts*. Each is a `Dump`: a list of keys with their values and
+//! leases.
 
 use std::{collections::BTreeMap, fs::File, io, ops::Bound, os::unix::fs::FileExt};
 

@@ -94,8 +94,10 @@ async fn locks_and_elections_pass_between_lease_holders() {
     };
 
     let client = client(&etcd);
-    let mut short_lease = client.lease(3).await.unwrap();
-    let long_lease = client.lease(60).await.unwrap();
+    let short_ttl_s = 3;
+    let mut short_lease = client.lease(short_ttl_s).await.unwrap();
+    let long_ttl_s = 60;
+    let long_lease = client.lease(long_ttl_s).await.unwrap();
     assert_eq!(client.lease_leases().await.unwrap().leases.len(), 2);
 
     let lock = client.lock(&short_lease, b"l").await.unwrap();
@@ -136,7 +138,11 @@ async fn locks_and_elections_pass_between_lease_holders() {
         "{error:?}"
     );
     assert!(client.keep_alive(id).await.is_err());
-    assert_eq!(client.lease_time_to_live(id, true).await.unwrap().ttl, -1);
+    let with_keys = true;
+    assert_eq!(
+        client.lease_time_to_live(id, with_keys).await.unwrap().ttl,
+        -1
+    );
 
     long_lease.revoke().await.unwrap();
     assert_eq!(client.range(get_request("l")).await.unwrap().count, 0);

@@ -1,4 +1,7 @@
 //! etcd's Auth service: users, roles, and tokens for passwords.
+//!
+//! A login *for diagnosis* also works without a leader. Its token then only allows reading the
+//! state of the cluster.
 
 use std::time::Duration;
 
@@ -47,6 +50,7 @@ impl AuthService {
         let result = session.propose(Command::Auth(command)).await;
         match &result {
             Ok(_) => tracing::info!(by = %user, from = %source, "{description}"),
+            // `row` is the error's entry in the table of API errors.
             Err(error) if error.row().executed == Executed::Unknown => {
                 tracing::warn!(by = %user, from = %source, %error, "outcome unknown: {description}");
             }
@@ -140,6 +144,7 @@ impl AuthService {
             let user_exists = store.auth(|auth| auth.user(&name).is_some());
             let user = user_exists.then_some(name.as_str());
             let node = self.0.node();
+            // The line in the audit log needs no further fields.
             AuditContext { node, user, source }.log("login", Some(error), |_| {});
         })?;
 

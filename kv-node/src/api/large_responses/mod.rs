@@ -3,6 +3,9 @@
 //! Encoding megabytes of JSON occupies a core for tens of milliseconds. Each client gets one permit
 //! at a time, so a client that requests many large responses only delays itself. Clients also take
 //! turns when they wait for memory: see [`admission`], and [`returned_keys`] for writes.
+//!
+//! A request's `Source` has two addresses: the `peer` at the other end of the connection, and the
+//! `client` for which that peer claims to be a proxy.
 
 pub(super) mod admission;
 pub(super) mod returned_keys;

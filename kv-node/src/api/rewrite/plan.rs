@@ -1,4 +1,8 @@
 //! Determines the target state of each key of a rewrite.
+//!
+//! A *rewrite* is an undo, a revert or an import. It is one transaction, or several *parts* if it
+//! is large. A *guard* is a comparison that fails the transaction if a key has changed since it was
+//! planned. A *mark* records which rewrite wrote a revision.
 
 use bytes::Bytes;
 use kv_core::{Caller, Command, Error, KeyValue, Put, Revision, internals::KeyWrites};
@@ -271,9 +275,10 @@ impl Planner<'_> {
         // If the undone revision attached a lease to the key, a deletion by that lease does not
         // count as a later change.
         let undone_put = self.store.with_state(|state| {
-            let trail = KeyWrites::new(state, &candidate.key);
-            let writes = trail.count_through(candidate.last_write) - trail.count_through(revision);
-            trail
+            let key_writes = KeyWrites::new(state, &candidate.key);
+            let writes =
+                key_writes.count_through(candidate.last_write) - key_writes.count_through(revision);
+            key_writes
                 .value_at(revision)
                 .filter(|_| writes == 1 && candidate.current.is_none())
         });

@@ -1,4 +1,7 @@
 //! Property tests of rewrites, on an in-memory store.
+//!
+//! A *rewrite* is an undo, a revert or an import. A large one runs in *parts*, one transaction
+//! each.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +38,7 @@ fn store_after(commands: impl IntoIterator<Item = Command>) -> Store {
     store
 }
 
-/// Values and leases by key.
+/// Values and leases by key. Revision 0 is the current one.
 fn keys_at(store: &Store, revision: i64) -> BTreeMap<Bytes, (Bytes, i64)> {
     let all = Range {
         key: "a".into(),

@@ -1,4 +1,6 @@
 //! Sends control calls to other nodes.
+//!
+//! Control calls are the JSON requests that nodes exchange outside Raft.
 
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
@@ -106,7 +108,7 @@ impl ControlClient {
         self.call(peer_url, "hello", &caller, CALL_TIMEOUT).await
     }
 
-    /// Asks a node to agree to a ballot.
+    /// Asks a node to agree to a ballot, a proposal to bootstrap a cluster.
     ///
     /// # Errors
     /// See [`ControlError`].
@@ -174,6 +176,7 @@ impl ControlClient {
         request: &impl Serialize,
         timeout: Duration,
     ) -> Result<A, ControlError> {
+        // A fragment is the server name for TLS.
         let (base, server_name) = match peer_url.split_once('#') {
             Some((base, name)) => (base, Some(name.to_owned())),
             None => (peer_url, None),

@@ -1,4 +1,7 @@
 //! The messages of the control calls.
+//!
+//! Control calls are the JSON requests that nodes exchange outside Raft, for example to join a
+//! cluster.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,9 @@
 //! Compares this node's log with those of the others while it starts, and whenever a call has shown
 //! a fork. A node that is outvoted stops serving.
+//!
+//! A *fork* means that members have committed different histories, for example after disks were
+//! restored. A node is *outvoted* if the cluster has continued with the other one. Its directory
+//! may then be the *last copy* of some writes. The `Identity` is the node's persistent metadata.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -31,7 +35,8 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat_interval: Durat
         }
         sleep(heartbeat_interval).await;
 
-        // Only an election that is imminent needs the latest reports.
+        // Only an election that is imminent needs the latest reports. In the grace period after its
+        // start, a node waits for members that may be ahead of a candidate.
         let is_urgent = peers.is_in_grace_period() && !has_live_leader(&node);
         if peers.is_starting() || !peers.conflicting_reports().is_empty() {
             let is_due = surveyed_at.elapsed() >= election_timeout;
@@ -156,6 +161,7 @@ impl Node {
             voters: members.filter(|id| self.is_voter(*id)).collect(),
             has_quorum: self.inner.leadership.has_quorum(),
             is_outvoted: history.is_outvoted(),
+            // Whether it stays outvoted when the other side stops.
             has_yielded: !peers.outvoted_by().is_empty(),
         }
     }

@@ -88,13 +88,15 @@ impl RepairRound {
             let mut donors = Vec::new();
             let mut progress = round.repair_batch(store, from, &copies).await?;
 
+            // An offer says whether a peer can supply records or a snapshot.
             let mut offers = peers.request_offers();
             while !progress.missing_spans.is_empty()
                 && let Some((id, member, offer)) = offers.next().await
             {
+                let with_values = true;
                 if offer.has_records()
                     && peers
-                        .fetch(&member, &progress.missing_spans, true, &mut copies)
+                        .fetch(&member, &progress.missing_spans, with_values, &mut copies)
                         .await
                 {
                     progress = round.repair_batch(store, from, &copies).await?;
@@ -174,8 +176,8 @@ impl Repairer {
         let store = self.node.store();
         loop {
             metrics::set_damaged_pieces(repair::damaged_piece_count(store));
-            let incident = self.node.inner.last_error.take_incident();
-            if let Some(error) = repair::take_absorbed_error(store).or(incident) {
+            let file_error = self.node.inner.last_error.take_incident();
+            if let Some(error) = repair::take_absorbed_error(store).or(file_error) {
                 self.node.record_disk_error(error);
             }
             metrics::set_last_error_time(self.node.inner.last_error.unix_s());
@@ -184,6 +186,7 @@ impl Repairer {
                 && let Some(reason) = store.damage()
                 && self.repair(&reason).await == RepairOutcome::MustReplace
             {
+                // Makes the next start verify the whole store.
                 block_in_place(|| store.distrust());
                 let reason = format!("the store is damaged ({reason}), and has to be replaced");
                 self.node.inner.restart_reason.get_or_init(|| reason);
@@ -252,7 +255,8 @@ impl Repairer {
         }
     }
 
-    /// Verifies the whole store whenever there is new damage, much faster than the scrub.
+    /// Verifies the whole store whenever there is new damage, much faster than the periodic
+    /// checksum scan (the scrub).
     async fn run_damage_searches(&self) -> Infallible {
         let store = self.node.store();
         loop {

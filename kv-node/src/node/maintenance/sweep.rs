@@ -1,4 +1,7 @@
 //! Removes compacted revisions from disk, and keeps the store's saved index current.
+//!
+//! The saved index is an on-disk copy of the key index, which speeds up a start. A *slice* is one
+//! short step of either task.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Findings about links, and about members that cannot be reached.
+//!
+//! A `Finding` is a problem that `quorate status` lists. Each member probes its *links* to the
+//! others, and reports the results as `evidence`. A *culprit* is a member that is known to be at
+//! fault. Without one, the members at both ends are *suspects*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -127,6 +131,7 @@ fn is_target_alive(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>) -> bool {
     let links = input
         .reporters()
         .flat_map(|reporter| &reporter.evidence.links);
+    // `called_ms_ago` is the time since a probe from the target last arrived.
     let mut ping_ages_ms = links
         .filter(|link| link.to == edge.to)
         .filter_map(|link| link.called_ms_ago);

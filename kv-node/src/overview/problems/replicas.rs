@@ -3,6 +3,9 @@
 //! A replica that is scaled away remains a member if too few voters would be left. Its container is
 //! gone, so it looks permanently lost. But its data is still on the volume, and any new replica
 //! continues with it.
+//!
+//! A `Finding` is a problem that `quorate status` lists. It is derived from the `evidence` that the
+//! responding members (`reporters`) send about themselves.
 
 use super::{
     finding::{Code, Finding},

@@ -7,6 +7,9 @@
 //! - A token expires if it is not used for its TTL; a JWT expires in any case. It also becomes
 //!   invalid if the user's password is changed, the user is deleted, or authentication is disabled.
 //! - Plain passwords are never written to the log or to disk.
+//!
+//! A `Bearer` is the content of a token: a user name, and the auth revision at the login.
+//! `TokenExtensions` tracks how far use has extended the lifetimes of tokens.
 
 mod bearer;
 mod diagnosis;

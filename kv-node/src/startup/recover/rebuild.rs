@@ -4,6 +4,9 @@
 //! with its whole log applied, and an identity whose cluster consists only of this member. The node
 //! restores the backup at its first start, like every founder with a backup. Until the directory is
 //! complete, it is marked as [`PendingRestore`].
+//!
+//! A *survivor* is a remaining member of a cluster that has lost its quorum. A *founder* is an
+//! initial member, and a `Ballot` is the founders' agreement to bootstrap a cluster.
 
 use std::{
     collections::BTreeMap,
@@ -61,6 +64,7 @@ pub(super) fn rebuild(
 
     let revision = best.data.revision();
     let partial_path = unfinished.path();
+    // `salvage` is the state that could be read, and the origin identifies its cluster.
     let metadata = best.data.salvage.metadata();
     let origin = best.data.origin();
     best.data.write_backup(
@@ -85,6 +89,7 @@ pub(super) fn rebuild(
     let identity = recovered_identity(&best.identity, member, hash);
     dir.save(&identity)?;
 
+    // If root runs this, the new files must belong to the owner of the directory.
     private::hand_over(target_dir)?;
     unfinished.finish()?;
 

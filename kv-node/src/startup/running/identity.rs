@@ -1,4 +1,7 @@
 //! The identity of a node, and how it finds its cluster.
+//!
+//! The identity is the file with the node's IDs and the last known members. *Founders* are the
+//! initial members of a cluster, and a *ballot* is their agreement to bootstrap it.
 
 use kv_backup::Founder;
 use kv_store::Store;
@@ -235,6 +238,7 @@ impl Running {
             return Ok(start);
         }
 
+        // Records the nodes that expect a member of their cluster at this address.
         let callers = &self.control.callers;
         match &self.settings.bootstrap {
             Bootstrap::Static {
@@ -242,12 +246,13 @@ impl Running {
                 existing: true,
                 ..
             } => {
+                let expected_members = None;
                 let peer_urls: Vec<String> = members.values().flatten().cloned().collect();
                 Ok(creation::create_or_join(
                     &self.local,
                     client,
                     &peer_urls,
-                    None,
+                    expected_members,
                     callers,
                     &self.progress,
                 )

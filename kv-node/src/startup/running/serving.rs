@@ -43,6 +43,7 @@ use crate::{
 pub(super) struct ServingDependencies {
     pub(super) network: Network,
     pub(super) client: ControlClient,
+    /// Asks the other members for summaries of their logs.
     pub(super) survey: LogSurvey,
     pub(super) free_bytes: FreeBytesFn,
     pub(super) unix_time: UnixClock,
@@ -55,6 +56,7 @@ pub(super) struct ServingDependencies {
 impl Running {
     /// Starts to serve peers and clients, and starts the background tasks.
     pub(super) fn serve(&self, node: &Node, deps: &ServingDependencies, is_joining: bool) {
+        // The overview collects the cluster's status and diagnoses its problems.
         let machine = self.machine_info(deps.free_bytes.clone());
         let overview = Overview::new(
             node.clone(),
@@ -111,11 +113,13 @@ impl Running {
         let peer_service = PeerService {
             raft: inner.raft.clone(),
             store: inner.store.clone(),
+            // Delivers events to watches.
             hub: inner.hub.clone(),
             proposer: inner.proposer.clone(),
             read_index: inner.read_index.clone(),
             leader_contact: inner.leader_contact.clone(),
             space: inner.space.clone(),
+            // The votes and entries that peers have acknowledged, to detect a rolled-back disk.
             promises: deps.network.promises().clone(),
             peer_logs: inner.peer_logs.clone(),
             heartbeats,
@@ -142,10 +146,12 @@ impl Running {
         let calls = archiver::unarchived::register_rpc(calls, node, &self.settings.copies);
         let calls = tokens::exchange::register_rpc(calls, node);
 
+        // The allowance exempts part of the memory of a store from release 0.1.2 from the quota.
         let allowance_task =
             allowance::start(node.clone(), deps.client.clone(), self.local.clone());
         tasks::spawn(node, "quota-allowance", allowance_task);
 
+        // Requests below `path` go to `grpc`, and all others to `rest`.
         self.peers.set(Front {
             path: "/quorate.peer.v1.Peer/",
             grpc: peer_service.into_server(cluster_id, member_id),
@@ -241,7 +247,8 @@ impl Running {
         tasks::spawn(node, "autopilot", inner.membership.clone().run_autopilot());
     }
 
-    /// Starts the tasks that monitor, verify, repair and compact the store.
+    /// Starts the tasks that monitor, verify, repair and compact the store. `erase` removes
+    /// compacted data from its files, and `scrub` verifies checksums.
     fn start_store_maintenance(&self, node: &Node, deps: &ServingDependencies) {
         let inner = &node.inner;
         let dir = self.settings.data_dir.clone();
@@ -288,7 +295,7 @@ impl Running {
     }
 
     /// Starts scheduled backups, the archiver and standby replication. Full backups are throttled
-    /// in favour of writes.
+    /// in favour of writes. `settings.copies` has the options for archives and standbys.
     fn start_backups_and_replication(&self, node: &Node, deps: &ServingDependencies) {
         if let Some(schedule) = self.settings.backups.clone() {
             tasks::spawn(
@@ -427,7 +434,8 @@ impl Running {
         );
     }
 
-    /// Starts the tasks that record events, findings, leader changes and the member list.
+    /// Starts the tasks that record events, findings, leader changes and the member list. A panic
+    /// in a `contained` task does not end the process.
     fn start_observers(&self, node: &Node, deps: &ServingDependencies, overview: &Overview) {
         let inner = &node.inner;
         tasks::spawn(
@@ -530,7 +538,7 @@ impl Running {
     }
 
     /// Starts the tasks that compare the log with those of the other members, and adds the call
-    /// with which they do the same.
+    /// with which they do the same. A fork means that they have committed different histories.
     fn start_fork_detection(
         &self,
         node: &Node,

@@ -1,6 +1,10 @@
 //! The stats page. A small script updates it; without scripts, the browser reloads it.
 //!
 //! The overview has one row for each service. `?service=NAME` shows the instances and paths of one.
+//!
+//! A *pool* has the backends of a listener, or of one path (`route`) of a service. Instances
+//! register with *announcements*, which are leased keys. A `Finding` is a problem with a
+//! certificate.
 
 mod tables;
 mod text;
@@ -267,6 +271,8 @@ mod tests {
     use crate::stats::snapshot::{RouteSnapshot, pool_snapshot};
     use crate::upstream::Limits;
 
+    const IN_FLIGHT_MAX: usize = 1;
+
     /// The path of a service with one instance, which has had three requests.
     fn route_snapshot(path: &str, is_ejected: bool) -> PoolSnapshot {
         let addr = SocketAddr::from(([10, 0, 0, 1], 3000));
@@ -295,7 +301,7 @@ mod tests {
             backend.record_failure(FailureKind::Connect, &"refused");
         }
 
-        let pool = Pool::for_service(1);
+        let pool = Pool::for_service(IN_FLIGHT_MAX);
         pool.publish(vec![backend]);
         PoolSnapshot {
             route: Some(RouteSnapshot {
@@ -312,7 +318,7 @@ mod tests {
             kind,
             is_secure: kind == Kind::Node,
             ..pool_snapshot(
-                &Pool::for_service(1),
+                &Pool::for_service(IN_FLIGHT_MAX),
                 SocketAddr::from(([0, 0, 0, 0], port)),
             )
         };
@@ -356,7 +362,7 @@ mod tests {
         let listener = PoolSnapshot {
             has_backends: false,
             ..pool_snapshot(
-                &Pool::for_service(1),
+                &Pool::for_service(IN_FLIGHT_MAX),
                 SocketAddr::from(([127, 0, 0, 1], 80)),
             )
         };

@@ -1,3 +1,5 @@
+//! Fuzzes the reader of backup files.
+
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| kv_backup::fuzz::file(input));

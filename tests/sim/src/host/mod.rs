@@ -1,5 +1,8 @@
 //! A simulated machine, with disks that outlive its processes, and the node process if it is
 //! running.
+//!
+//! The `Verdict` collects the violations of a run. The *identity* is the file with a node's IDs and
+//! the last known members.
 
 pub(crate) mod disks;
 mod lifecycle;
@@ -223,6 +226,7 @@ impl Machine {
         let settings = settings::node_settings(process, &self.cluster, &self.storage, &self.net)?;
         let store_format = settings.formats.store;
         let names = settings.names.clone();
+        // Opens the node without binding any socket.
         let running = without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
         if has_left {
             // The node has cleared its data directory to join again, but a directory in memory
@@ -350,7 +354,8 @@ impl Machine {
             host: self.host,
             boot: self.boot_count,
         };
-        self.net.detach(process, kind == CrashKind::Process);
+        let closes_connections = kind == CrashKind::Process;
+        self.net.detach(process, closes_connections);
         running.killed.cancel();
 
         let wal = running.wal.lock().take();
@@ -361,12 +366,13 @@ impl Machine {
         match kind {
             CrashKind::Process => {
                 self.log.crash(Crash::KeepAll);
-                self.store.crash(usize::MAX);
+                let kept_batches = usize::MAX;
+                self.store.crash(kept_batches);
             }
             CrashKind::Power(seed) => {
                 let mut random = Random::new(seed ^ self.host as u64);
                 if let Some(wal) = wal.filter(|_| random.chance_percent(70)) {
-                    // Fails in the middle of a batch.
+                    // The power fails while `drive` writes the next batch.
                     let operation = self.log.operations() + 1 + random.below(4);
                     self.log.fail_at(operation, DiskFault::PowerOff);
                     wal.drive();

@@ -15,6 +15,9 @@ use super::{
 };
 use crate::net::{Host, Net};
 
+const MEMBER_COUNT: usize = 3;
+/// The machines of the members, and a spare one.
+const MACHINE_COUNT: usize = MEMBER_COUNT + 1;
 const SPARE: Host = 3;
 const DUPLICATE_ERROR: &str = "a member must not run twice";
 
@@ -36,7 +39,7 @@ async fn bootstrap_with_key(cluster: &TestCluster) -> Vec<RunningNode> {
 #[test]
 fn a_copy_that_reaches_the_member_does_not_start() {
     simulate(async |world| {
-        let mut cluster = TestCluster::new(world, 4, 3);
+        let mut cluster = TestCluster::new(world, MACHINE_COUNT, MEMBER_COUNT);
         let nodes = bootstrap_with_key(&cluster).await;
         let members = nodes[0].node.members();
 
@@ -53,7 +56,7 @@ fn a_copy_that_reaches_the_member_does_not_start() {
 #[test]
 fn a_copy_that_reaches_only_the_other_members_causes_no_election() {
     simulate(async |world| {
-        let mut cluster = TestCluster::new(world, 4, 3);
+        let mut cluster = TestCluster::new(world, MACHINE_COUNT, MEMBER_COUNT);
         let nodes = bootstrap_with_key(&cluster).await;
         let leader = &nodes[wait_for_leader(&nodes).await];
         let state = || (leader.node.members(), leader.node.status().term);
@@ -78,7 +81,7 @@ fn a_copy_that_reaches_only_the_other_members_causes_no_election() {
 #[test]
 fn a_copy_takes_over_from_a_member_that_has_stopped() {
     simulate(async |world| {
-        let mut cluster = TestCluster::new(world, 4, 3);
+        let mut cluster = TestCluster::new(world, MACHINE_COUNT, MEMBER_COUNT);
         let mut nodes = bootstrap_with_key(&cluster).await;
         nodes.remove(2).stop().await;
         copy_to_spare(&mut cluster, 2);
@@ -93,7 +96,8 @@ fn a_copy_takes_over_from_a_member_that_has_stopped() {
 #[test]
 fn all_members_swap_their_addresses() {
     simulate(async |world| {
-        let cluster = TestCluster::with_discovery(world, 3, 3);
+        let machine_count = MEMBER_COUNT;
+        let cluster = TestCluster::with_discovery(world, machine_count, MEMBER_COUNT);
         stop_all(bootstrap_with_key(&cluster).await).await;
         let rotated = [1, 2, 0].map(|host| cluster.machine(host).copy_disks());
         for (host, disks) in rotated.into_iter().enumerate() {
@@ -153,8 +157,8 @@ fn assert_member_moves_with_stale_host_name(new_owner: Host) {
             control: direct,
         }));
         let shared = routes.clone();
-        let mut cluster =
-            TestCluster::new(world, 4, 3).with_env(move |env| install_routes(env, shared.clone()));
+        let mut cluster = TestCluster::new(world, MACHINE_COUNT, MEMBER_COUNT)
+            .with_env(move |env| install_routes(env, shared.clone()));
 
         let mut nodes = bootstrap_with_key(&cluster).await;
         nodes.remove(KILLED).kill().await;

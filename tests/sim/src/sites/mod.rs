@@ -6,6 +6,9 @@
 //! ones that people take. The `ledger` knows what production must have, without asking the product
 //! which history is which. In the end, the manual's steps must lead back to a primary with a
 //! standby and an archive.
+//!
+//! A *standby* is a cluster that replicates the primary or its archive of backups and changes.
+//! `Weather` is the delay and packet loss of the network. The `Verdict` collects violations.
 
 mod checks;
 mod drills;

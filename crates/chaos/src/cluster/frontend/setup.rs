@@ -2,7 +2,7 @@
 //! Compose project.
 //!
 //! The configuration decides which servers there must be. One that is not running is an error, so
-//! that a dead form cannot pass for a cluster without a form.
+//! that a dead web app cannot pass for a cluster without web apps.
 
 use std::path::{Path, PathBuf};
 
@@ -35,14 +35,14 @@ impl FrontendServers {
 
         let mut web_apps = Vec::new();
         for name in WEB_APPS {
-            web_apps.push(launcher.start_web_app(name, ports::reserve(1)?, &urls)?);
+            web_apps.push(launcher.start_web_app(name, reserve_port()?, &urls)?);
         }
 
         FrontendServers::new(
             balancer,
             urls,
             web_apps,
-            ScalingMethod::Process(launcher, ports::reserve(1)?),
+            ScalingMethod::Process(launcher, reserve_port()?),
         )
     }
 
@@ -87,7 +87,7 @@ impl FrontendServers {
             balancer,
             urls,
             web_apps,
-            ScalingMethod::Process(launcher, ports::reserve(1)?),
+            ScalingMethod::Process(launcher, reserve_port()?),
         )
     }
 
@@ -118,6 +118,11 @@ impl FrontendServers {
         )
         .map(Some)
     }
+}
+
+fn reserve_port() -> anyhow::Result<u16> {
+    let count = 1;
+    Ok(ports::reserve(count)?)
 }
 
 fn required_flag_value(arguments: &[String], flag: &str) -> anyhow::Result<String> {

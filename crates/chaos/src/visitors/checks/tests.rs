@@ -1,4 +1,8 @@
 //! Changes one detail of a correct history at a time.
+//!
+//! Visitors register names in a web app and follow its live `lists`. A name is *contested* if
+//! several try to register it. `shares` counts the requests that each web app served, and
+//! `other_turns` bounds the round-robin turns that other clients took meanwhile.
 
 use super::*;
 use crate::visitors::history::{ListUpdate, NameEntry, StoredName, UpdateSource, Visit};

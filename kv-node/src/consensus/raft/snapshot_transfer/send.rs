@@ -3,8 +3,8 @@
 //! The receiver reports how much of a snapshot it already has (`SnapshotProgress`), with a hash.
 //! The first chunk that it then receives shows whether the transfer resumes or starts over.
 //!
-//! A snapshot is offered packed. Release 0.1.1 refuses that at its header, and gets the plain one
-//! instead.
+//! A snapshot is offered *packed*: compressed as in the store. Release 0.1.1 refuses that at its
+//! header, and gets the plain one instead.
 
 use std::{
     sync::{
@@ -100,6 +100,7 @@ fn read_ahead(
     }
 
     let (sender, receiver) = mpsc::channel(QUEUE_CHUNKS);
+    // `as_here` handles a panic on the other thread like one on this thread.
     tokio::task::spawn_blocking(as_here(move || {
         // The receiver is gone if the transfer was cancelled.
         read_chunks(&view, encoding, resume_from, |frame| {
@@ -176,6 +177,7 @@ struct SendAttempt<'a> {
     view: Arc<SnapshotView>,
     vote: Vote,
     meta: SnapshotMeta,
+    /// The terms of the sender's log, with which the receiver detects a diverged history.
     log: LogSummary,
     transfers: SnapshotTransfers,
     transfer: &'a TransferGuard,
@@ -186,7 +188,8 @@ struct SendAttempt<'a> {
 impl SendAttempt<'_> {
     /// Returns the response of the receiver.
     async fn run(&self, mut client: Client) -> Result<Frame, Status> {
-        if self.view.made() > 0 {
+        let chunks_read_before = self.view.made();
+        if chunks_read_before > 0 {
             for encoding in [SnapshotEncoding::Packed, SnapshotEncoding::Plain] {
                 if let Some(resume_from) = fetch_progress(&mut client, &self.view, encoding).await?
                 {

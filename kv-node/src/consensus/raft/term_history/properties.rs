@@ -1,5 +1,8 @@
 //! However much a member has forgotten, its summary never conflicts with the log that it
 //! replicates.
+//!
+//! A *summary* lists the terms of a log, each with an ID that tells apart equal term numbers of
+//! different histories. Logs whose summaries conflict have *forked*.
 
 use bytes::Bytes;
 use kv_wal::Position;
@@ -99,6 +102,7 @@ proptest! {
             let term = entries[entries.len() - 1].0 + increase;
             entries.push((term, term));
         }
+        // The second argument of `summary` is the commit index.
         let leader = summary(&entries, entries.len() as u64 - 1).shortened();
         let other_end = other_end.index(entries.len());
         let other = summary(&entries[..=other_end], other_end as u64);
