@@ -24,7 +24,8 @@ use crate::{
     cluster::{
         Build, Cluster, ClusterConfig, Software, current_binary, is_in_memory, set_credentials,
     },
-    fault::{InjectedFault, OPERATIONS_PER_FAULT_MIN},
+    fault::InjectedFault,
+    fault_timer::OPERATIONS_PER_FAULT_MIN,
     minio::Minio,
     partition::{PartitionShape, RING_NODES_MIN},
     report::{self, Conclusion, RunInfo, RunSummary},

@@ -4,8 +4,6 @@
 //! of Docker Compose. A guest is a node that the run adds to the user's cluster, and the only kind
 //! that it may remove there. The frontend consists of the balancer and the web apps.
 
-mod timer;
-
 use std::cell::Cell;
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -17,9 +15,9 @@ use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Build, Cluster, DataPart, metrics::ElectionCounts};
+use crate::fault_timer::FaultTimer;
 use crate::restore::RestorePlan;
 use crate::upgrade::{self, FeatureChecks};
-pub(crate) use timer::{FaultTimer, OPERATIONS_PER_FAULT_MIN, wait_for_answered_operations};
 
 /// Interval between the jumps of a wall clock that goes back and forth.
 const STROBE_INTERVAL: Duration = Duration::from_secs(2);

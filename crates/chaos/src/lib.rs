@@ -14,6 +14,7 @@ mod cluster;
 mod cluster_loss;
 mod diagnosis;
 mod fault;
+mod fault_timer;
 mod final_state;
 mod gaps;
 mod harness_check;

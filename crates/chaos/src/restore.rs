@@ -5,7 +5,6 @@
 //! part of every quorum until the rest is killed too.
 
 use std::fmt;
-use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -13,6 +12,7 @@ use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
+use crate::fault_timer::FaultTimer;
 
 /// A smaller cluster has no majority without the intact follower.
 pub(crate) const NODES_MIN: u16 = 3;
@@ -63,18 +63,18 @@ impl RestorePlan {
         }
     }
 
-    /// Injects the fault. `step_interval` is the time between its steps.
+    /// Injects the fault. `step_timer` sets the time between its steps.
     pub(crate) async fn run(
         &self,
         cluster: &mut Cluster,
-        step_interval: Duration,
+        step_timer: &FaultTimer,
     ) -> anyhow::Result<()> {
         let term = cluster.term_as_follower(&self.intact).await?;
         for node in &self.order {
             cluster.copy_disk(node).await?;
         }
-        tokio::time::sleep(step_interval).await;
-        self.kill_all_but_intact(cluster, step_interval).await?;
+        tokio::time::sleep(step_timer.duration()).await;
+        self.kill_all_but_intact(cluster, step_timer).await?;
 
         // A running member remembers the entries and votes that the others have confirmed to it as
         // a leader or in an election. They would learn from it that their disks were rolled back,
@@ -97,7 +97,7 @@ impl RestorePlan {
             } else {
                 cluster.start_node(node)?;
             }
-            tokio::time::sleep(step_interval / 2).await;
+            tokio::time::sleep(step_timer.duration() / 2).await;
         }
 
         match &self.emptied {
@@ -109,7 +109,7 @@ impl RestorePlan {
     async fn kill_all_but_intact(
         &self,
         cluster: &mut Cluster,
-        step_interval: Duration,
+        step_timer: &FaultTimer,
     ) -> anyhow::Result<()> {
         for node in &self.killed_first {
             cluster.kill(node).await?;
@@ -118,7 +118,7 @@ impl RestorePlan {
         // The intact follower may lack writes that were acknowledged while it was not needed for a
         // quorum.
         cluster.wait_until_node_serves(&self.intact).await?;
-        tokio::time::sleep(step_interval).await;
+        step_timer.wait_for_duration_and_load().await;
 
         for node in self
             .order

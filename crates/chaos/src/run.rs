@@ -20,6 +20,7 @@ use crate::{
     cluster_loss::{self, ClusterLoss},
     diagnosis::{self, StatusPoller},
     fault::{ClusterView, Fault, InjectedFault},
+    fault_timer::{FaultTimer, wait_for_answered_operations},
     final_state,
     harness_check::{HarnessError, check_from_result},
     leader_observer::{LeaderObserver, LeaderPeriod},
@@ -346,9 +347,9 @@ async fn inject_faults(
     loop {
         no_findings.wait(faults).await;
         match schedule.length {
-            RunLength::Rounds(rounds) if faults.len() >= rounds as usize => return Ok(()),
-            RunLength::Time(time) if started.elapsed() >= time => return Ok(()),
-            RunLength::Rounds(_) | RunLength::Time(_) if interrupted.get() => return Ok(()),
+            RunLength::Rounds(rounds) if faults.len() >= rounds as usize => break,
+            RunLength::Time(time) if started.elapsed() >= time => break,
+            RunLength::Rounds(_) | RunLength::Time(_) if interrupted.get() => break,
             RunLength::Rounds(_) | RunLength::Time(_) => {}
         }
 
@@ -381,6 +382,9 @@ async fn inject_faults(
         .await?;
         tokio::time::sleep(schedule.pause).await;
     }
+
+    wait_for_answered_operations(|| recorder.success_count(), faults.len()).await;
+    Ok(())
 }
 
 async fn inject_fault(
@@ -405,7 +409,13 @@ async fn inject_fault(
         diagnosis: Vec::new(),
     });
 
-    let result = fault.run(cluster, interrupted, feature_checks).await;
+    let timer = FaultTimer::new(Duration::from_millis(fault.hold_ms), {
+        let recorder = recorder.clone();
+        move || recorder.key_operations_since(start_ns) >= OPERATIONS_DURING_FAULT_MIN
+    });
+    let result = fault
+        .run(cluster, &timer, interrupted, feature_checks)
+        .await;
     if let Some(last) = faults.last_mut() {
         last.end_ns = recorder.now_ns();
         if let Ok(effects) = &result {

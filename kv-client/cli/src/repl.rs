@@ -20,6 +20,7 @@ use rustyline::{Config, Context, Editor, Helper};
 use super::groups::with_grouped_help;
 use super::{
     args::{Action, BenchAction, Cli},
+    bench::BenchCommand,
     commands::CommandResult,
     exit::{Exit, Failure},
     global::Global,
@@ -261,7 +262,14 @@ async fn run_command(mut cli: Cli, global: &Global, execute: ExecuteFn) -> Exit 
     // During an edit, Ctrl-C is meant for the editor.
     let handles_interrupts = matches!(
         cli.action,
-        Some(Action::Lock(_) | Action::Elect(_) | Action::Migrate(_) | Action::Edit(_))
+        Some(
+            Action::Lock(_)
+                | Action::Elect(_)
+                | Action::Migrate(_)
+                | Action::Edit(_)
+                | Action::Check(_)
+                | Action::Bench(BenchAction::Basic(BenchCommand::Watch(_)))
+        )
     );
     let command = execute(cli);
     if handles_interrupts {

@@ -4,9 +4,8 @@ mod features;
 mod standby;
 mod versions;
 
-use std::time::Duration;
-
 use crate::cluster::{Build, Cluster};
+use crate::fault_timer::FaultTimer;
 pub(crate) use features::FeatureChecks;
 
 /// Replaces the nodes by this build, one after the other. While there are nodes of both builds,
@@ -14,7 +13,7 @@ pub(crate) use features::FeatureChecks;
 pub(crate) async fn run(
     cluster: &mut Cluster,
     order: &[String],
-    step_interval: Duration,
+    step_timer: &FaultTimer,
     mut feature_checks: Option<&mut FeatureChecks>,
 ) -> anyhow::Result<()> {
     for (index, node) in order.iter().enumerate() {
@@ -23,7 +22,7 @@ pub(crate) async fn run(
             feature_checks.upgrade_standby(node).await?;
         }
         cluster.upgrade(node).await?;
-        tokio::time::sleep(step_interval).await;
+        step_timer.wait_for_duration_and_load().await;
 
         let Some(old_node) = order.get(index + 1) else {
             break;
@@ -37,11 +36,11 @@ pub(crate) async fn run(
                     .check(cluster, upgraded, &standby_leaders)
                     .await?;
             }
-            tokio::time::sleep(step_interval).await;
+            step_timer.wait_for_duration_and_load().await;
 
             let added = cluster.add_node(joining_build).await?;
             cluster.wait_until_healthy().await?;
-            tokio::time::sleep(step_interval).await;
+            step_timer.wait_for_duration_and_load().await;
             cluster.remove_node(&added).await?;
         }
     }

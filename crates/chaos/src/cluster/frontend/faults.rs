@@ -1,16 +1,14 @@
-//! The faults of the balancer and the web apps. Each lasts at least for `duration`, and is undone
-//! before it returns.
-
-use std::time::Duration;
+//! The faults of the balancer and the web apps. Each lasts as long as `timer` requires, and is
+//! undone before it returns.
 
 use anyhow::{Context, ensure};
-use tokio::time::sleep;
 
 use super::launcher::BalancerUrls;
 use super::server::{ServerRuntime, WebApp};
 use super::servers::{FrontendServers, ScalingMethod};
 use crate::cluster::compose::WEB_SERVICE;
 use crate::cluster::node::RunState;
+use crate::fault_timer::FaultTimer;
 use crate::harness_check::HarnessError;
 
 /// The name of a web app that is added as a process.
@@ -20,22 +18,22 @@ impl FrontendServers {
     pub(crate) async fn kill_web_app(
         &mut self,
         name: &str,
-        duration: Duration,
+        timer: &FaultTimer,
     ) -> anyhow::Result<()> {
         let web_app = self.web_app_mut(name)?;
         web_app.server.kill().await?;
-        sleep(duration).await;
+        timer.wait_for_duration_and_load().await;
         web_app.resume()
     }
 
     pub(crate) async fn pause_web_app(
         &mut self,
         name: &str,
-        duration: Duration,
+        timer: &FaultTimer,
     ) -> anyhow::Result<()> {
         let web_app = self.web_app_mut(name)?;
         web_app.server.set_paused(true)?;
-        sleep(duration).await;
+        timer.wait_for_duration_and_load().await;
         web_app.resume()
     }
 
@@ -43,7 +41,7 @@ impl FrontendServers {
     pub(crate) async fn remove_web_app(
         &mut self,
         name: &str,
-        duration: Duration,
+        timer: &FaultTimer,
     ) -> anyhow::Result<()> {
         let web_app = self.web_app_mut(name)?;
         web_app.server.terminate().await?;
@@ -52,12 +50,12 @@ impl FrontendServers {
             let address = web_app.address.clone();
             self.wait_until_unused(&address).await?;
         }
-        sleep(duration).await;
+        timer.wait_for_duration_and_load().await;
         self.resume()
     }
 
     /// Starts another web app, lets it serve visitors, and removes it.
-    pub(crate) async fn add_web_app(&mut self, duration: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn add_web_app(&mut self, timer: &FaultTimer) -> anyhow::Result<()> {
         let added = match &self.scaling {
             ScalingMethod::Process(launcher, port) => {
                 launcher.start_web_app(ADDED_WEB_APP_NAME, *port, &self.urls)?
@@ -69,7 +67,7 @@ impl FrontendServers {
         self.added_web_app = Some(added);
         self.wait_until_ready().await?;
 
-        sleep(duration).await;
+        timer.wait_for_duration_and_load().await;
         self.remove_added_web_app().await
     }
 
@@ -94,22 +92,22 @@ impl FrontendServers {
         self.wait_until_unused(&address).await
     }
 
-    pub(crate) async fn kill_balancer(&mut self, duration: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn kill_balancer(&mut self, timer: &FaultTimer) -> anyhow::Result<()> {
         self.balancer.kill().await?;
-        sleep(duration).await;
+        timer.wait_for_duration_and_load().await;
         self.balancer.start()?;
         self.check_balancer_address()?;
 
         // The return of the clients is part of the fault.
-        sleep(duration).await;
+        timer.wait_for_duration_and_load().await;
         Ok(())
     }
 
     /// Stops the balancer with SIGTERM, and starts it as soon as it has exited.
-    pub(crate) async fn restart_balancer(&mut self, duration: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn restart_balancer(&mut self, timer: &FaultTimer) -> anyhow::Result<()> {
         self.balancer.restart().await?;
         self.check_balancer_address()?;
-        sleep(duration).await;
+        timer.wait_for_duration_and_load().await;
         Ok(())
     }
 
