@@ -201,14 +201,14 @@ impl Backend {
     /// Whether a usable backend takes a request now. In a half open circuit, only one request at a
     /// time is let through.
     #[must_use]
-    pub(crate) fn try_admit(&self) -> bool {
+    pub(crate) fn try_pass_circuit(&self) -> bool {
         if self.is_circuit_closed() {
             return true;
         }
 
         let mut is_admitted = false;
         self.update_health(|health, now| {
-            is_admitted = health.try_admit(now);
+            is_admitted = health.try_pass_circuit(now);
             false
         });
         is_admitted

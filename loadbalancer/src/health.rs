@@ -151,7 +151,7 @@ impl Health {
     }
 
     /// Whether it may get a request at `now`. In a half open circuit, this is the trial.
-    pub(crate) fn try_admit(&mut self, now: Instant) -> bool {
+    pub(crate) fn try_pass_circuit(&mut self, now: Instant) -> bool {
         self.breaker.admits(now)
     }
 
@@ -304,14 +304,17 @@ mod tests {
             let mut health = healthy_since(start);
             health.record_failure(FailureKind::Connect, start);
             assert_eq!(health.state(start).0, State::Ejected);
-            assert!(!health.try_admit(after_ms(start, 999)));
+            assert!(!health.try_pass_circuit(after_ms(start, 999)));
 
             assert_eq!(
                 health.state(after_ms(start, 1500)),
                 (State::HalfOpen, after_ms(start, 1000))
             );
-            assert!(health.try_admit(after_ms(start, 1500)));
-            assert!(!health.try_admit(after_ms(start, 1500)), "one at a time");
+            assert!(health.try_pass_circuit(after_ms(start, 1500)));
+            assert!(
+                !health.try_pass_circuit(after_ms(start, 1500)),
+                "one at a time"
+            );
 
             if recovered {
                 health.record_success(after_ms(start, 1600))

@@ -312,7 +312,7 @@ impl BackendPicker<'_> {
                     PickError::Exhausted
                 });
             };
-            if usable != 0 && !self.backends[index].try_admit() {
+            if usable != 0 && !self.backends[index].try_pass_circuit() {
                 self.on_trial_mask |= 1 << index;
                 continue;
             }

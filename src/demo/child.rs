@@ -177,7 +177,7 @@ impl Supervisor {
 
     /// Starts the child. Also returns the size of its log before the start.
     fn start(&mut self) -> anyhow::Result<(Running, u64)> {
-        if self.data.empty_if_removed(&self.spec.name)? {
+        if self.data.wipe_if_member_removed(&self.spec.name)? {
             plan::switch_to_join_flags(&mut self.spec.args);
         }
 

@@ -104,7 +104,7 @@ impl DataDir {
 
     /// Empties the directory of a node that was removed from the cluster, because its data cannot
     /// be used again. Returns whether there was one.
-    pub(crate) fn empty_if_removed(&self, node: &str) -> anyhow::Result<bool> {
+    pub(crate) fn wipe_if_member_removed(&self, node: &str) -> anyhow::Result<bool> {
         #[derive(Deserialize)]
         struct Identity {
             removed: bool,

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_harness::{
-    Execute, Process, System, eventually, make_files_open, open_to_others, quorate, quorate_path,
+    Execute, Process, System, clear_umask, eventually, open_to_others, quorate, quorate_path,
 };
 
 /// A command for `line`, whose first word is the name under which the program is called.
@@ -103,7 +103,7 @@ fn symlink_name_selects_the_component() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_prints_a_command_that_starts_the_node() {
     // Sets the umask to 0, so that only the program itself can make its files private.
-    make_files_open();
+    clear_umask();
     let system = System::start(1).await;
     let endpoint = system.kv_address();
     let dir = tempfile::tempdir().unwrap();

@@ -129,7 +129,7 @@ impl ConsoleFixture {
         browser
             .go(if with_tour { address } else { plain_address })
             .await;
-        browser.sees("can lose 1 node").await;
+        browser.wait_for_text("can lose 1 node").await;
 
         ConsoleFixture {
             demo,
@@ -266,17 +266,17 @@ async fn an_election_and_a_partition_can_be_watched() {
     let after_ms = console.leader_display_delay_ms().await;
     println!("the page showed the new leader {after_ms} ms after its election");
     browser
-        .sees(&format!("{new_leader} got the votes of a majority"))
+        .wait_for_text(&format!("{new_leader} got the votes of a majority"))
         .await;
 
     browser.run("scrollTo(0, document.body.scrollHeight)").await;
     browser.press("Back to the tour ↑").await;
     browser
-        .sees(&format!("{old_leader} has not responded for"))
+        .wait_for_text(&format!("{old_leader} has not responded for"))
         .await;
-    browser.sees("Press Start on its card").await;
+    browser.wait_for_text("Press Start on its card").await;
     browser
-        .sees("1 fault injected: no lost writes or incorrect reads so far")
+        .wait_for_text("1 fault injected: no lost writes or incorrect reads so far")
         .await;
     browser.run("scrollTo(0, 0)").await;
     save_screenshot(browser, "console").await;
@@ -284,18 +284,20 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.press("Next").await;
     browser.press(&format!("Start: {old_leader}")).await;
     browser
-        .sees("It asked the leader for everything that it had missed")
+        .wait_for_text("It asked the leader for everything that it had missed")
         .await;
 
     browser.press("Write a test key").await;
-    browser.sees("committed by a majority").await;
+    browser.wait_for_text("committed by a majority").await;
     // The demo's console is behind its balancer.
-    browser.sees("balancer request forwarded").await;
+    browser.wait_for_text("balancer request forwarded").await;
     assert_partition_is_shown(&console).await;
     assert_quorum_loss_is_shown(&console).await;
 
     browser.press("Slow disk: n1").await;
-    browser.sees("Slow disk: each write to it takes").await;
+    browser
+        .wait_for_text("Slow disk: each write to it takes")
+        .await;
     browser.press("Stop slowing the disk: n1").await;
     console.stop().await;
 }
@@ -316,12 +318,12 @@ async fn assert_partition_is_shown(console: &ConsoleFixture) {
         ))
         .await;
     isolated_browser
-        .sees("No leader: 1 of 3 voters responds, but 2 are needed")
+        .wait_for_text("No leader: 1 of 3 voters responds, but 2 are needed")
         .await;
 
     // Only the read that may be outdated gets a response from it.
     browser.press("Compare reads").await;
-    browser.sees(&format!("{isolated}no answer")).await;
+    browser.wait_for_text(&format!("{isolated}no answer")).await;
     let row = format!(
         "return [...document.querySelectorAll('.lesson tr')].find((row) => row.textContent.startsWith('{isolated}')).textContent"
     );
@@ -329,13 +331,13 @@ async fn assert_partition_is_shown(console: &ConsoleFixture) {
     assert!(row.as_str().unwrap().ends_with(" old"), "{row}");
 
     browser.press(&format!("Reconnect: {isolated}")).await;
-    isolated_browser.sees("can lose 1 node").await;
+    isolated_browser.wait_for_text("can lose 1 node").await;
     isolated_browser.press("Write a test key").await;
     isolated_browser
-        .sees("request forwarded to the leader")
+        .wait_for_text("request forwarded to the leader")
         .await;
     browser
-        .sees("2 faults injected: no lost writes or incorrect reads so far")
+        .wait_for_text("2 faults injected: no lost writes or incorrect reads so far")
         .await;
 }
 
@@ -346,25 +348,31 @@ async fn assert_quorum_loss_is_shown(console: &ConsoleFixture) {
     for name in ["n1", "n2"] {
         browser.press(&format!("Kill: {name}")).await;
     }
-    browser.sees("No leader: 1 of 3 voters responds").await;
+    browser
+        .wait_for_text("No leader: 1 of 3 voters responds")
+        .await;
     let labels_script = "return ['.dot .small', '.badge'].map((part) => [...document.querySelectorAll(part)].map((word) => word.textContent).join())";
     let expected = "unreachable,unreachable,no leader";
     assert_eq!(
         browser.run(labels_script).await,
         json!([expected, expected])
     );
-    browser.sees("No write has been acknowledged for").await;
+    browser
+        .wait_for_text("No write has been acknowledged for")
+        .await;
 
     browser.press("Compare reads").await;
-    browser.sees("it is unknown whether").await;
+    browser.wait_for_text("it is unknown whether").await;
     browser.press("Add a node").await;
-    browser.sees("A node cannot be added now").await;
+    browser.wait_for_text("A node cannot be added now").await;
     browser.press("Backups").await;
     browser
-        .sees("Until there is a leader, nothing can be changed")
+        .wait_for_text("Until there is a leader, nothing can be changed")
         .await;
     browser.press("Save a backup").await;
-    browser.sees("n3 is not known to be up to date").await;
+    browser
+        .wait_for_text("n3 is not known to be up to date")
+        .await;
     browser.press("Cluster").await;
 
     // The balancer's page has the reason, too.
@@ -378,7 +386,7 @@ async fn assert_quorum_loss_is_shown(console: &ConsoleFixture) {
 
     browser.press("Start: n1").await;
     browser
-        .sees("2 of 3 voters respond: cannot lose another node")
+        .wait_for_text("2 of 3 voters respond: cannot lose another node")
         .await;
 }
 
@@ -443,7 +451,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
         for button in buttons {
             browser.press(&button).await;
         }
-        browser.sees(expected).await;
+        browser.wait_for_text(expected).await;
         browser.press("Next").await;
     }
 
@@ -452,24 +460,26 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
     // Whichever leads now. The buttons on the cards do not contain a name.
     let cut_off = "//button[starts-with(., 'Cut off n')]";
     browser.act(cut_off, "click", json!({})).await;
-    browser.sees("is the new leader. Press Compare reads").await;
+    browser
+        .wait_for_text("is the new leader. Press Compare reads")
+        .await;
     browser.press("Compare reads").await;
-    browser.sees("The old leader still runs").await;
-    browser.sees("No write was acknowledged for").await;
+    browser.wait_for_text("The old leader still runs").await;
+    browser.wait_for_text("No write was acknowledged for").await;
 
     // The text still explains what the nodes answered.
     let reconnect = "//button[starts-with(., 'Reconnect n')]";
     browser.act(reconnect, "click", json!({})).await;
-    browser.sees("can lose 1 node").await;
+    browser.wait_for_text("can lose 1 node").await;
     let is_shown = "return document.querySelector('.lesson table') !== null";
     assert_eq!(browser.run(is_shown).await, json!(true));
     assert_eq!(browser.run("return scrollY").await, json!(0));
 
     browser.press("Finish").await;
     browser.press("Keys").await;
-    browser.sees("all keys").await;
+    browser.wait_for_text("all keys").await;
     browser.press("Cluster").await;
-    browser.sees("Tour complete").await;
+    browser.wait_for_text("Tour complete").await;
 
     // A node in the picture leads to its card, also from the keyboard.
     browser
@@ -481,7 +491,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
 
     browser.press("Add a node").await;
     browser
-        .sees("n4 is a learner: it replicates data but does not vote, so it adds no fault tolerance. Add another node")
+        .wait_for_text("n4 is a learner: it replicates data but does not vote, so it adds no fault tolerance. Add another node")
         .await;
     console.stop().await;
 }
@@ -581,7 +591,7 @@ async fn check_key_browsing(console: &ConsoleFixture, client: &Client) {
 
     browser.go(&console.url("keys")).await;
     browser.press("markup/").await;
-    browser.sees("onerror=").await;
+    browser.wait_for_text("onerror=").await;
     let images = browser
         .run("return [document.querySelectorAll('main img').length, document.title]")
         .await;
@@ -594,16 +604,16 @@ async fn check_key_browsing(console: &ConsoleFixture, client: &Client) {
     browser.press("all keys").await;
     browser.press("many/").await;
     browser.press("Load more").await;
-    browser.sees(&format!("{:07}/", 250)).await;
+    browser.wait_for_text(&format!("{:07}/", 250)).await;
 
     // A key with the name of its folder, and two that are not text.
     for key in [&b"dir/"[..], b"dir/a", b"\xfe", b"\xff"] {
         put(client, key, "").await.unwrap();
     }
     browser.go(&console.url("keys/dir/")).await;
-    browser.sees("(empty name)").await;
+    browser.wait_for_text("(empty name)").await;
     browser.press("all keys").await;
-    browser.sees("markup/").await;
+    browser.wait_for_text("markup/").await;
 
     let rows = browser
         .run("return [...document.querySelectorAll('.tree li')].map((row) => row.textContent)")
@@ -635,20 +645,22 @@ async fn check_key_editing(browser: &Browser, client: &Client) {
         .act("//dialog//textarea", "value", json!({"text": "goodbye"}))
         .await;
     browser.press("Write").await;
-    browser.sees("written 2 times").await;
-    browser.sees("old: hello").await;
-    browser.sees("new: goodbye").await;
+    browser.wait_for_text("written 2 times").await;
+    browser.wait_for_text("old: hello").await;
+    browser.wait_for_text("new: goodbye").await;
     save_screenshot(browser, "keys").await;
 
     // Somebody else writes the key while it is being edited.
     browser.press("Edit").await;
     put(client, "greeting", "again").await.unwrap();
     browser.press("Write").await;
-    browser.sees("Another client has modified this key").await;
+    browser
+        .wait_for_text("Another client has modified this key")
+        .await;
     browser.press("Close").await;
-    browser.sees("new: again").await;
+    browser.wait_for_text("new: again").await;
     browser.press("Write").await;
-    browser.sees("written 4 times").await;
+    browser.wait_for_text("written 4 times").await;
 
     // Only keys that begin with the typed text are followed.
     browser
@@ -658,7 +670,7 @@ async fn check_key_editing(browser: &Browser, client: &Client) {
         .act("//label[normalize-space()='Live']", "click", json!({}))
         .await;
     browser
-        .sees("Waiting for changes to keys that begin with gree")
+        .wait_for_text("Waiting for changes to keys that begin with gree")
         .await;
 
     // The page does not say when the node has begun to watch.
@@ -711,14 +723,14 @@ async fn check_key_history(console: &ConsoleFixture, client: &Client) {
         )
         .await;
     browser
-        .finds(
+        .wait_for_element(
             "//summary/following::button[starts-with(normalize-space(), '2 deleted at revision')]",
         )
         .await;
 
     let deleted = "//section//button[starts-with(normalize-space(), 'color deleted')]";
     browser.act(deleted, "click", json!({})).await;
-    browser.sees("No earlier revisions.").await;
+    browser.wait_for_text("No earlier revisions.").await;
     let history = "return [...document.querySelectorAll('.revisions li')].map((item) => \
         [item.querySelector('h3 span').textContent, item.querySelector('.diff')?.textContent])";
     eventually("the whole history", || async {
@@ -744,8 +756,8 @@ async fn check_key_history(console: &ConsoleFixture, client: &Client) {
     client.compact(request).await.unwrap();
     browser.press("all keys").await;
     browser.press("color").await;
-    browser.sees("new: blue").await;
-    browser.sees("have been compacted").await;
+    browser.wait_for_text("new: blue").await;
+    browser.wait_for_text("have been compacted").await;
     assert_eq!(
         browser.run(history).await,
         json!([["created", "new: blue\n"]])
@@ -775,21 +787,23 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     browser.press("Deleted keys").await;
     browser.press("Restore many/").await;
     browser.press("Allow changes").await;
-    browser.sees("This restores 300 keys.").await;
-    browser.sees("200 more are not shown.").await;
+    browser.wait_for_text("This restores 300 keys.").await;
+    browser.wait_for_text("200 more are not shown.").await;
     let command = format!(" revert many/ --prefix --to {before}");
-    browser.sees(&command).await;
+    browser.wait_for_text(&command).await;
     let confirm = "//dialog//button[.='Restore']";
     browser.act(confirm, "click", json!({})).await;
-    browser.finds("//a[.='many/']").await;
+    browser.wait_for_element("//a[.='many/']").await;
 
     put(&client, "many/0000299/x", "2").await.unwrap();
     browser.go(&console.url("keys/many/0000299/x")).await;
     let newest = "//ol[@class='revisions']//button[.='Restore']";
     browser.act(newest, "click", json!({})).await;
-    browser.sees("This changes 1 key.").await;
+    browser.wait_for_text("This changes 1 key.").await;
     browser.act(confirm, "click", json!({})).await;
-    browser.finds("//div[@class='viewer']/pre[.='1']").await;
+    browser
+        .wait_for_element("//div[@class='viewer']/pre[.='1']")
+        .await;
     console.stop().await;
 }
 
@@ -851,7 +865,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
     console.log_in("root", "secret").await;
     browser.press("Deleted keys").await;
     browser.press("History of many/").await;
-    browser.finds("//h2[.='History of many/']").await;
+    browser.wait_for_element("//h2[.='History of many/']").await;
 
     let newest = "//ol[@class='revisions']/li[1]";
     for text in [
@@ -861,7 +875,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
         "and 9,997 more",
     ] {
         browser
-            .finds(&format!("{newest}[contains(., '{text}')]"))
+            .wait_for_element(&format!("{newest}[contains(., '{text}')]"))
             .await;
     }
 
@@ -873,14 +887,14 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
         .act(&format!("{newest}//button[.='Undo']"), "click", json!({}))
         .await;
     browser.press("Allow changes").await;
-    browser.sees("This restores 10,000 keys.").await;
-    browser.sees(&format!(" undo {revision}")).await;
+    browser.wait_for_text("This restores 10,000 keys.").await;
+    browser.wait_for_text(&format!(" undo {revision}")).await;
     browser
         .act("//dialog//button[.='Undo']", "click", json!({}))
         .await;
-    browser.finds("//a[.='many/']").await;
+    browser.wait_for_element("//a[.='many/']").await;
     browser
-        .finds(&format!(
+        .wait_for_element(&format!(
             "{newest}[contains(., 'created 10,000 keys')]//strong[.='root']"
         ))
         .await;
@@ -914,7 +928,9 @@ async fn only_administrators_see_who_loads_the_store() {
     browser.go(&console.url("")).await;
     console.log_in("root", "secret").await;
     browser
-        .finds("//ul[@aria-label='Largest prefixes']/li[a='many/'][contains(., '300 keys')]")
+        .wait_for_element(
+            "//ul[@aria-label='Largest prefixes']/li[a='many/'][contains(., '300 keys')]",
+        )
         .await;
 
     let is_listed = "return [['users', 'ada'], ['addresses', '127.0.0.1'], ['prefixes', 'busy/']].every(([list, name]) => \
@@ -933,7 +949,7 @@ async fn only_administrators_see_who_loads_the_store() {
     browser.press("Log out").await;
     console.log_in("bob", "secret").await;
     browser
-        .finds("//ul[starts-with(@data-empty, 'Requires the root role')]")
+        .wait_for_element("//ul[starts-with(@data-empty, 'Requires the root role')]")
         .await;
     let usage_script = "return [window.askedForUsage, document.querySelector('.usage').hidden]";
     assert_eq!(browser.run(usage_script).await, json!([0, true]));
@@ -956,7 +972,7 @@ async fn tables_have_a_search_and_menus() {
     }
 
     browser.go(&console.url("users")).await;
-    browser.sees("20 more are not shown").await;
+    browser.wait_for_text("20 more are not shown").await;
     console.search("M-119").await;
     console.wait_for_value(ROW_NAMES, json!(["team-119"])).await;
 
@@ -977,12 +993,12 @@ async fn tables_have_a_search_and_menus() {
         .await;
     browser.type_keys(quorate_browser::ENTER).await;
     browser.press("Allow changes").await;
-    browser.sees(" role delete team-119").await;
+    browser.wait_for_text(" role delete team-119").await;
     browser.press("Delete").await;
-    browser.sees("Found 0 of 119 roles").await;
+    browser.wait_for_text("Found 0 of 119 roles").await;
 
     browser.go(&console.url("members")).await;
-    browser.sees("follower").await;
+    browser.wait_for_text("follower").await;
     console.search("n2").await;
     console.wait_for_value(ROW_NAMES, json!(["n2"])).await;
     console.stop().await;
@@ -1034,28 +1050,28 @@ async fn buttons_and_problems_come_with_commands() {
     ] {
         browser.go(&console.url(page)).await;
         browser
-            .finds(&format!("//nav/a[@aria-current][@data-path='{page}']"))
+            .wait_for_element(&format!("//nav/a[@aria-current][@data-path='{page}']"))
             .await;
         browser
             .act("//button[@aria-haspopup]", "click", json!({}))
             .await;
         browser.press(entry).await;
-        browser.sees(command).await;
+        browser.wait_for_text(command).await;
         assert_eq!(browser.run(overflow_script).await, json!([]), "{page}");
         browser.press("Cancel").await;
     }
 
     browser.press("Disable editing").await;
     browser.go(&console.url("backups")).await;
-    browser.sees(" snapshot save ").await;
+    browser.wait_for_text(" snapshot save ").await;
     assert_eq!(browser.run(overflow_script).await, json!([]));
 
     browser.go(&console.url("leases")).await;
-    browser.sees("worker-7 has held it for ").await;
+    browser.wait_for_text("worker-7 has held it for ").await;
     browser
-        .finds("//li[starts-with(., 'Lease ')][contains(., ' has waited for ')]")
+        .wait_for_element("//li[starts-with(., 'Lease ')][contains(., ' has waited for ')]")
         .await;
-    browser.sees("jobs (lock or election)").await;
+    browser.wait_for_text("jobs (lock or election)").await;
 
     browser.run(FAKE_RELEASED_LOCKS).await;
     // The second time, the page has drawn the result of the first one.
@@ -1112,7 +1128,9 @@ async fn check_alarm_command(console: &ConsoleFixture, client: &Client) {
     client.alarm(alarm).await.unwrap();
 
     browser.go(&console.url("")).await;
-    browser.sees("differs from that of the other members").await;
+    browser
+        .wait_for_text("differs from that of the other members")
+        .await;
     let commands = "return [...document.querySelectorAll('.problems code')].map((code) => code.textContent).join()";
     let commands = browser.run(commands).await;
     assert!(
@@ -1152,13 +1170,13 @@ async fn console_requires_login_when_auth_is_enabled() {
         ("secret", "can lose 1 node"),
     ] {
         console.log_in("root", password).await;
-        browser.sees(expected).await;
+        browser.wait_for_text(expected).await;
     }
 
     browser.press("Users").await;
-    browser.sees("Authentication is enabled").await;
+    browser.wait_for_text("Authentication is enabled").await;
     browser.press("Log out").await;
-    browser.sees("This cluster requires a login").await;
+    browser.wait_for_text("This cluster requires a login").await;
     console.stop().await;
 }
 
@@ -1178,7 +1196,7 @@ async fn a_password_user_sees_how_to_recover_without_a_leader() {
     let browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
     browser.go(&format!("{url}/console/")).await;
     log_in(&browser, "root", "secret").await;
-    browser.sees("quorate recover --help").await;
+    browser.wait_for_text("quorate recover --help").await;
     let text = browser
         .run("return document.body.innerText")
         .await
@@ -1186,5 +1204,5 @@ async fn a_password_user_sees_how_to_recover_without_a_leader() {
     assert!(!text.contains("round trips from the leader"), "{text}");
 
     browser.press("Backups").await;
-    browser.sees("add its TLS flags").await;
+    browser.wait_for_text("add its TLS flags").await;
 }

@@ -124,19 +124,23 @@ async fn check_instance_updates(page: &ServicesPage) {
     page.wait_for_value(SERVICE_ROWS, expected).await;
 
     page.browser.press("web-10").await;
-    page.browser.finds("//h2[.='services/web/a']").await;
+    page.browser
+        .wait_for_element("//h2[.='services/web/a']")
+        .await;
     page.browser.press("Services").await;
     page.browser.press("reserved").await;
-    page.browser.finds("//h2[.='services/web']").await;
+    page.browser
+        .wait_for_element("//h2[.='services/web']")
+        .await;
     page.browser.press("Services").await;
 
-    page.browser.sees("web-10").await;
+    page.browser.wait_for_text("web-10").await;
     page.client.lease_revoke(lease).await.unwrap();
     page.wait_for_value(SERVICE_ROWS, json!([["web", paths, [without_lease]]]))
         .await;
 
     page.put("web/b", r#"{"address": "c:3"}"#, NO_LEASE).await;
-    page.browser.sees("c:3").await;
+    page.browser.wait_for_text("c:3").await;
     let delete_last = DeleteRangeRequest {
         key: "services/web/b".into(),
         ..DeleteRangeRequest::default()
@@ -192,19 +196,25 @@ async fn check_invalid_announcements(page: &ServicesPage) {
 
     for (name, _, reason) in cases {
         let row = format!("//li[a='services/{name}'][contains(span, '{reason}')]");
-        page.browser.finds(&row).await;
+        page.browser.wait_for_element(&row).await;
     }
-    page.browser.sees(&format!("{MARKUP}WWW")).await;
+    page.browser.wait_for_text(&format!("{MARKUP}WWW")).await;
 
     let unusable = r#"{"address": "a:1", "protocol": "ws", "health": "healthz", "paths": "/a"}"#;
     page.put("odd/2", unusable, NO_LEASE).await;
-    page.browser.sees("The field protocol has no effect").await;
-    page.browser.sees("The field health has no effect").await;
-    page.browser.sees("The field paths has no effect").await;
+    page.browser
+        .wait_for_text("The field protocol has no effect")
+        .await;
+    page.browser
+        .wait_for_text("The field health has no effect")
+        .await;
+    page.browser
+        .wait_for_text("The field paths has no effect")
+        .await;
     page.put("odd/3", r#"{"address": "a:1", "timeout": 5}"#, NO_LEASE)
         .await;
     page.browser
-        .sees("The timeout must be a string with a unit")
+        .wait_for_text("The timeout must be a string with a unit")
         .await;
 
     page.browser.resize(360, 800).await;
@@ -223,7 +233,7 @@ async fn announcements_are_shown_as_they_come_and_go() {
     let page = ServicesPage::open().await;
     let empty_hint =
         "//*[@class='card'][not(@hidden)]//code[contains(., ' announce NAME --address URL')]";
-    page.browser.finds(empty_hint).await;
+    page.browser.wait_for_element(empty_hint).await;
     check_instance_updates(&page).await;
     check_invalid_announcements(&page).await;
 }
@@ -286,9 +296,9 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
         .id;
     page.put("web/a", r#"{"address": "a:1"}"#, lease).await;
 
-    browser.sees("the first 2,000 of 2,501 keys").await;
+    browser.wait_for_text("the first 2,000 of 2,501 keys").await;
     browser.press("Show all 100").await;
-    browser.sees("host-0-99:80").await;
+    browser.wait_for_text("host-0-99:80").await;
     let web = json!([[
         "web",
         [],
@@ -307,7 +317,9 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
     }
     browser.type_keys(quorate_browser::ENTER).await;
 
-    browser.sees("You may not read all of services/").await;
+    browser
+        .wait_for_text("You may not read all of services/")
+        .await;
     page.wait_for_value(SERVICE_ROWS, web.clone()).await;
     let is_empty = "return document.querySelector('.empty').checkVisibility()";
     assert_eq!(

@@ -496,7 +496,7 @@ fn build_image_from_binaries(image: &str, dockerfile: &str, binaries: &[&str]) {
     let context = tempfile::tempdir().unwrap();
     let context_path = |file: &str| context.path().join(file);
     for binary in binaries {
-        let built = programs::beside(Path::new(quorate_path()), binary);
+        let built = programs::build_sibling(Path::new(quorate_path()), binary);
         std::fs::copy(built, context_path(binary)).unwrap();
         // Most of the binary is debug information. If strip is not installed, the image is only
         // larger.

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use quorate_harness::{
-    Browser, DEADLINE, Execute, Load, Outcome, eventually, free_ports, make_files_open,
-    open_to_all, open_to_others, quorate, quorate_dir, quorate_path,
+    Browser, DEADLINE, Execute, Load, Outcome, clear_umask, eventually, free_ports, open_to_all,
+    open_to_others, quorate, quorate_dir, quorate_path,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -184,7 +184,7 @@ async fn dead_child_is_reported_and_restarted_and_shutdown_cleans_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_persists_after_the_demo_is_killed() {
     // Sets the umask to 0, so that only the demo itself can restrict access to its files.
-    make_files_open();
+    clear_umask();
     let dir = tempfile::tempdir().unwrap();
     let base_port = free_ports(PORT_COUNT);
     let mut demo = Demo::start(dir.path(), base_port, &[]);

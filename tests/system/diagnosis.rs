@@ -355,7 +355,7 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
     browser
         .go(&format!("{}/console/", cluster.members[leader].client_url))
         .await;
-    browser.sees("can lose 1 node").await;
+    browser.wait_for_text("can lose 1 node").await;
 
     // The leader reaches both, but neither could follow it.
     for (from, to) in [
@@ -366,7 +366,7 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
         inject_faults(&cluster, from, json!({ "unreachable": [address] })).await;
     }
     wait_for_fault_labels(&browser, json!(["cut"])).await;
-    browser.sees("cannot lose a node").await;
+    browser.wait_for_text("cannot lose a node").await;
 
     let client_count = 1;
     let load = Load::start(cluster.members[leader].address(), client_count);

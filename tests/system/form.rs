@@ -44,7 +44,9 @@ async fn open_form() -> (System, Browser) {
 
 /// Waits for the confirmation of a name, and returns the host and the storage node in it.
 async fn wait_for_confirmation(browser: &Browser, name: &str) -> [String; 2] {
-    browser.sees(&format!("{name} is registered")).await;
+    browser
+        .wait_for_text(&format!("{name} is registered"))
+        .await;
     let script =
         "return [...document.querySelectorAll('[role=status] > bdi')].map((it) => it.textContent)";
     serde_json::from_value(browser.run(script).await).unwrap()
@@ -89,8 +91,8 @@ async fn names_go_through_every_host_and_node_and_are_found() {
     }
 
     browser.fill("Look up a name", &[("name", "Ada")]).await;
-    browser.sees("Names that begin with “Ada”").await;
-    browser.finds("//td[.='Ada Lovelace']").await;
+    browser.wait_for_text("Names that begin with “Ada”").await;
+    browser.wait_for_element("//td[.='Ada Lovelace']").await;
 
     // A double click sends the form twice.
     browser
@@ -116,7 +118,9 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     system.cluster.nodes[(leader + 2) % 3].kill();
     system.cluster.nodes[follower].kill();
     browser.press("Register").await;
-    browser.sees("A majority of the storage nodes").await;
+    browser
+        .wait_for_text("A majority of the storage nodes")
+        .await;
     assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Ada Lovelace");
 
     system.cluster.nodes[follower].start_again();
@@ -125,12 +129,14 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     // A visitor who arrives during an outage can continue typing when it ends.
     system.cluster.nodes[follower].kill();
     browser.go(&system.site()).await;
-    browser.sees("A majority of the storage nodes").await;
+    browser
+        .wait_for_text("A majority of the storage nodes")
+        .await;
     browser
         .act(NAME_INPUT, "value", json!({"text": "Grace"}))
         .await;
     system.cluster.nodes[follower].start_again();
-    browser.finds("//td[.='Ada Lovelace']").await;
+    browser.wait_for_element("//td[.='Ada Lovelace']").await;
     browser.type_keys(" Hopper").await;
     assert_eq!(browser.run(READ_NAME_INPUT_JS).await, "Grace Hopper");
 
@@ -139,7 +145,7 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
         other_browser.register("Alan Turing").await,
         Outcome::Registered
     );
-    browser.finds("//td[.='Alan Turing']").await;
+    browser.wait_for_element("//td[.='Alan Turing']").await;
     assert_eq!(
         other_browser.names().await.unwrap(),
         ["Alan Turing", "Ada Lovelace"]
@@ -154,7 +160,9 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
 
     let (system, browser) = open_form().await;
     for name in ["Ada", "Adam"] {
-        browser.finds("//input[@id='name'][@autofocus]").await;
+        browser
+            .wait_for_element("//input[@id='name'][@autofocus]")
+            .await;
         browser.fill("Your name", &[("name", name)]).await;
         wait_for_confirmation(&browser, name).await;
     }
@@ -175,12 +183,16 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
             .unwrap()
             .prev_kvs
             .remove(0);
-        browser.finds("//tbody[count(tr)=1][tr/td='Adam']").await;
+        browser
+            .wait_for_element("//tbody[count(tr)=1][tr/td='Adam']")
+            .await;
 
         put(system.client(), deleted.key, deleted.value)
             .await
             .unwrap();
-        browser.finds("//tbody[count(tr)=2][tr/td='Ada']").await;
+        browser
+            .wait_for_element("//tbody[count(tr)=2][tr/td='Ada']")
+            .await;
         assert_eq!(
             browser
                 .run("return document.activeElement.textContent")
@@ -204,7 +216,9 @@ async fn name_row_tolerates_a_wrong_browser_clock_and_stacked_accents() {
 
     let name = format!("Z{}", "\u{301}\u{302}\u{303}\u{304}".repeat(15));
     browser.fill("Your name", &[("name", name.as_str())]).await;
-    browser.finds("//td//*[@class='at'][@title]").await;
+    browser
+        .wait_for_element("//td//*[@class='at'][@title]")
+        .await;
     let age = browser
         .run("return document.querySelector('td .ago').textContent")
         .await;
@@ -224,7 +238,7 @@ async fn taken_name_stays_editable_and_a_lost_connection_is_shown() {
     assert_eq!(system.browser().register("Ada").await, Outcome::Registered);
 
     browser.fill("Your name", &[("name", "Ada")]).await;
-    browser.sees("Try another name").await;
+    browser.wait_for_text("Try another name").await;
     eventually("the caret after the name", || async {
         let caret = browser
             .run("return document.activeElement.selectionStart ?? null")
@@ -239,5 +253,5 @@ async fn taken_name_stays_editable_and_a_lost_connection_is_shown() {
 
     browser.go(&system.site()).await;
     drop(system);
-    browser.sees("this page may be out of date").await;
+    browser.wait_for_text("this page may be out of date").await;
 }

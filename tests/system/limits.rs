@@ -14,7 +14,7 @@ use kv_proto::etcdserverpb::{
     PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
 };
 use quorate_harness::{
-    Attacker, Process, System, eventually, framed, free_ports, put_request, quorate_path,
+    Attacker, Process, System, eventually, free_ports, grpc_frame, put_request, quorate_path,
 };
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -49,13 +49,13 @@ fn watch_frame(key: &str, start_revision: i64) -> Bytes {
         start_revision,
         ..Default::default()
     };
-    framed(&WatchRequest {
+    grpc_frame(&WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     })
 }
 
 fn range_frame(key: &str) -> Bytes {
-    framed(&RangeRequest {
+    grpc_frame(&RangeRequest {
         key: key.to_owned().into(),
         ..Default::default()
     })
@@ -132,7 +132,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
             attacker
                 .call(
                     PUT,
-                    without_last_byte(&framed(&put_of_size("half", LARGE_VALUE_BYTES))),
+                    without_last_byte(&grpc_frame(&put_of_size("half", LARGE_VALUE_BYTES))),
                     NO_METADATA,
                 )
                 .await,
@@ -281,7 +281,7 @@ async fn unread_watches_and_incomplete_puts_use_bounded_resources() {
             attacker
                 .call(
                     PUT,
-                    without_last_byte(&framed(&put_of_size("half", LARGE_VALUE_BYTES))),
+                    without_last_byte(&grpc_frame(&put_of_size("half", LARGE_VALUE_BYTES))),
                     NO_METADATA,
                 )
                 .await,

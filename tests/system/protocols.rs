@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_harness::{
-    Browser, Launcher, Process, eventually_within, free_ports, peers, put_request,
+    Browser, Launcher, Process, eventually_within, free_ports, put_request, python_venv_bin,
 };
 use serde_json::json;
 
@@ -20,7 +20,9 @@ fn start_python(bin_dir: &Path, dir: &Path, name: &str, args: &[&str]) -> Proces
 
 #[tokio::test]
 async fn services_are_reached_in_their_protocols() {
-    let Some(bin_dir) = peers() else { return };
+    let Some(bin_dir) = python_venv_bin() else {
+        return;
+    };
     let cluster = Launcher::new(1).start().await;
     let dir = cluster.dir();
     let node = cluster.addresses();

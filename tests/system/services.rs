@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use quorate_browser::Browser;
-use quorate_harness::{Process, eventually, free_ports, peers};
+use quorate_harness::{Process, eventually, free_ports, python_venv_bin};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -50,7 +50,9 @@ impl BalancerFixture {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_checks_use_the_announced_protocol_and_path() {
     // A Python virtual environment with third-party servers. Without it, the test is skipped.
-    let Some(venv_bin) = peers() else { return };
+    let Some(venv_bin) = python_venv_bin() else {
+        return;
+    };
     let dir = tempfile::tempdir().unwrap();
     let fixture = BalancerFixture::start(dir.path());
     let first_port = free_ports(6);
@@ -295,9 +297,9 @@ async fn the_page_has_a_live_row_for_each_service() {
     let browser = Browser::open(1280, has_scripts).await;
     browser.go(&fixture.stats_address).await;
     browser
-        .finds("//section[h2[contains(., 'Storage nodes')]]//th[bdi = 'n1']")
+        .wait_for_element("//section[h2[contains(., 'Storage nodes')]]//th[bdi = 'n1']")
         .await;
-    browser.sees("storefront-1").await;
+    browser.wait_for_text("storefront-1").await;
     browser.tab_to("shop").await;
 
     fixture
@@ -312,14 +314,16 @@ async fn the_page_has_a_live_row_for_each_service() {
     fixture
         .announce_json("internal/a", json!({"address": first}))
         .await;
-    browser.sees("Announced without a path: internal").await;
+    browser
+        .wait_for_text("Announced without a path: internal")
+        .await;
     let row = "//table[@class='services']/tbody[count(tr) = 1]/tr";
     browser
-        .finds(&format!(
+        .wait_for_element(&format!(
             "{row}[contains(., '2 of 2 up')][.//bdi = 'renamed'][.//bdi = '<i>second</i>']"
         ))
         .await;
-    browser.sees(r#""<i>" is not a valid path"#).await;
+    browser.wait_for_text(r#""<i>" is not a valid path"#).await;
     assert_eq!(
         browser
             .run("return document.activeElement.textContent")
@@ -331,7 +335,7 @@ async fn the_page_has_a_live_row_for_each_service() {
         .announce_json("internal/a", json!({"address": first, "path": "/open"}))
         .await;
     browser
-        .finds("//body[not(contains(., 'without a path'))]")
+        .wait_for_element("//body[not(contains(., 'without a path'))]")
         .await;
     // The new service has taken the first row.
     assert_eq!(
@@ -351,13 +355,13 @@ async fn the_page_has_a_live_row_for_each_service() {
 
     browser.press("shop").await;
     browser
-        .finds("//table[@class='paths']//th[code = '/cart']")
+        .wait_for_element("//table[@class='paths']//th[code = '/cart']")
         .await;
     fixture
         .announce_json("shop/a", instance(&first, "once more"))
         .await;
     browser
-        .finds("//table[@class='backends']//th[bdi = 'once more']")
+        .wait_for_element("//table[@class='backends']//th[bdi = 'once more']")
         .await;
     assert_stale_page_is_flagged(&browser).await;
 }
@@ -366,12 +370,12 @@ async fn assert_stale_page_is_flagged(browser: &Browser) {
     browser
         .run("getSelection().selectAllChildren(document.querySelector('h1'))")
         .await;
-    browser.sees("Updates are paused").await;
+    browser.wait_for_text("Updates are paused").await;
 
     browser
         .run("getSelection().empty(); window.fetch = () => Promise.reject(new TypeError())")
         .await;
     browser
-        .finds("//*[@role='status'][contains(., 'is not responding')]")
+        .wait_for_element("//*[@role='status'][contains(., 'is not responding')]")
         .await;
 }

@@ -1,9 +1,9 @@
 //! Opens data directories, standbys and backups of earlier builds. Clients must get the same
 //! responses as from those builds. tests/fixtures/README.md describes the data.
 //!
-//! `unpacked` extracts the named fixture archive of each earlier build in turn, and `recorded`
-//! reads the responses that were saved with it. A standby here is the target of a migration, which
-//! copies etcd until the cutover. The oracle is a real etcd.
+//! `unpack_for_each_build` extracts the named fixture archive of each earlier build in turn, and
+//! `read_json_lines` reads the responses that were saved with it. A standby here is the target of a
+//! migration, which copies etcd until the cutover. The oracle is a real etcd.
 
 mod failover;
 mod forks;
@@ -12,7 +12,7 @@ mod nodes;
 
 use std::path::Path;
 
-use quorate_harness::fixtures::{recorded, unpacked};
+use quorate_harness::fixtures::{read_json_lines, unpack_for_each_build};
 use quorate_harness::{Cluster, Execute, Launcher, quorate};
 use quorate_oracle as oracle;
 
@@ -48,8 +48,8 @@ async fn start_source_etcd(dir: &Path) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_of_earlier_builds_serve_the_same_data() {
     let (peer_urls, _address_lock) = reserve_peer_urls(CLUSTER_NETWORK).await;
-    for dir in unpacked("log").chain(unpacked("store")) {
-        let responses = recorded(&dir.path().join("answers.jsonl"));
+    for dir in unpack_for_each_build("log").chain(unpack_for_each_build("store")) {
+        let responses = read_json_lines(&dir.path().join("answers.jsonl"));
         let mut nodes = prepare_three_nodes(dir.path(), &peer_urls);
 
         // While n1 is down, its name, address and zone are known only from the data.
@@ -74,13 +74,13 @@ async fn data_directories_of_earlier_builds_serve_the_same_data() {
 async fn standbys_of_earlier_builds_complete_their_migration() {
     let has_etcd = oracle::is_installed();
     let (peer_urls, _address_lock) = reserve_peer_urls(STANDBY_NETWORK).await;
-    for dir in unpacked("standby-log").chain(unpacked("standby-store")) {
+    for dir in unpack_for_each_build("standby-log").chain(unpack_for_each_build("standby-store")) {
         let mut nodes = prepare_three_nodes(dir.path(), &peer_urls);
         nodes.user = Some(ROOT_LOGIN);
         nodes.is_standby = true;
         nodes.start(0..NODE_COUNT).await;
 
-        let responses = recorded(&dir.path().join("answers.jsonl"));
+        let responses = read_json_lines(&dir.path().join("answers.jsonl"));
         for index in 0..NODE_COUNT {
             nodes.assert_rejects_clients(index);
             nodes.assert_recorded_responses(index, &responses, &["get"]);
@@ -95,7 +95,7 @@ async fn standbys_of_earlier_builds_complete_their_migration() {
         nodes.is_standby = false;
 
         // etcd's recorded responses contain a write that the standby had missed.
-        let responses = recorded(&dir.path().join("etcd.jsonl"));
+        let responses = read_json_lines(&dir.path().join("etcd.jsonl"));
         for index in 0..NODE_COUNT {
             nodes.assert_recorded_responses(index, &responses, &DATA_COMMANDS);
         }
@@ -106,7 +106,7 @@ async fn standbys_of_earlier_builds_complete_their_migration() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_of_earlier_builds_are_restored() {
-    for dir in unpacked("backup") {
+    for dir in unpack_for_each_build("backup") {
         let mut nodes = UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir.path()));
         for name in ["n1", "n2", "n3"] {
             let mut restore = quorate();
@@ -115,7 +115,7 @@ async fn backups_of_earlier_builds_are_restored() {
         }
 
         nodes.start(0..NODE_COUNT).await;
-        let responses = recorded(&dir.path().join("answers.jsonl"));
+        let responses = read_json_lines(&dir.path().join("answers.jsonl"));
         for index in 0..NODE_COUNT {
             nodes.assert_recorded_responses(index, &responses, &DATA_COMMANDS);
         }

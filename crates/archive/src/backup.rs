@@ -5,7 +5,8 @@
 //! without a gap. A lineage identifies one continuous sequence of revisions; a restore or a forced
 //! promotion begins a new one.
 //!
-//! A `BackupInfo` is stored with a hash, which `seal` appends and `unseal` verifies.
+//! A `BackupInfo` is stored with a hash, which `encode_with_hash` appends and `decode_and_verify`
+//! verifies.
 
 use std::{fs::File, io::BufWriter, path::Path};
 
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Archive, ArchiveError, Head, LogReader, Reached, scratch_file,
-    segment::{seal, unseal},
+    segment::{decode_and_verify, encode_with_hash},
     spool::{OffsetReader, run_blocking},
 };
 
@@ -114,7 +115,7 @@ impl Archive {
             if name.ends_with(INFO_SUFFIX)
                 && let Some(mut bytes) = self.get(&name).await?
             {
-                match unseal::<BackupInfo>(&mut bytes) {
+                match decode_and_verify::<BackupInfo>(&mut bytes) {
                     Ok((info, ..)) => backups.push(info),
                     Err(reason) => problems.push(self.damage_error(&name, reason)),
                 }
@@ -245,7 +246,7 @@ impl Archive {
                 .collect(),
             defect: None,
         };
-        let (sealed_info, _) = seal(&info, &[]);
+        let (sealed_info, _) = encode_with_hash(&info, &[]);
         self.create_if_absent(&info.info_object_name(), sealed_info)
             .await?;
         Ok(info)

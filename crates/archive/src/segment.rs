@@ -95,7 +95,7 @@ pub struct Segment {
 }
 
 /// Encodes a header and a payload, and appends their hash. Returns the bytes and the hash.
-pub(crate) fn seal(header: &impl Serialize, payload: &[u8]) -> (Bytes, String) {
+pub(crate) fn encode_with_hash(header: &impl Serialize, payload: &[u8]) -> (Bytes, String) {
     let header = serde_json::to_vec(header).expect("a header has only texts and numbers");
     let mut bytes = MAGIC.to_vec();
     bytes.put_u32_le(header.len() as u32);
@@ -108,9 +108,9 @@ pub(crate) fn seal(header: &impl Serialize, payload: &[u8]) -> (Bytes, String) {
     (bytes.into(), hash.to_string())
 }
 
-/// Takes the result of [`seal`] off the front of an object. Returns the header, the payload and the
-/// hash, or what is wrong.
-pub(crate) fn unseal<H: DeserializeOwned>(
+/// Takes the result of [`encode_with_hash`] off the front of an object. Returns the header, the
+/// payload and the hash, or what is wrong.
+pub(crate) fn decode_and_verify<H: DeserializeOwned>(
     object: &mut Bytes,
 ) -> Result<(H, Bytes, String), &'static str> {
     let header_start = MAGIC.len() + LENGTHS_BYTES;
@@ -145,7 +145,7 @@ impl Segment {
     /// Takes the first segment off an object.
     pub(crate) fn decode_next(object: &mut Bytes) -> Result<Segment, &'static str> {
         let original = object.clone();
-        let (header, payload, hash) = unseal(object)?;
+        let (header, payload, hash) = decode_and_verify(object)?;
         Ok(Segment {
             header,
             hash,
@@ -204,14 +204,14 @@ mod tests {
         fn any_bit_flip_or_truncation_is_detected(
             header: String, payload: Vec<u8>, offset: prop::sample::Index, bit in 0..8_u8
         ) {
-            let (sealed, hash) = seal(&header, &payload);
-            prop_assert_eq!(unseal(&mut sealed.clone()), Ok((header, Bytes::from(payload), hash)));
+            let (sealed, hash) = encode_with_hash(&header, &payload);
+            prop_assert_eq!(decode_and_verify(&mut sealed.clone()), Ok((header, Bytes::from(payload), hash)));
 
             let offset = offset.index(sealed.len());
             let mut altered = sealed.to_vec();
             altered[offset] ^= 1 << bit;
-            prop_assert!(unseal::<String>(&mut altered.into()).is_err());
-            prop_assert!(unseal::<String>(&mut sealed.slice(..offset)).is_err());
+            prop_assert!(decode_and_verify::<String>(&mut altered.into()).is_err());
+            prop_assert!(decode_and_verify::<String>(&mut sealed.slice(..offset)).is_err());
         }
     }
 }

@@ -15,7 +15,7 @@ use kv_core::{
 use crate::{
     Archive, ArchiveError, Head, Header, Segment, Timeline,
     log::{log_object_name, without_redundant},
-    segment::{WriterIdentity, seal},
+    segment::{WriterIdentity, encode_with_hash},
     spool::run_blocking,
 };
 
@@ -444,7 +444,7 @@ impl Shipper {
         let (bytes, hash) = run_blocking(|| {
             self.archive
                 .encode_payload(changes)
-                .map(|payload| seal(&header, &payload))
+                .map(|payload| encode_with_hash(&header, &payload))
         })?;
         let name = log_object_name(timeline, header.sequence, header.sequence);
 

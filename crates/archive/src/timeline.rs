@@ -113,7 +113,7 @@ impl Timeline {
 
     /// Whether all of its problems are objects that are missing before a later full backup.
     #[doc(hidden)]
-    pub fn is_repaired(&self) -> bool {
+    pub fn has_backup_after_damage(&self) -> bool {
         let missing_range = self
             .backups
             .first()

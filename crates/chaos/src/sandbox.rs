@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 
 use crate::{
     capabilities::{Capabilities, PartitionSupport},
-    cluster::{find_libfaketime, run_line},
+    cluster::{find_libfaketime, run_command_line},
 };
 
 /// Environment variable that is set inside the sandbox: `root` or `user`, depending on who started
@@ -60,7 +60,7 @@ fn check_network_support() -> anyhow::Result<()> {
     }
 
     for tool in ["ip -V", "nft --version", "nsenter --version"] {
-        run_line(tool).context(requirement)?;
+        run_command_line(tool).context(requirement)?;
     }
     Ok(())
 }
@@ -68,7 +68,7 @@ fn check_network_support() -> anyhow::Result<()> {
 fn check_disk_support() -> anyhow::Result<()> {
     ensure!(is_root(), "disk faults require root");
     for tool in ["ip -V", "mkfs.ext4 -V", "fsfreeze --version"] {
-        run_line(tool).context(
+        run_command_line(tool).context(
             "disk faults require the Debian packages e2fsprogs, iproute2 and util-linux",
         )?;
     }
@@ -82,9 +82,9 @@ fn check_disk_support() -> anyhow::Result<()> {
 /// If a command fails, for example because `unshare` is not installed.
 pub(crate) fn enter() -> anyhow::Result<()> {
     if is_in_sandbox() {
-        run_line("ip link set lo up")?;
+        run_command_line("ip link set lo up")?;
         // `ip netns` stores names of network namespaces in /run. This hides those of the host.
-        run_line("mount -t tmpfs quorate-chaos /run")?;
+        run_command_line("mount -t tmpfs quorate-chaos /run")?;
         return Ok(());
     }
 

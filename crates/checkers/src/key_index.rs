@@ -78,7 +78,7 @@ impl KvCall<'_> {
 }
 
 /// The key that a client has while it waits for a lock and while it holds it.
-pub(crate) fn owner_key(name: &str, lease: i64) -> String {
+pub(crate) fn lock_owner_key(name: &str, lease: i64) -> String {
     format!("{name}/{lease:x}")
 }
 
@@ -96,7 +96,7 @@ fn for_each_key(record: &Record, visit: &mut impl FnMut(&str)) {
         lease: Some(lease),
     } = &record.request
     {
-        visit(&owner_key(name, *lease));
+        visit(&lock_owner_key(name, *lease));
     }
 
     let mut visit_all = |kvs: &[KeyValue]| kvs.iter().for_each(|kv| visit(&kv.key));

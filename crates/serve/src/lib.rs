@@ -66,7 +66,7 @@ pub use clients::{Clients, client_of};
 use clients::{Connection, RequestGuard, STREAMS_MAX};
 pub use descriptors::raise_open_files;
 pub use fair_pool::{Place, Room};
-use linger::{LentStream, discard_input, lend, linger};
+use linger::{LentStream, discard_input, lend_until_dropped, linger};
 pub use listener::{Listener, LocalListener, notice_disappearance};
 use response::{BoxBody, BoxError, ResponseBody, too_many_requests};
 use response_abort::StreamExecutor;
@@ -441,7 +441,7 @@ impl Port {
         serve_until_stopped(Pin::new(&mut http), &self.stop).await?;
 
         let http1::Parts { io, read_buf, .. } = http.into_parts();
-        let (stream, stream_receiver) = lend(io.into_inner().put_back(read_buf));
+        let (stream, stream_receiver) = lend_until_dropped(io.into_inner().put_back(read_buf));
         // A client may still be sending a request that has been rejected. Idle clients must not
         // delay a port that stops. `linger` discards input until the client closes its side.
         if upgrade.run_handler(Box::new(stream)).await || !self.stop.is_cancelled() {
@@ -470,7 +470,7 @@ impl Port {
         connection: Arc<Connection>,
         service: BoxService,
     ) -> Result<(), BoxError> {
-        let (stream, stream_receiver) = lend(stream);
+        let (stream, stream_receiver) = lend_until_dropped(stream);
         let result = self
             .run_http2(stream, connection, service, &self.stop)
             .await;
@@ -497,7 +497,7 @@ impl Port {
             Some((stream, Some(window))) => (stream, window),
         };
 
-        let (stream, stream_receiver) = lend(stream);
+        let (stream, stream_receiver) = lend_until_dropped(stream);
         let window_closed = self.stop.child_token();
         tokio::select! {
             biased;

@@ -28,7 +28,7 @@ pub(crate) struct LentStream<T> {
 }
 
 /// Lends a stream. The receiver gets it back once the first value is dropped.
-pub(crate) fn lend<T>(stream: T) -> (LentStream<T>, oneshot::Receiver<T>) {
+pub(crate) fn lend_until_dropped<T>(stream: T) -> (LentStream<T>, oneshot::Receiver<T>) {
     let (return_sender, stream_receiver) = oneshot::channel();
     let lent = LentStream {
         stream: Some(stream),
@@ -127,7 +127,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_client_can_send_until_it_closes_the_connection() {
         let (server, mut client) = duplex(4);
-        let (mut lent, stream_receiver) = lend(server);
+        let (mut lent, stream_receiver) = lend_until_dropped(server);
         lent.write_all(b"bye").await.unwrap();
         lent.shutdown().await.unwrap();
         drop(lent);
@@ -145,7 +145,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn linger_times_out_if_the_client_never_closes() {
         let (server, _client) = duplex(4);
-        let (lent, stream_receiver) = lend(server);
+        let (lent, stream_receiver) = lend_until_dropped(server);
         drop(lent);
         linger(stream_receiver).await;
     }

@@ -143,7 +143,7 @@ pub(crate) fn apply(
 
         // A standby may never have received what its source has compacted.
         if core.state.compacted() != compacted_before && core.state.source().is_some() {
-            core.release_compacted();
+            core.mark_compacted_history_incomplete();
         }
         written.append(&mut effects);
     }

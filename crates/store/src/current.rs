@@ -15,7 +15,7 @@ use crate::error::OpenError;
 /// The version of the whole format: layout, keys, records.
 pub(crate) const FORMAT: u32 = 4;
 /// The format with the current engine, but without compressed blocks and a saved index.
-pub(crate) const PLAIN_FORMAT: u32 = 3;
+pub(crate) const UNCOMPRESSED_FORMAT: u32 = 3;
 /// The keys and records of format 3, with sled alone as the engine.
 pub(crate) const SLED_FORMAT: u32 = 2;
 
@@ -37,7 +37,7 @@ impl StoreFormat {
         if self.is_current() {
             FORMAT
         } else {
-            PLAIN_FORMAT
+            UNCOMPRESSED_FORMAT
         }
     }
 

@@ -63,7 +63,7 @@ pub struct Install {
     record_tally: RecordTally,
     metadata_tally: MetadataTally,
     block_builder: BlockBuilder,
-    tuning: MaintenanceThresholds,
+    maintenance_thresholds: MaintenanceThresholds,
     batch: Batch,
     /// Whether no more chunks are expected.
     is_complete: bool,
@@ -125,9 +125,9 @@ impl Store {
             block_builder: BlockBuilder::new(
                 dir.format(),
                 Arc::default(),
-                dir.tuning().sample_bytes,
+                dir.maintenance_thresholds().sample_bytes,
             ),
-            tuning: dir.tuning(),
+            maintenance_thresholds: dir.maintenance_thresholds(),
             batch: Batch::default(),
             is_complete: false,
             engine,
@@ -542,7 +542,9 @@ impl Install {
                 fault => fault.into(),
             })?;
         if self.block_builder.layout() == Layout::Frames
-            && contents.index_staleness(self.tuning).is_save_due()
+            && contents
+                .index_staleness(self.maintenance_thresholds)
+                .is_save_due()
         {
             self.save_index(&mut contents)?;
         }

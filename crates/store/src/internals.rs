@@ -10,7 +10,7 @@ use kv_core::internals::LogCommand;
 
 pub use crate::apply::LogEntry;
 pub use crate::disk_space::free_bytes;
-pub use crate::erase::{EraseStep, erase, erase_step, free_space};
+pub use crate::erase::{EraseStep, erase, erase_step, reclaim_disk_space};
 pub use crate::times::{AmbiguousTime, TimeResolver};
 use crate::{
     Applied, Drive, OpenError, Options, Store, StoreFault, apply::commands, directory::StoreDir,

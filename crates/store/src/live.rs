@@ -80,7 +80,7 @@ impl CoreState {
     }
 
     /// Notes that compacted revisions may be incomplete from now on.
-    pub(crate) fn release_compacted(&mut self) {
+    pub(crate) fn mark_compacted_history_incomplete(&mut self) {
         self.complete_from = self.state.compacted();
     }
 }
@@ -148,7 +148,7 @@ impl LiveGeneration {
         dir: &StoreDir,
         options: &Options,
     ) -> Result<LiveGeneration, StoreFault> {
-        let index_staleness = Arc::new(contents.index_staleness(dir.tuning()));
+        let index_staleness = Arc::new(contents.index_staleness(dir.maintenance_thresholds()));
         let StoreContents {
             state,
             meta,
@@ -174,7 +174,7 @@ impl LiveGeneration {
         let builder = BlockBuilder::new(
             dir.format(),
             dictionaries.clone(),
-            dir.tuning().sample_bytes,
+            dir.maintenance_thresholds().sample_bytes,
         );
         let writer = EngineWriter::new(
             queue.clone(),

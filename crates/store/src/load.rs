@@ -101,9 +101,12 @@ impl StoreContents {
         }
     }
 
-    pub(crate) fn index_staleness(&self, tuning: MaintenanceThresholds) -> IndexStaleness {
+    pub(crate) fn index_staleness(
+        &self,
+        maintenance_thresholds: MaintenanceThresholds,
+    ) -> IndexStaleness {
         IndexStaleness::new(
-            tuning.replay_ns,
+            maintenance_thresholds.replay_ns,
             self.replay_ns,
             self.meta.record_tally.records,
         )

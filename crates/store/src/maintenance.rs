@@ -134,7 +134,7 @@ pub(crate) fn sweep_step_with_limit(
         if live.is_pinned() || core.must_retain_compacted(limit) {
             return Ok(SweepStep::Pinned);
         }
-        core.release_compacted();
+        core.mark_compacted_history_incomplete();
         sweep.scan(&mut core.state);
         drop(core);
         if !sweep.try_finish_scan() {
@@ -150,7 +150,7 @@ pub(crate) fn sweep_step_with_limit(
         if live.is_pinned() || core.must_retain_compacted(limit) {
             return Ok(SweepStep::Pinned);
         }
-        core.release_compacted();
+        core.mark_compacted_history_incomplete();
         let (dropped, completed_revision) = sweep.next_slice();
         enqueue(
             live,

@@ -92,7 +92,7 @@ pub(crate) fn zeros_end(end: u32) -> u32 {
 }
 
 /// Initial value of the checksums in a segment. It differs for every segment of every log.
-pub(crate) fn segment_seed(log_id: u64, segment: u32) -> u32 {
+pub(crate) fn segment_checksum_seed(log_id: u64, segment: u32) -> u32 {
     crc32c_append(crc32c(&log_id.to_le_bytes()), &segment.to_le_bytes())
 }
 
@@ -446,7 +446,7 @@ mod tests {
     #[test]
     fn record_checksum_covers_location_and_every_bit() {
         let placement = RecordPlacement {
-            seed: segment_seed(7, 3),
+            seed: segment_checksum_seed(7, 3),
             offset: 4096,
             durable: 4096,
             sequence: 1,
@@ -461,11 +461,11 @@ mod tests {
             "another offset"
         );
         assert!(
-            !is_checksum_valid(segment_seed(7, 4), 4096, &record),
+            !is_checksum_valid(segment_checksum_seed(7, 4), 4096, &record),
             "another segment"
         );
         assert!(
-            !is_checksum_valid(segment_seed(8, 3), 4096, &record),
+            !is_checksum_valid(segment_checksum_seed(8, 3), 4096, &record),
             "another log"
         );
 

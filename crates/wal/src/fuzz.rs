@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 
 use crate::format::{
-    self, HEADER_BLOCK_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, encoded_bytes, segment_seed,
+    self, HEADER_BLOCK_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, encoded_bytes, segment_checksum_seed,
 };
 use crate::names::file_name;
 use crate::sim::SimDisk;
@@ -193,7 +193,7 @@ fn fix_checksums(file: &mut [u8]) {
     }
     format::set_header_checksum(&mut file[..start]);
 
-    let seed = segment_seed(LOG_ID, read_u32_or_one(file, SEGMENT_NUMBER_OFFSET));
+    let seed = segment_checksum_seed(LOG_ID, read_u32_or_one(file, SEGMENT_NUMBER_OFFSET));
     let mut offset = start;
     while let Some(payload_bytes) = format::payload_bytes(&file[offset..]) {
         let Some(end) = offset

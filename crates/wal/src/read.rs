@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::disk::DiskFile;
 use crate::format::{
     ENTRY_PREFIX_BYTES, RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_position,
-    encoded_bytes, entry_payload_bytes, is_checksum_valid, segment_seed,
+    encoded_bytes, entry_payload_bytes, is_checksum_valid, segment_checksum_seed,
 };
 use crate::index::Durability;
 use crate::names::file_name;
@@ -126,7 +126,7 @@ fn read_adjacent(adjacent: &[DiskEntry], log_id: u64, entries: &mut Vec<Entry>) 
     let mut bytes = vec![0; (record_end(last.location) - start) as usize];
     first.file.read_exact_at(&mut bytes, u64::from(start))?;
 
-    let seed = segment_seed(log_id, first.location.segment);
+    let seed = segment_checksum_seed(log_id, first.location.segment);
     for expected in adjacent {
         let offset = (expected.location.offset - start) as usize;
         let record = &bytes[offset..(record_end(expected.location) - start) as usize];

@@ -41,7 +41,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{OpenError, WriteError};
 use crate::format::{
     FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, LogState, NUMBER_MAX, SEGMENT_MAX,
-    SegmentHeader, contains_fake_record, encoded_bytes, segment_seed,
+    SegmentHeader, contains_fake_record, encoded_bytes, segment_checksum_seed,
 };
 use crate::index::LogIndex;
 use crate::names::{SPARE_NAMES, file_name, parse_name};
@@ -360,7 +360,7 @@ fn replay_segment(
     known_end: Option<u32>,
     replay: &mut LogReplay,
 ) -> Result<SegmentSummary, OpenError> {
-    let seed = segment_seed(header.log_id, header.segment);
+    let seed = segment_checksum_seed(header.log_id, header.segment);
     let read_error = || OpenError::io(format!("reading {}", file_name(header.segment)));
     let damaged =
         |offset: u32, reason: &str| OpenError::damaged(header.segment, u64::from(offset), reason);

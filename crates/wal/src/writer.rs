@@ -26,7 +26,7 @@ use crate::error::{LogFailure, WriteError};
 use crate::format::{
     HEADER_BLOCK_BYTES, LogState, NUMBER_MAX, PAGE_BYTES, RecordKind, RecordPlacement, SEGMENT_MAX,
     SegmentHeader, contains_fake_record, encode_position, encode_record, encoded_bytes,
-    entry_payload_bytes, segment_seed, zeros_end,
+    entry_payload_bytes, segment_checksum_seed, zeros_end,
 };
 use crate::options::{Options, SyncObserver};
 use crate::recovery::LogEnd;
@@ -236,7 +236,7 @@ impl Writer {
         let segment = self.active_segment().number;
         let offset = self.end.written + self.buffer.len() as u32;
         let placement = RecordPlacement {
-            seed: segment_seed(self.log_id, segment),
+            seed: segment_checksum_seed(self.log_id, segment),
             offset,
             durable: self.end.durable,
             sequence: self.state.next_sequence,

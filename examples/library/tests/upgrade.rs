@@ -1,9 +1,9 @@
 //! The library opens what earlier builds have stored, and continues to lend.
 //! tests/fixtures/README.md describes the data.
 //!
-//! `unpacked` yields a directory with the data of each earlier build, and `recorded` reads the JSON
-//! lines with that build's responses. `difference` finds the first mismatch between two responses,
-//! and ignores additional fields.
+//! `unpack_for_each_build` yields a directory with the data of each earlier build, and
+//! `read_json_lines` reads the JSON lines with that build's responses. `difference` finds the first
+//! mismatch between two responses, and ignores additional fields.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -13,7 +13,7 @@ use std::path::Path;
 
 use chrono::{DateTime, Utc};
 use kv_process::child::{Program, Running, Signal};
-use quorate_harness::fixtures::{demo, difference, recorded, unpacked};
+use quorate_harness::fixtures::{demo, difference, read_json_lines, unpack_for_each_build};
 use quorate_harness::{DEADLINE, Wait, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -31,7 +31,7 @@ impl Library {
     /// Starts the library, and waits until all its services answer.
     async fn open(dir: TempDir, port: u16) -> Library {
         // Builds `quorate` in the directory of the library's binary, if necessary.
-        let quorate = programs::beside(Path::new(env!("CARGO_BIN_EXE_library")), "quorate");
+        let quorate = programs::build_sibling(Path::new(env!("CARGO_BIN_EXE_library")), "quorate");
         let binaries = quorate.parent().unwrap().display().to_string();
         let data = dir.path().to_str().unwrap();
         let program = Program {
@@ -195,8 +195,8 @@ async fn check_lending_continues(library: &Library) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn library_opens_data_of_earlier_releases() {
-    for dir in unpacked("library") {
-        let recordings = recorded(&dir.path().join("answers.jsonl"));
+    for dir in unpack_for_each_build("library") {
+        let recordings = read_json_lines(&dir.path().join("answers.jsonl"));
         let (port, _port_lock) = demo::base_port(dir.path()).await;
         let library = Library::open(dir, port).await;
 

@@ -28,7 +28,7 @@ use super::{
     json::{self, Json},
     output::{new_table, print},
     password,
-    range_warning::note_range,
+    range_warning::print_range_note,
     ranges::key_bounds,
     text,
     values::{bytes_parser, range_end_parser},
@@ -359,7 +359,7 @@ impl Session {
                 keys,
             } => {
                 // Tells the user that two arguments form a range, in case that is a typing error.
-                note_range(&keys.key, keys.range_end.as_ref());
+                print_range_note(&keys.key, keys.range_end.as_ref());
                 let (key, range_end) = keys.bounds();
                 if is_all_keys(&key, &range_end) && self.caller != Caller::Etcdctl {
                     warn_of_empty_prefix("this permission");

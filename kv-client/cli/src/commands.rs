@@ -23,7 +23,9 @@ use super::{
     lines,
     output::{self, RangeView, print},
     permissions::RequiredPermissions,
-    range_warning::{count_keys, note_range, pause_for_cancel, warn_of_range, warn_of_ranges},
+    range_warning::{
+        count_keys, pause_for_cancel, print_range_note, warn_of_range, warn_of_ranges,
+    },
     script, text,
     undo_hint::offer_undo,
 };
@@ -76,7 +78,7 @@ impl Session {
     }
 
     /// A client that only reads the state of the cluster. It can log in without a leader.
-    pub(super) fn diagnosis_client(&self) -> Result<Client, Error> {
+    pub(super) fn status_client(&self) -> Result<Client, Error> {
         self.global.connect_for_diagnosis(self.config.clone())
     }
 
@@ -140,7 +142,7 @@ impl Session {
 
         let response = self.read_range(range, extra).await?;
         // A second argument may be a typing error, so point out that it ends a range.
-        note_range(&range.key, range.range_end.as_ref());
+        print_range_note(&range.key, range.range_end.as_ref());
         let view = RangeView {
             keys_only: range.keys_only,
             count_only: range.count_only,

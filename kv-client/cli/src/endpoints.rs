@@ -1,7 +1,7 @@
 //! `status`, and `endpoint status|health|hashkv`: the state of each endpoint.
 //!
 //! `OutputFormats::new` takes the JSON and the simple output, and `Fields` builds that of
-//! `-w fields`. `Plain` and `plain` escape terminal control characters. The `diagnosis_client` can
+//! `-w fields`. `Plain` and `plain` escape terminal control characters. The `status_client` can
 //! log in without a leader.
 
 use futures::future::join_all;
@@ -48,7 +48,7 @@ impl<T> EndpointResponse<T> {
 
 impl Session {
     pub(super) async fn status(&self, args: EndpointArgs, default: WriteOut) -> CommandResult {
-        let client = &self.diagnosis_client()?;
+        let client = &self.status_client()?;
         let responses =
             query_endpoints(&self.select_endpoints(args).await?, |endpoint| async move {
                 kv_client::internals::status_with_downgrade(client, &endpoint).await
@@ -145,7 +145,7 @@ impl Session {
 
         let linearizable = false;
         let members = self
-            .diagnosis_client()?
+            .status_client()?
             .member_list(linearizable)
             .await?
             .members;

@@ -75,7 +75,7 @@ impl SharedStdin {
     }
 
     /// Whether the rest of standard input consists of further commands.
-    pub(super) fn has_commands() -> bool {
+    pub(super) fn is_repl_script() -> bool {
         HAS_COMMANDS.load(Ordering::Relaxed)
     }
 }
@@ -112,7 +112,7 @@ impl LineSource for ExclusiveStdin {
 
 /// The lines of standard input, for a command that reads one script.
 pub(super) fn open_stdin() -> io::Result<Box<dyn LineSource>> {
-    if io::stdin().is_terminal() || SharedStdin::has_commands() {
+    if io::stdin().is_terminal() || SharedStdin::is_repl_script() {
         return Ok(Box::new(SharedStdin));
     }
     let file = File::from(io::stdin().as_fd().try_clone_to_owned()?);

@@ -222,7 +222,7 @@ impl Session {
             MemberCommand::List => {
                 let is_linearizable = action.consistency == Consistency::Linearizable;
                 let response = self
-                    .diagnosis_client()?
+                    .status_client()?
                     .member_list(is_linearizable)
                     .await
                     .map_err(|error| {

@@ -60,7 +60,7 @@ impl Session {
 
     async fn diagnose(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
         // This client can log in without a leader.
-        let client = self.diagnosis_client()?;
+        let client = self.status_client()?;
         let (report, survey) = tokio::join!(cluster_report(&client), EndpointSurvey::start(self));
 
         let check_exit = match report {

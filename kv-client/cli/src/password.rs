@@ -68,7 +68,7 @@ pub(super) fn read_file(file: &Path) -> Result<String, Failure> {
 
 /// Reads a line of standard input.
 pub(super) fn read_line() -> Result<String, Failure> {
-    if SharedStdin::has_commands() {
+    if SharedStdin::is_repl_script() {
         // Only the first line of a script shows its encoding.
         let line = SharedStdin
             .next_line()

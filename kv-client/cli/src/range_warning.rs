@@ -54,7 +54,7 @@ pub(crate) async fn warn_of_ranges(deletions: &[DeleteRangeRequest]) {
 
 /// Points out the range of a command that deletes nothing. Scripts get no such note, because their
 /// ranges are rarely typing errors.
-pub(crate) fn note_range(key: &[u8], range_end: Option<&Bytes>) {
+pub(crate) fn print_range_note(key: &[u8], range_end: Option<&Bytes>) {
     if let Some(end) = range_end.filter(|end| !end.is_empty() && std::io::stderr().is_terminal()) {
         errln!(
             "note: two arguments select all keys from {} up to {}. Quote a key that contains spaces",

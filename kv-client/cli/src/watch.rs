@@ -21,7 +21,7 @@ use super::{
     json,
     output::{new_table, print, push_kv},
     program::Program,
-    range_warning::note_range,
+    range_warning::print_range_note,
     ranges::key_bounds,
     text,
     values::{bytes_parser, parse_non_negative, range_end_parser},
@@ -130,7 +130,7 @@ impl Session {
         args: &WatchArgs,
         mut progress_requests: watch::Receiver<()>,
     ) -> CommandResult {
-        note_range(
+        print_range_note(
             args.key.as_deref().unwrap_or_default(),
             args.range_end.as_ref(),
         );

@@ -49,7 +49,7 @@ pub(crate) enum WordError {
 pub(super) struct SplitLine {
     pub(super) words: Vec<Vec<u8>>,
     /// Whether there are two words such as `a"b c"`, which are one for a shell.
-    pub(super) splits_quotes: bool,
+    pub(super) has_space_in_inner_quotes: bool,
 }
 
 /// Whether a character separates words for etcdctl.
@@ -84,7 +84,7 @@ pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<SplitLine,
                 let unpaired = ['"', '\'']
                     .into_iter()
                     .find(|quote| word.matches(*quote).count() % 2 == 1);
-                split_line.splits_quotes |=
+                split_line.has_space_in_inner_quotes |=
                     unpaired == open_quote && open_quote.is_some_and(|quote| word.ends_with(quote));
                 open_quote = open_quote.or(unpaired);
                 (word.into(), after)

@@ -12,8 +12,8 @@
 //!
 //! A node describes itself in its response to the `hello` call: `seen` has its IDs, name and
 //! addresses, and `instance` is a random number that differs for each process. The lineage is the
-//! random ID of a cluster's history of writes. `RequestWithLog` adds a summary of the sender's log,
-//! so that a member with another history refuses the request.
+//! random ID of a cluster's history of writes. `RequestWithLogSummary` adds a summary of the
+//! sender's log, so that a member with another history refuses the request.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     bootstrap::{Bootstrap, BootstrapError},
     control::{
-        CallRegistry, ControlClient, ControlError, HelloResponse, LocalNode, RequestWithLog,
+        CallRegistry, ControlClient, ControlError, HelloResponse, LocalNode, RequestWithLogSummary,
         wrong_member_error,
     },
     log_survey::fetch_summary,
@@ -197,7 +197,7 @@ impl DuplicateCheck {
             cluster_id: local_hello.seen.cluster_id,
             node_id: local_hello.seen.node_id,
         };
-        let request = RequestWithLog::new(&self.history, request);
+        let request = RequestWithLogSummary::new(&self.history, request);
 
         let mut urls = BTreeSet::from_iter(bootstrap.discovery_urls().await);
         for member in local_hello.members.into_values() {

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::control::{CallRegistry, ControlClient, ControlError, LocalNode, RequestWithLog};
+use super::control::{CallRegistry, ControlClient, ControlError, LocalNode, RequestWithLogSummary};
 use crate::{
     consensus::{
         peer::network::Network,
@@ -64,7 +64,7 @@ pub(crate) fn register_calls(
     calls.with_handler(
         CALL_NAME,
         history,
-        move |history, call: RequestWithLog<LogReportRequest>| {
+        move |history, call: RequestWithLogSummary<LogReportRequest>| {
             let mut report = report(call.request.cluster_id);
             if let Some(report) = &mut report
                 && let Some(remote_log) = &call.log
@@ -212,7 +212,7 @@ impl LogSurvey {
         let term_count = log.as_ref().map_or(0, |log| log.terms.len());
         let call_timeout = self.timeout * (1 + term_count / TERMS_PER_TIMEOUT) as u32;
 
-        let message = &RequestWithLog { request, log };
+        let message = &RequestWithLogSummary { request, log };
         let call = self
             .client
             .call::<Option<LogReport>>(url, CALL_NAME, message, call_timeout);

@@ -72,7 +72,7 @@ impl HealthMonitor {
             self.set_left_behind(progress.is_left_behind(), &sample);
             self.leader_transfer.set_local_faults(LocalFaults {
                 is_stalled: progress.log_stall_ticks().max(progress.apply_stall_ticks())
-                    >= limits::OVERDUE,
+                    >= limits::OVERDUE_TICKS,
                 is_too_stalled_to_lead: self.is_too_stalled_to_lead(&progress),
                 is_leader_call_overdue,
                 low_space_ticks,
@@ -149,7 +149,7 @@ impl HealthMonitor {
             }
         }
 
-        let overdue_after = self.leadership.tick_interval() * limits::OVERDUE;
+        let overdue_after = self.leadership.tick_interval() * limits::OVERDUE_TICKS;
         if serving.unanswered_for() > overdue_after / 2 {
             self.read_index.trigger_round();
         }

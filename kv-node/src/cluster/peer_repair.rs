@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use super::control::{self, CallRegistry, ControlClient, ControlError, RequestWithLog};
+use super::control::{self, CallRegistry, ControlClient, ControlError, RequestWithLogSummary};
 use crate::{
     consensus::raft::term_history::TermHistory, data_dir::identity::Identity,
     format::types::Member, runtime::blocking::spawn_blocking, telemetry,
@@ -246,7 +246,7 @@ impl RepairPeers {
             with_values,
         };
         let url = member.address().map_or("", String::as_str);
-        let request = RequestWithLog::new(&self.history, request);
+        let request = RequestWithLogSummary::new(&self.history, request);
         self.client
             .call(url, CALL_NAME, &request, RECORDS_TIMEOUT)
             .await

@@ -153,7 +153,9 @@ async fn fetch_and_install(
     );
     // A packed snapshot carries blocks instead of single records.
     let enabled = tonic::metadata::MetadataValue::from_static("1");
-    request.metadata_mut().insert(send::PACKED_HEADER, enabled);
+    request
+        .metadata_mut()
+        .insert(send::ACCEPT_PACKED_HEADER, enabled);
 
     let response = client.fetch_snapshot(request).await?;
     let peer_log = read_summary(response.metadata())?;

@@ -533,7 +533,11 @@ impl Node {
         deadline: Instant,
     ) -> Result<Changed, ChangeError> {
         // `ask` sends the change to the leader.
-        let changed = self.inner.membership.ask(change, deadline).await?;
+        let changed = self
+            .inner
+            .membership
+            .request_change(change, deadline)
+            .await?;
 
         let is_still_member = changed
             .members

@@ -3,8 +3,8 @@
 //! Behind a TCP proxy, those clients would wait for a connection. Their connection to the balancer
 //! stays open during an outage, so their calls have to wait instead.
 //!
-//! To hold a call is to keep it waiting instead of failing it. `HoldPolicy::hold` is the longest
-//! wait, which depends on the call's method and headers.
+//! To hold a call is to keep it waiting instead of failing it. `HoldPolicy::hold_duration` is the
+//! longest wait, which depends on the call's method and headers.
 
 use std::time::Duration;
 
@@ -122,12 +122,15 @@ impl CallHold {
     }
 
     pub(super) fn is_expired(&self) -> bool {
-        self.arrived_at.elapsed() >= self.policy.hold()
+        self.arrived_at.elapsed() >= self.policy.hold_duration()
     }
 
     /// Waits until it is worth trying the nodes again.
     pub(super) async fn wait_for_node(&self, pool: &Pool) {
-        let remaining = self.policy.hold().saturating_sub(self.arrived_at.elapsed());
+        let remaining = self
+            .policy
+            .hold_duration()
+            .saturating_sub(self.arrived_at.elapsed());
         let retry_at = Instant::now() + RETRY_INTERVAL.min(remaining);
 
         loop {

@@ -304,12 +304,13 @@ impl Browser {
     }
 
     /// Waits until the page contains a text.
-    pub async fn sees(&self, text: &str) {
-        self.finds(&format!("//body[contains(., '{text}')]")).await;
+    pub async fn wait_for_text(&self, text: &str) {
+        self.wait_for_element(&format!("//body[contains(., '{text}')]"))
+            .await;
     }
 
     /// Waits until the page contains an element by XPath.
-    pub async fn finds(&self, path: &str) {
+    pub async fn wait_for_element(&self, path: &str) {
         let started = Instant::now();
         while self
             .send_command("element", json!({"using": "xpath", "value": path}))

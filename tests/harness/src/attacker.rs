@@ -30,7 +30,7 @@ pub struct Call {
 }
 
 /// A message as gRPC frames it.
-pub fn framed(message: &impl Message) -> Bytes {
+pub fn grpc_frame(message: &impl Message) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u8(0);
     frame.put_u32(u32::try_from(message.encoded_len()).unwrap());

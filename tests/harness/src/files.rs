@@ -9,7 +9,7 @@ use rustix::process::umask;
 
 /// Sets the umask to 0, so that new files are accessible to everyone unless the process restricts
 /// them.
-pub fn make_files_open() {
+pub fn clear_umask() {
     umask(Mode::empty());
 }
 

@@ -12,7 +12,7 @@ const PACKAGES: &str = include_str!("peers.txt");
 
 /// The folder `bin` of a virtual environment with these packages, which is made once for each build
 /// directory. If that is impossible, the test counts as skipped.
-pub fn peers() -> Option<PathBuf> {
+pub fn python_venv_bin() -> Option<PathBuf> {
     let dir = target_tmp_dir().join("peers");
     // Tests run in several processes, and an environment cannot be moved into place because it
     // contains its own path.

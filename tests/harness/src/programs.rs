@@ -9,7 +9,7 @@ use std::{env, fs};
 ///
 /// A file that is already there may be stale, so cargo is asked to build it. That is not necessary
 /// under `scripts/test`, which has just built the whole workspace.
-pub fn beside(program: &Path, name: &str) -> PathBuf {
+pub fn build_sibling(program: &Path, name: &str) -> PathBuf {
     if env::var_os("TEST_PROGRAMS_BUILT").is_none() {
         build(name, program.parent().expect("a program is in a directory"));
     }
@@ -26,7 +26,7 @@ pub(crate) fn locate_quorate() -> PathBuf {
 
     let path = profile_dir().join("quorate");
     if env::var("CARGO_PKG_NAME").is_ok_and(|package| package != "quorate") {
-        return beside(&path, "quorate");
+        return build_sibling(&path, "quorate");
     }
     path
 }

@@ -80,7 +80,7 @@ impl Client {
     /// Sends random requests until `shutdown` is cancelled.
     pub(crate) async fn run(mut self) {
         loop {
-            self.pause(Duration::from_millis(self.load.pause_ms_max))
+            self.sleep_up_to(Duration::from_millis(self.load.pause_ms_max))
                 .await;
             if self.shutdown.is_cancelled() {
                 return;
@@ -94,7 +94,7 @@ impl Client {
     /// Compacts at random intervals until `shutdown` is cancelled.
     pub(crate) async fn run_compactions(mut self) {
         loop {
-            self.pause(Duration::from_millis(self.load.compaction_ms_max))
+            self.sleep_up_to(Duration::from_millis(self.load.compaction_ms_max))
                 .await;
             if self.shutdown.is_cancelled() {
                 return;
@@ -112,7 +112,7 @@ impl Client {
     }
 
     /// Waits for a random time of up to `pause_max`, or until `shutdown` is cancelled.
-    pub(crate) async fn pause(&mut self, pause_max: Duration) {
+    pub(crate) async fn sleep_up_to(&mut self, pause_max: Duration) {
         let pause = self.random.duration_in(Duration::from_millis(1)..pause_max);
         tokio::select! {
             biased;

@@ -18,7 +18,7 @@ const LOCK_COUNT: u64 = 2;
 pub(crate) async fn run(mut client: Client) {
     let mut lease = i64::from(client.number) << 32;
     loop {
-        client.pause(Duration::from_secs(5)).await;
+        client.sleep_up_to(Duration::from_secs(5)).await;
         if client.shutdown.is_cancelled() {
             return;
         }
@@ -55,7 +55,9 @@ async fn hold_leased_key(client: &mut Client, lease: i64, ttl_s: u64) {
         if client.random.chance_percent(40) {
             sleep_until_near_expiry(client, ttl_s).await;
         } else {
-            client.pause(Duration::from_millis(ttl_s * 1200)).await;
+            client
+                .sleep_up_to(Duration::from_millis(ttl_s * 1200))
+                .await;
         }
 
         let request = match client.random.below(4) {
@@ -106,7 +108,7 @@ async fn hold_lock(client: &mut Client, lease: i64, ttl_s: u64) {
     };
 
     for _ in 0..client.random.below(4) {
-        client.pause(Duration::from_millis(ttl_s * 700)).await;
+        client.sleep_up_to(Duration::from_millis(ttl_s * 700)).await;
         let guarded_put = Op::Put {
             key: format!("g/{name}"),
             value: client.unique_value(),

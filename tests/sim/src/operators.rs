@@ -31,7 +31,7 @@ pub(crate) type RewriteHistory = Arc<Mutex<Vec<(Rewrite, Ending)>>>;
 /// Sends random rewrites until the client is told to stop.
 pub(crate) async fn run(mut client: Client, requests: RewriteHistory) {
     loop {
-        client.pause(Duration::from_millis(200)).await;
+        client.sleep_up_to(Duration::from_millis(200)).await;
         if client.shutdown.is_cancelled() {
             return;
         }

@@ -104,7 +104,7 @@ impl Outage {
     }
 
     /// Whether all members have the same fault.
-    pub(crate) fn is_shared(&self) -> bool {
+    pub(crate) fn affects_all_members(&self) -> bool {
         self.healthy.is_empty()
     }
 

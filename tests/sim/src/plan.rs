@@ -276,7 +276,7 @@ impl Plan {
 
         Plan {
             faults: Vec::new(),
-            keeps_leader: outage.is_shared(),
+            keeps_leader: outage.affects_all_members(),
             outage: Some(outage),
             ..plan
         }

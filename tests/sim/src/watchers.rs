@@ -98,7 +98,7 @@ impl Watcher {
                 outcome,
             });
 
-            self.client.pause(RETRY_DELAY).await;
+            self.client.sleep_up_to(RETRY_DELAY).await;
         }
     }
 

@@ -12,7 +12,7 @@ pub(crate) const IMPLEMENTS: &str = " implements ";
 const SEPARATOR: &str = " | ";
 
 /// The sorted lines for these entries.
-pub(crate) fn fold(entries: &Entries) -> String {
+pub(crate) fn format_entries(entries: &Entries) -> String {
     let mut lines = Vec::new();
     let mut traits: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for entry in entries {
@@ -30,7 +30,7 @@ pub(crate) fn fold(entries: &Entries) -> String {
 }
 
 /// The entries in these lines.
-pub(crate) fn unfold(text: &str) -> Entries {
+pub(crate) fn parse_entries(text: &str) -> Entries {
     let mut entries = Entries::new();
     for line in text.lines() {
         match line.split_once(IMPLEMENTS) {
@@ -55,9 +55,9 @@ mod tests {
     fn each_trait_on_a_line_is_an_entry() {
         let text =
             "a::B fn new() -> B\na::B implements From<(u8, u8)> | Send\na::C implements Send\n";
-        let entries = unfold(text);
+        let entries = parse_entries(text);
         assert_eq!(entries.len(), 4);
         assert!(entries.contains("a::B implements From<(u8, u8)>"));
-        assert_eq!(fold(&entries), text);
+        assert_eq!(format_entries(&entries), text);
     }
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
-use crate::folding::{Entries, fold, unfold};
+use crate::folding::{Entries, format_entries, parse_entries};
 use crate::kind::Kind;
 use crate::shapes;
 
@@ -158,14 +158,14 @@ fn create_listing(listing: &Path, kind: Kind, entries: &Entries) -> anyhow::Resu
     let path = listing.join(kind.file_name());
     fs::create_dir_all(listing)
         .and_then(|()| File::create_new(&path))
-        .and_then(|mut file| file.write_all(fold(entries).as_bytes()))
+        .and_then(|mut file| file.write_all(format_entries(entries).as_bytes()))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn read_listing(listing: &Path, kind: Kind) -> anyhow::Result<Entries> {
     let path = listing.join(kind.file_name());
     match fs::read_to_string(&path) {
-        Ok(text) => Ok(unfold(&text)),
+        Ok(text) => Ok(parse_entries(&text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entries::new()),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
@@ -275,7 +275,7 @@ mod tests {
             ("2", second, "A implements Sync\nC\n"),
             ("3", second, ""),
         ] {
-            let current = unfold(offered);
+            let current = parse_entries(offered);
             listings.release(version, Kind::Items, &current).unwrap();
             listings.compare(Kind::Items, &current).unwrap();
 

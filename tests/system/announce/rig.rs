@@ -8,7 +8,8 @@ use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use quorate_harness::{
-    Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_ports, peers, quorate_dir,
+    Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_ports, python_venv_bin,
+    quorate_dir,
 };
 use serde_json::Value;
 
@@ -30,7 +31,7 @@ impl AnnounceFixture {
     /// Starts a store. `None` if the test is skipped.
     pub(super) async fn start(node_count: usize) -> Option<AnnounceFixture> {
         // Sets up a Python virtual environment with the packages that the tests need.
-        let python_bin_dir = peers()?;
+        let python_bin_dir = python_venv_bin()?;
         let cluster = Launcher::new(node_count).start().await;
         let fixture = AnnounceFixture {
             client: cluster.client(),

@@ -80,7 +80,7 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
         "at revision 12,345",
         "revision 54,321 at a:2379",
     ] {
-        browser.sees(text).await;
+        browser.wait_for_text(text).await;
     }
 
     for width in [1280, 390] {
@@ -91,7 +91,7 @@ async fn a_long_history_is_readable_despite_a_wrong_clock() {
     }
 
     browser.press("Backups").await;
-    browser.sees("last full backup 10 min ago").await;
+    browser.wait_for_text("last full backup 10 min ago").await;
     console.stop().await;
 }
 
@@ -112,8 +112,10 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     browser.go(&console.url("keys/many/")).await;
     browser.press("Enable editing").await;
     browser.press("Allow changes").await;
-    browser.finds("//button[.='Disable editing']").await;
-    browser.finds("//a[.='0000149/']").await;
+    browser
+        .wait_for_element("//button[.='Disable editing']")
+        .await;
+    browser.wait_for_element("//a[.='0000149/']").await;
     browser
         .act("//label[normalize-space()='Live']", "click", json!({}))
         .await;
@@ -146,12 +148,16 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     .await;
     assert_eq!(browser.run(FOCUSED_LABEL).await, "Delete");
     put(&client, key, "final").await.unwrap();
-    browser.finds("//div[@class='viewer']/pre[.='final']").await;
+    browser
+        .wait_for_element("//div[@class='viewer']/pre[.='final']")
+        .await;
 
     browser.type_keys(ENTER).await;
-    browser.finds("//dialog[@open]//button[.='Delete']").await;
+    browser
+        .wait_for_element("//dialog[@open]//button[.='Delete']")
+        .await;
     browser.type_keys(ENTER).await;
-    browser.sees("This key no longer exists").await;
+    browser.wait_for_text("This key no longer exists").await;
     console
         .wait_for_value(FOCUSED_LABEL, json!("Details"))
         .await;

@@ -90,13 +90,13 @@ async fn pages_show_what_a_restricted_user_may_read() {
     console.wait_for_value(ROWS, json!(["web/"])).await;
     browser.press("web/").await;
     browser.press("lock/7ffffffffffffff1").await;
-    browser.sees("lease 7ffffffffffffff1: ").await;
+    browser.wait_for_text("lease 7ffffffffffffff1: ").await;
 
     browser.press("Leases & locks").await;
     console
         .wait_for_value(ROW_NAMES, json!(["7ffffffffffffff1"]))
         .await;
-    browser.sees("worker has held it for").await;
+    browser.wait_for_text("worker has held it for").await;
     assert_eq!(browser.run(VISIBLE_ERROR_COUNT).await, 0);
 
     browser.press("Users").await;

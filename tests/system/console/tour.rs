@@ -24,7 +24,7 @@ const MISPLACED_PARTS: &str = "
 async fn press_tour_button(browser: &Browser, text: &str) {
     let tour = "//section[contains(@class, 'lesson')]/div[1]";
     browser
-        .finds(&format!(
+        .wait_for_element(&format!(
             "{tour}//button[starts-with(., '{text}')][not(@disabled)]"
         ))
         .await;
@@ -58,13 +58,13 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     let browser = &console.browser;
     browser.resize(LAPTOP_VIEWPORT.0, LAPTOP_VIEWPORT.1).await;
     browser
-        .finds("//form[@class='register'][not(@hidden)]")
+        .wait_for_element("//form[@class='register'][not(@hidden)]")
         .await;
 
     browser.tab_to("Name").await;
     for message in ["sent “<i>Ada” to the web app web", "The name is taken."] {
         browser.type_keys(&format!("<i>Ada{ENTER}")).await;
-        browser.sees(message).await;
+        browser.wait_for_text(message).await;
         console.wait_for_value(MISPLACED_PARTS, json!([])).await;
     }
 
@@ -83,7 +83,7 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
         for button in buttons {
             press_tour_button(browser, button).await;
         }
-        browser.sees(result).await;
+        browser.wait_for_text(result).await;
         console.wait_for_value(MISPLACED_PARTS, json!([])).await;
         // Each of these buttons goes away.
         console
@@ -100,7 +100,7 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     press_tour_button(browser, "Start over").await;
     press_tour_button(browser, "Next").await;
     browser.go(link.as_str().unwrap()).await;
-    browser.sees("<i>Ada").await;
+    browser.wait_for_text("<i>Ada").await;
 
     let web_port = console.demo.base_port + 1;
     let site = quorate_harness::Browser::new(format!("http://127.0.0.1:{web_port}"));

@@ -1,7 +1,8 @@
 //! Undo in the console: with a request that times out, and after later changes.
 //!
-//! The console is the web UI of a node, and an undo reverses one revision. `Browser::finds` waits
-//! for an element by XPath, and `act` also sends it a WebDriver command with JSON parameters.
+//! The console is the web UI of a node, and an undo reverses one revision.
+//! `Browser::wait_for_element` waits for an element by XPath, and `act` also sends it a WebDriver
+//! command with JSON parameters.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_harness::put;
@@ -70,7 +71,7 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
         browser
             .act("//dialog//button[.='Undo']", "click", json!({}))
             .await;
-        browser.finds(expected_element).await;
+        browser.wait_for_element(expected_element).await;
 
         let read = RangeRequest {
             key: key.into(),
@@ -115,7 +116,7 @@ async fn undo_keeps_later_changes_and_shows_kubernetes_fields() {
     browser.press("Allow changes").await;
     browser.press("Preview").await;
     browser
-        .finds("//dialog//p[starts-with(., 'It keeps later changes to 1 key')]")
+        .wait_for_element("//dialog//p[starts-with(., 'It keeps later changes to 1 key')]")
         .await;
     browser
         .act("//dialog//button[.='Undo']", "click", json!({}))
@@ -125,10 +126,10 @@ async fn undo_keeps_later_changes_and_shows_kubernetes_fields() {
         .act("//button[@class='key'][.='pod']", "click", json!({}))
         .await;
     browser
-        .finds("//pre[@class='kubernetes'][contains(., 'metadata.namespace: shop')]")
+        .wait_for_element("//pre[@class='kubernetes'][contains(., 'metadata.namespace: shop')]")
         .await;
     browser
-        .finds("//ol[@class='revisions']//p[contains(., 'undo of revision')]")
+        .wait_for_element("//ol[@class='revisions']//p[contains(., 'undo of revision')]")
         .await;
 
     let port = client

@@ -22,7 +22,10 @@ async fn open_key(console: &ConsoleFixture, key: &str, values: &[&[u8]]) {
         .browser
         .go(&console.url(&format!("keys/{key}")))
         .await;
-    console.browser.finds(&format!("//h2[.='{key}']")).await;
+    console
+        .browser
+        .wait_for_element(&format!("//h2[.='{key}']"))
+        .await;
 }
 
 async fn check_views(console: &ConsoleFixture) {
@@ -96,7 +99,7 @@ async fn check_editor(console: &ConsoleFixture) {
             .act("//dialog[@open]//textarea", "value", json!({"text": "\nc"}))
             .await;
         browser.press("Write").await;
-        browser.sees("written 2 times").await;
+        browser.wait_for_text("written 2 times").await;
 
         let read = RangeRequest {
             key: key.into(),
@@ -110,7 +113,7 @@ async fn check_editor(console: &ConsoleFixture) {
         open_key(console, key, &[value]).await;
         browser.press("Edit").await;
         browser
-            .finds("//dialog[@open]//h2[.='This value cannot be edited here']")
+            .wait_for_element("//dialog[@open]//h2[.='This value cannot be edited here']")
             .await;
         browser.press("Close").await;
     }

@@ -15,7 +15,7 @@ use super::damage::{self, CorruptionCase, NodeState};
 use super::phase::Phase;
 use super::prepared::SweepFixture;
 use super::summary::Summary;
-use super::{CaseResult, Outcome, operations, seeded_random, sweep_setting};
+use super::{CaseResult, Outcome, operations, seeded_random, sweep_env_var};
 
 enum CaseKind {
     Operation(Phase, Point),
@@ -76,7 +76,7 @@ impl Case {
 }
 
 fn filter_pattern(name: &str) -> Regex {
-    sweep_setting(name).unwrap_or_else(|| Regex::new("").unwrap())
+    sweep_env_var(name).unwrap_or_else(|| Regex::new("").unwrap())
 }
 
 async fn list_cases(fixture: &mut SweepFixture) -> Vec<Case> {
@@ -171,7 +171,7 @@ impl Sweep {
 #[tokio::test]
 #[ignore = "takes hours"]
 async fn every_case() {
-    let mut jobs: Vec<_> = (0..sweep_setting("JOBS").unwrap_or(4))
+    let mut jobs: Vec<_> = (0..sweep_env_var("JOBS").unwrap_or(4))
         .map(|_| [1, 3].map(SweepFixture::new))
         .collect();
 
@@ -187,7 +187,7 @@ async fn every_case() {
     let sweep = Sweep {
         pending: pending.into(),
         summary: RefCell::default(),
-        deadline: sweep_setting("SECONDS")
+        deadline: sweep_env_var("SECONDS")
             .map(|seconds| Instant::now() + Duration::from_secs(seconds)),
     };
     futures::future::join_all(jobs.into_iter().map(|fixtures| sweep.run_cases(fixtures))).await;

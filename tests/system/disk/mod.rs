@@ -47,7 +47,7 @@ enum Outcome {
 type CaseResult<T = ()> = Result<T, String>;
 
 /// The variable `QUORATE_SWEEP_NAME`.
-fn sweep_setting<T: std::str::FromStr>(name: &str) -> Option<T> {
+fn sweep_env_var<T: std::str::FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(format!("QUORATE_SWEEP_{name}")).ok()?;
     Some(
         text.parse()
@@ -58,6 +58,6 @@ fn sweep_setting<T: std::str::FromStr>(name: &str) -> Option<T> {
 /// A random number that depends only on the subject and the seed.
 fn seeded_random(subject: impl std::hash::Hash) -> usize {
     use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-    BuildHasherDefault::<DefaultHasher>::default().hash_one((sweep_setting::<u64>("SEED"), subject))
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((sweep_env_var::<u64>("SEED"), subject))
         as usize
 }

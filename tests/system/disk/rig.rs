@@ -11,16 +11,16 @@ use kv_client::{Client, Config};
 use quorate_harness::{Cluster, FaultyDisk, Launcher, Wait, quorate_path};
 
 use super::ledger::{Ledger, read_all};
-use super::{CaseResult, sweep_setting};
+use super::{CaseResult, sweep_env_var};
 
 /// The program under test.
 pub(super) fn binary() -> PathBuf {
-    sweep_setting("BINARY").unwrap_or_else(|| quorate_path().into())
+    sweep_env_var("BINARY").unwrap_or_else(|| quorate_path().into())
 }
 
 /// Timeout for each step of a case.
 pub(super) fn step_timeout() -> Duration {
-    Duration::from_secs(sweep_setting("PATIENCE").unwrap_or(60))
+    Duration::from_secs(sweep_env_var("PATIENCE").unwrap_or(60))
 }
 
 pub(super) struct SweepCluster {

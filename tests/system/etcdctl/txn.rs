@@ -16,7 +16,7 @@ use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::request_op::Request;
 use kv_proto::etcdserverpb::{ResponseHeader, TxnRequest, TxnResponse};
 use prost::Message;
-use quorate_harness::{Execute, Finished, framed, quorate_path};
+use quorate_harness::{Execute, Finished, grpc_frame, quorate_path};
 use quorate_oracle as oracle;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use regex::Regex;
@@ -138,7 +138,7 @@ async fn record_requests(
                 responses: Vec::new(),
             };
             response
-                .send_data(framed(&txn_response), end_of_stream)
+                .send_data(grpc_frame(&txn_response), end_of_stream)
                 .unwrap();
 
             let mut trailers = HeaderMap::new();

@@ -5,7 +5,7 @@
 
 use quorate_harness::{DEADLINE, Launcher, eventually, put};
 
-use super::rig::{ForkFixture, MAJORITY_AGREES, manual_command};
+use super::rig::{ForkFixture, MAJORITY_AGREES, command_from_docs};
 
 #[tokio::test]
 async fn one_member_is_restored_as_in_the_manual() {
@@ -16,16 +16,16 @@ async fn one_member_is_restored_as_in_the_manual() {
         .unwrap()
         .to_owned();
 
-    fixture.take_snapshot(restored).await;
+    fixture.snapshot_data_dir(restored).await;
     fixture.put(leader, "a=1").await;
     fixture.cluster.nodes[restored].kill();
     fixture.restore_snapshot(restored);
 
-    fixture.move_aside(restored).await;
+    fixture.move_data_dir_aside(restored).await;
     fixture
         .run(
             leader,
-            &manual_command("quorate member remove").replace("ID", &id),
+            &command_from_docs("quorate member remove").replace("ID", &id),
         )
         .await;
     fixture
@@ -38,12 +38,12 @@ async fn one_member_is_restored_as_in_the_manual() {
 async fn the_whole_cluster_is_restored_as_in_the_manual() {
     let mut fixture = ForkFixture::start(Launcher::new(3)).await;
     let [leader, other, newest] = fixture.leader_and_followers().await;
-    fixture.take_snapshot(leader).await;
+    fixture.snapshot_data_dir(leader).await;
     fixture.put(leader, "a=1").await;
-    fixture.take_snapshot(other).await;
+    fixture.snapshot_data_dir(other).await;
     fixture.put(leader, "b=2").await;
     fixture.assert_all_serve("a=1 b=2").await;
-    fixture.take_snapshot(newest).await;
+    fixture.snapshot_data_dir(newest).await;
     fixture.put(leader, "c=3").await;
 
     fixture.cluster.kill_all();
@@ -52,7 +52,7 @@ async fn the_whole_cluster_is_restored_as_in_the_manual() {
     }
     fixture.cluster.nodes[newest].start_again();
     let status_command =
-        manual_command("quorate endpoint status").replace("URL", fixture.url(newest));
+        command_from_docs("quorate endpoint status").replace("URL", fixture.url(newest));
     fixture.wait_until_listed(newest, &status_command).await;
     fixture.cluster.nodes[leader].start_again();
     fixture.cluster.nodes[other].start_again();
@@ -63,7 +63,7 @@ async fn the_whole_cluster_is_restored_as_in_the_manual() {
 async fn older_disks_do_not_outvote_an_intact_member() {
     let mut fixture = ForkFixture::start(Launcher::new(3)).await;
     let [leader, intact, stopped] = fixture.leader_and_followers().await;
-    fixture.take_snapshot(leader).await;
+    fixture.snapshot_data_dir(leader).await;
     fixture.cluster.nodes[stopped].kill();
     fixture.put(leader, "a=1 b=2").await;
     fixture.assert_all_serve("a=1 b=2").await;
@@ -143,7 +143,7 @@ async fn assert_survivor_is_isolated(mut fixture: ForkFixture) {
     assert_eq!(fixture.run(1, "quorate alarm list -w simple").await, "");
     fixture.run(1, "quorate put new 2").await;
 
-    let old = fixture.move_aside(0).await;
+    let old = fixture.move_data_dir_aside(0).await;
     fixture.assert_all_serve("new=2").await;
     assert_eq!(fixture.salvage_pairs(&old).await, "old=1");
 }

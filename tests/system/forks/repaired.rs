@@ -8,7 +8,7 @@ use std::path::Path;
 use kv_process::child::Signal;
 use quorate_harness::{DEADLINE, Launcher, eventually};
 
-use super::rig::{ForkFixture, MAJORITY_AGREES, find_command, manual_command};
+use super::rig::{ForkFixture, MAJORITY_AGREES, command_from_docs, find_command};
 
 /// Both sides begin with `a=0 b=0 c=0`, in the revisions 2 to 4.
 const COMMON_REVISION: i64 = 4;
@@ -29,7 +29,7 @@ impl ForkedCluster {
         fixture.put(intact, "a=0 b=0 c=0").await;
         fixture.assert_all_serve("a=0 b=0 c=0").await;
         for index in restored {
-            fixture.take_snapshot(index).await;
+            fixture.snapshot_data_dir(index).await;
         }
 
         fixture.put(intact, "a=intact lost=1").await;
@@ -138,7 +138,7 @@ impl ForkedCluster {
 
         let from_manual = |start| {
             let command =
-                manual_command(start).replace("FIRST", &(COMMON_REVISION + 1).to_string());
+                command_from_docs(start).replace("FIRST", &(COMMON_REVISION + 1).to_string());
             command.replace("127.0.0.1:12379", &address)
         };
         let export = find_command(status, "quorate get").replace("SPARE", &address);
@@ -162,7 +162,7 @@ async fn the_majority_is_kept_and_lost_keys_are_copied_back_with_users_enabled()
     let status = fork.wait_for_fork_status(majority_member).await;
     fork.assert_only_majority_serves().await;
 
-    let old_dir = fork.fixture.move_aside(fork.intact).await;
+    let old_dir = fork.fixture.move_data_dir_aside(fork.intact).await;
     fork.fixture
         .run(
             majority_member,
@@ -209,9 +209,9 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
         .await;
 
     let fixture = &mut fork.fixture;
-    let kept_dir = fixture.move_aside(intact).await;
-    let old_dir = fixture.move_aside(fork.restored[0]).await;
-    fixture.move_aside(fork.restored[1]).await;
+    let kept_dir = fixture.move_data_dir_aside(intact).await;
+    let old_dir = fixture.move_data_dir_aside(fork.restored[0]).await;
+    fixture.move_data_dir_aside(fork.restored[1]).await;
     let recover_both = format!(
         "quorate recover {} {}",
         kept_dir.display(),
@@ -252,7 +252,7 @@ async fn a_forked_member_with_join_keeps_its_data_until_it_is_moved_aside() {
     fork.wait_for_fork_status(fork.intact).await;
     fork.assert_only_majority_serves().await;
 
-    let old_dir = fork.fixture.move_aside(fork.intact).await;
+    let old_dir = fork.fixture.move_data_dir_aside(fork.intact).await;
     fork.fixture.cluster.nodes[fork.intact].start_again();
     assert_eq!(fork.fixture.salvage_pairs(&old_dir).await, INTACT_PAIRS);
     fork.fixture.assert_healthy_with(MAJORITY_PAIRS).await;
@@ -287,8 +287,8 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
         .wait_for_output(0, STATUS_WITHOUT_LEADER, "quorate recover")
         .await;
     fixture.cluster.nodes[0].terminate(DEADLINE).await;
-    fixture.move_aside(1).await;
-    fixture.move_aside(2).await;
+    fixture.move_data_dir_aside(1).await;
+    fixture.move_data_dir_aside(2).await;
 
     fixture.cluster.nodes[0].start_again();
     let status = fixture
@@ -296,7 +296,7 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
         .await;
     fixture.assert_rejects_reads(0).await;
 
-    let kept_dir = fixture.move_aside(0).await;
+    let kept_dir = fixture.move_data_dir_aside(0).await;
     let recover =
         find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());
     let recover = recover.replace("NEW_DIR", fixture.data_dir(0).to_str().unwrap());

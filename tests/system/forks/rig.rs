@@ -28,7 +28,7 @@ pub(super) fn find_command(text: &str, prefix: &str) -> String {
 }
 
 /// A command of the manual's procedure.
-pub(super) fn manual_command(prefix: &str) -> String {
+pub(super) fn command_from_docs(prefix: &str) -> String {
     let (_, section) = MANUAL_PAGE
         .split_once("\n## Restoring machines from disk snapshots\n")
         .unwrap();
@@ -184,7 +184,7 @@ impl ForkFixture {
     pub(super) async fn assert_healthy_with(&mut self, pairs: &str) {
         self.assert_all_serve(pairs).await;
         eventually("a healthy cluster", || async {
-            let status = self.run(0, &manual_command("quorate status")).await;
+            let status = self.run(0, &command_from_docs("quorate status")).await;
             let is_healthy = status.starts_with("Reads and writes work. 3 voters: can lose 1 node")
                 && status.matches("| healthy").count() == 3
                 && !status.contains("error:");
@@ -212,7 +212,7 @@ impl ForkFixture {
     }
 
     /// Copies the data directory of a running member while its process is stopped.
-    pub(super) async fn take_snapshot(&self, index: usize) {
+    pub(super) async fn snapshot_data_dir(&self, index: usize) {
         self.pause(index).await;
         let dir = self.data_dir(index);
         let mut copy = Command::new("cp");
@@ -249,7 +249,7 @@ impl ForkFixture {
     }
 
     /// Stops a member if it runs, and renames its data directory. Returns the new path.
-    pub(super) async fn move_aside(&mut self, index: usize) -> PathBuf {
+    pub(super) async fn move_data_dir_aside(&mut self, index: usize) -> PathBuf {
         if self.cluster.nodes[index].is_alive() {
             self.cluster.nodes[index].terminate(DEADLINE).await;
         }
@@ -286,7 +286,7 @@ impl ForkFixture {
     /// The manual's command that adds a member again.
     pub(super) fn member_add_command(&self, index: usize) -> String {
         let member = &self.cluster.members[index];
-        let add_command = manual_command("quorate member add").replace("NAME", &member.name);
+        let add_command = command_from_docs("quorate member add").replace("NAME", &member.name);
         add_command.replace("URL", &member.peer_url)
     }
 
@@ -299,12 +299,12 @@ impl ForkFixture {
     ) -> (Process, String) {
         self.run(0, &salvage.replace("OLD_DIR", old_dir.to_str().unwrap()))
             .await;
-        self.run(0, &manual_command("quorate snapshot restore"))
+        self.run(0, &command_from_docs("quorate snapshot restore"))
             .await;
 
         let port = free_ports(2);
         let dir = self.cluster.dir();
-        let line = manual_command("quorate node");
+        let line = command_from_docs("quorate node");
         let arguments = line.split(' ').skip(1).map(|word| match word {
             "spare" => dir.join(word).display().to_string(),
             _ if word.ends_with(":12379") => format!("http://127.0.0.1:{port}"),
@@ -322,7 +322,7 @@ impl ForkFixture {
     /// The pairs in the data directory of a stopped member.
     pub(super) async fn salvage_pairs(&self, dir: &Path) -> String {
         let (_spare, address) = self
-            .start_spare_node(&manual_command("quorate salvage"), dir)
+            .start_spare_node(&command_from_docs("quorate salvage"), dir)
             .await;
         self.read_pairs(&address).await
     }

@@ -27,7 +27,7 @@ async fn recover(fixture: &ForkFixture, survivor: &Path, target_dir: &Path) {
 
 /// Replaces the first member with a recovered one, and writes `new=1` there.
 async fn recover_in_place(fixture: &mut ForkFixture) {
-    let old_dir = fixture.move_aside(0).await;
+    let old_dir = fixture.move_data_dir_aside(0).await;
     recover(fixture, &old_dir, fixture.data_dir(0)).await;
 
     let probe = format!("{}/readyz", fixture.url(0));

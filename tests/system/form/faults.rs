@@ -18,7 +18,7 @@ async fn open_form(has_scripts: bool) -> (System, Browser) {
     wait_for_usable_web_apps(&system, 2).await;
 
     browser.go(&system.site()).await;
-    browser.sees("No names yet").await;
+    browser.wait_for_text("No names yet").await;
     (system, browser)
 }
 
@@ -36,7 +36,9 @@ async fn wait_for_usable_web_apps(system: &System, expected: u64) {
 
 async fn register(browser: &Browser, name: &str) {
     browser.fill("Your name", &[("name", name)]).await;
-    browser.sees(&format!("{name} is registered")).await;
+    browser
+        .wait_for_text(&format!("{name} is registered"))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -50,15 +52,15 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
     // The live list and the watches of the web apps are open, and must not delay the exit.
     assert!(system.balancer.terminate(DEADLINE).await.success());
     browser.fill("Your name", &[("name", "Ada")]).await;
-    browser.sees("Not confirmed yet").await;
+    browser.wait_for_text("Not confirmed yet").await;
 
     system.balancer.start_again();
-    browser.sees("Ada is registered").await;
+    browser.wait_for_text("Ada is registered").await;
     assert_eq!(system.browser().names().await.unwrap(), ["Ada"]);
 
     browser.run("history.back()").await;
     browser
-        .finds("//main[not(*[@id='confirmation'])]//td[.='Ada']")
+        .wait_for_element("//main[not(*[@id='confirmation'])]//td[.='Ada']")
         .await;
 }
 
@@ -78,13 +80,15 @@ async fn a_form_without_scripts_survives_frozen_and_dead_web_apps() {
     system.web[0].kill();
     system.web[1].kill();
     browser.fill("Your name", &[("name", "Kurt Gödel")]).await;
-    browser.sees("This page has kept what you entered").await;
+    browser
+        .wait_for_text("This page has kept what you entered")
+        .await;
 
     wait_for_usable_web_apps(&system, 0).await;
     system.web[0].start_again();
     wait_for_usable_web_apps(&system, 1).await;
     browser.press("Try again").await;
-    browser.sees("Kurt Gödel is registered").await;
+    browser.wait_for_text("Kurt Gödel is registered").await;
     assert_eq!(
         system.browser().names().await.unwrap(),
         ["Kurt Gödel", "Grace", "Ada"]

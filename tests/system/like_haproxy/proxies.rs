@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use quorate_harness::{DEADLINE, Process, eventually, free_ports, peers, put, single_node};
+use quorate_harness::{
+    DEADLINE, Process, eventually, free_ports, put, python_venv_bin, single_node,
+};
 use quorate_needs::Need;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -50,7 +52,7 @@ impl TestEnv {
             return None;
         }
 
-        let virtualenv_bin = peers()?;
+        let virtualenv_bin = python_venv_bin()?;
         Some(TestEnv {
             python: virtualenv_bin.join("python"),
             haproxy: haproxy?,

@@ -1,8 +1,8 @@
 //! Large reads wait until there is memory for their responses.
 //!
 //! Reads of single values and of lists wait in separate queues, called *lanes*. An `Attacker` is a
-//! raw HTTP/2 client that can leave responses unread, and `framed` adds gRPC's length prefix to a
-//! message.
+//! raw HTTP/2 client that can leave responses unread, and `grpc_frame` adds gRPC's length prefix to
+//! a message.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::{
     DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
 };
-use quorate_harness::{Attacker, Cluster, Launcher, eventually_within, framed};
+use quorate_harness::{Attacker, Cluster, Launcher, eventually_within, grpc_frame};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{RANGE, assert_served, put_of_size};
@@ -120,7 +120,7 @@ impl LargeRead {
     fn grpc(path: &'static str, message: &impl prost::Message) -> LargeRead {
         LargeRead {
             headers: vec![("content-type", "application/grpc"), ("te", "trailers")],
-            body: framed(message),
+            body: grpc_frame(message),
             ..LargeRead::http(path, "")
         }
     }
@@ -305,7 +305,7 @@ async fn client_that_never_reads_its_lists_does_not_block_others() {
     // At two in two seconds, they would take longer than any request waits.
     for _ in 0..500 {
         let mut call = stalled_client
-            .call(RANGE, framed(&list_request()), &[])
+            .call(RANGE, grpc_frame(&list_request()), &[])
             .await;
         call.end();
         unread.push(call);
@@ -329,7 +329,11 @@ async fn client_that_never_reads_its_lists_does_not_block_others() {
         .await;
 
     let mut short_timeout_call = stalled_client
-        .call(RANGE, framed(&list_request()), &[("grpc-timeout", "50m")])
+        .call(
+            RANGE,
+            grpc_frame(&list_request()),
+            &[("grpc-timeout", "50m")],
+        )
         .await;
     short_timeout_call.end();
     let (grpc_status, _) = short_timeout_call.answer().await;

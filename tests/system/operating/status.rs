@@ -264,13 +264,13 @@ async fn the_console_and_status_work_through_a_balancer_without_a_leader() {
     let button = "//dialog//button[.='Log in']";
     browser.act(button, "click", json!({})).await;
 
-    browser.sees("No leader, as seen from").await;
+    browser.wait_for_text("No leader, as seen from").await;
     browser
-        .finds("//*[@data-empty='Unknown without a leader.']")
+        .wait_for_element("//*[@data-empty='Unknown without a leader.']")
         .await;
 
     system.cluster.nodes[1].start_again();
-    browser.sees("Reads and writes work").await;
+    browser.wait_for_text("Reads and writes work").await;
     browser.press("Users").await;
-    browser.sees("Authentication is enabled").await;
+    browser.wait_for_text("Authentication is enabled").await;
 }

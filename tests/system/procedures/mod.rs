@@ -3,8 +3,8 @@
 //! Each script in this directory follows a guide of etcd, or does what a tool does that installs
 //! it. It runs twice: with the real `etcd` and `etcdutl`, and with `quorate` under these names. The
 //! script states the outcome that both must reach: which machines serve, with which members, URLs
-//! and keys. So two equal failures do not pass. Intended differences are marked with `either` or
-//! `is_etcd`; `lib.sh` has these and the other functions.
+//! and keys. So two equal failures do not pass. Intended differences are marked with
+//! `etcd_or_quorate` or `is_etcd`; `lib.sh` has these and the other functions.
 //!
 //! The runs on etcd check the scripts and not the product, so they are in `scripts/test nightly`.
 //! After changing a script, run `cargo nextest run --workspace procedures::on_etcd::NAME`.

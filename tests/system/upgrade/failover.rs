@@ -1,7 +1,7 @@
 //! The clusters east and west before and after a failover by an earlier build, and their archive.
 //!
-//! `unpacked` extracts the data directories that each earlier build has left as a fixture, and
-//! `recorded` reads the responses that it gave.
+//! `unpack_for_each_build` extracts the data directories that each earlier build has left as a
+//! fixture, and `read_json_lines` reads the responses that it gave.
 //!
 //! A standby replicates a primary cluster. In a failover, the primary is fenced (it stops accepting
 //! writes) and the standby is promoted. An archive is a continuous backup, with a timeline for each
@@ -11,7 +11,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use quorate_harness::fixtures::{difference, recorded, unpacked};
+use quorate_harness::fixtures::{difference, read_json_lines, unpack_for_each_build};
 use quorate_harness::{Launcher, eventually};
 use serde_json::{Value, json};
 
@@ -57,7 +57,7 @@ async fn start_read_only(nodes: &mut UpgradedCluster, state: &str) {
     nodes.assert_rejects_clients(NODE);
     nodes.assert_recorded_responses(
         NODE,
-        &recorded(&nodes.cluster.dir().join("answers.jsonl")),
+        &read_json_lines(&nodes.cluster.dir().join("answers.jsonl")),
         &["get"],
     );
 }
@@ -87,9 +87,9 @@ fn unpack_with_and_without_store(
     archive: &str,
     node: &str,
 ) -> impl Iterator<Item = tempfile::TempDir> {
-    let without_store = unpacked(archive)
+    let without_store = unpack_for_each_build(archive)
         .inspect(move |dir| fs::remove_dir_all(dir.path().join(node).join("store")).unwrap());
-    unpacked(archive).chain(without_store)
+    unpack_for_each_build(archive).chain(without_store)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,7 +101,12 @@ async fn a_standby_of_an_earlier_build_follows_and_is_promoted() {
         configure_standby(&mut west, &east);
         start_read_only(&mut west, "following").await;
         east.start(ALL_NODES).await;
-        fail_over(&east, &west, &recorded(&dir.path().join("east.jsonl"))).await;
+        fail_over(
+            &east,
+            &west,
+            &read_json_lines(&dir.path().join("east.jsonl")),
+        )
+        .await;
     }
 }
 
@@ -120,7 +125,12 @@ async fn primary_fenced_by_an_earlier_build_stays_fenced_until_failback() {
         configure_standby(&mut west, &east);
         west.start(ALL_NODES).await;
         east.start(ALL_NODES).await;
-        fail_over(&west, &east, &recorded(&dir.path().join("west.jsonl"))).await;
+        fail_over(
+            &west,
+            &east,
+            &read_json_lines(&dir.path().join("west.jsonl")),
+        )
+        .await;
     }
 }
 
@@ -147,7 +157,7 @@ async fn restore_timeline(url: &str, identity: &str, timeline: &str) -> Upgraded
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
-    for dir in unpacked("archive") {
+    for dir in unpack_for_each_build("archive") {
         let dir = dir.path();
         let url = format!("file://{}", dir.join("archive").display());
         let identity = format!("--identity={}", dir.join("archive.key").display());
@@ -155,7 +165,7 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
             let nodes = restore_timeline(&url, &identity, timeline).await;
             nodes.assert_recorded_responses(
                 NODE,
-                &recorded(&dir.join(responses)),
+                &read_json_lines(&dir.join(responses)),
                 &DATA_AND_HISTORY_COMMANDS,
             );
         }
@@ -214,7 +224,7 @@ async fn a_cluster_of_an_earlier_build_keeps_its_lineage_id() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpack_with_and_without_store("lineage", "west1") {
         let dir = dir.path();
-        let recorded_ids = lineage_ids(&recorded(&dir.join("timelines.jsonl"))[0]);
+        let recorded_ids = lineage_ids(&read_json_lines(&dir.join("timelines.jsonl"))[0]);
         let expected_id = recorded_ids.last().unwrap();
         assert!(expected_id.is_string(), "the fixture has no lineage ID");
 

@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_harness::fixtures::{difference, recorded, unpacked};
+use quorate_harness::fixtures::{difference, read_json_lines, unpack_for_each_build};
 use quorate_harness::{DEADLINE, Execute, Launcher, eventually, quorate};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
@@ -54,7 +54,7 @@ fn remove_stored_terms(data_dir: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fork_from_an_earlier_build_is_reported_and_not_merged() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
-    for dir in unpacked("forked") {
+    for dir in unpack_for_each_build("forked") {
         let mut majority = prepare_nodes(dir.path(), &peer_urls);
         majority.start(1..3).await;
         let mut forked_member = prepare_nodes(dir.path(), &peer_urls[..1]);
@@ -76,7 +76,7 @@ async fn a_fork_from_an_earlier_build_is_reported_and_not_merged() {
             .until_logged("serves no clients")
             .await;
 
-        let responses = recorded(&dir.path().join("answers.jsonl"));
+        let responses = read_json_lines(&dir.path().join("answers.jsonl"));
         for index in 1..3 {
             majority.assert_recorded_responses(index, &responses, &["get"]);
         }
@@ -86,7 +86,7 @@ async fn a_fork_from_an_earlier_build_is_reported_and_not_merged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn terms_are_read_from_the_log_of_an_earlier_build() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
-    for dir in unpacked("forked") {
+    for dir in unpack_for_each_build("forked") {
         let data_dir = dir.path().join("n3");
         let expected = stored_terms(&data_dir);
         assert!(
@@ -113,7 +113,7 @@ async fn terms_are_read_from_the_log_of_an_earlier_build() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forked_member_of_an_earlier_build_contacts_its_former_peers() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
-    for dir in unpacked("forked") {
+    for dir in unpack_for_each_build("forked") {
         // The real n2 would call n1, and so reveal an address that must come from n1's data.
         let address = peer_urls[1].trim_start_matches("http://");
         let peer_listener = TcpListener::bind(address).await.unwrap();
@@ -128,7 +128,7 @@ async fn forked_member_of_an_earlier_build_contacts_its_former_peers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_marked_as_rolled_back_by_an_earlier_build_does_not_start() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
-    for dir in unpacked("rolled-back") {
+    for dir in unpack_for_each_build("rolled-back") {
         // The node runs alone, so no peer can tell it what it has lost.
         let mut nodes = prepare_nodes(dir.path(), &peer_urls);
         let node = &mut nodes.cluster.nodes[2];
@@ -142,8 +142,8 @@ async fn node_marked_as_rolled_back_by_an_earlier_build_does_not_start() {
 
 #[test]
 fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
-    for dir in unpacked("marked-backups") {
-        for line in recorded(&dir.path().join("answers.jsonl")) {
+    for dir in unpack_for_each_build("marked-backups") {
+        for line in read_json_lines(&dir.path().join("answers.jsonl")) {
             let file = dir.path().join(line["ask"][2].as_str().unwrap());
             let status = quorate()
                 .args(["snapshot", "status", "-w", "json"])
@@ -164,8 +164,8 @@ fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scheduled_backups_of_an_earlier_build_are_rotated() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
-    for dir in unpacked("marked-backups") {
-        let responses = recorded(&dir.path().join("answers.jsonl"));
+    for dir in unpack_for_each_build("marked-backups") {
+        let responses = read_json_lines(&dir.path().join("answers.jsonl"));
         let old_backup = dir.path().join(responses[1]["ask"][2].as_str().unwrap());
         assert!(old_backup.exists());
 

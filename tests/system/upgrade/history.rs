@@ -1,8 +1,9 @@
 //! Stores with dictionaries, a saved index and authors, and export files.
 //!
 //! The tests read what earlier builds have written: compression dictionaries, the key index on
-//! disk, and the user and address that made each revision (its author). `fixtures::unpacked` yields
-//! a directory for each build, and `fixtures::recorded` reads the responses that the build gave.
+//! disk, and the user and address that made each revision (its author).
+//! `fixtures::unpack_for_each_build` yields a directory for each build, and
+//! `fixtures::read_json_lines` reads the responses that the build gave.
 
 use quorate_harness::Launcher;
 use quorate_harness::fixtures;
@@ -17,8 +18,8 @@ const NETWORK: &str = "127.77.2";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_history_of_earlier_builds_keeps_its_authors_and_can_be_undone() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
-    for dir in fixtures::unpacked("history") {
-        let responses = fixtures::recorded(&dir.path().join("answers.jsonl"));
+    for dir in fixtures::unpack_for_each_build("history") {
+        let responses = fixtures::read_json_lines(&dir.path().join("answers.jsonl"));
         let mut nodes = prepare_three_nodes(dir.path(), &peer_urls);
         nodes.start(0..NODE_COUNT).await;
         for index in 0..NODE_COUNT {
@@ -53,7 +54,7 @@ fn exportable_key_values(range: &Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exports_of_earlier_builds_are_imported() {
-    for dir in fixtures::unpacked("export") {
+    for dir in fixtures::unpack_for_each_build("export") {
         let mut nodes = UpgradedCluster::prepare(Launcher::new(1));
         nodes.cluster.start_all();
         nodes.cluster.ready().await;
@@ -64,7 +65,7 @@ async fn exports_of_earlier_builds_are_imported() {
             .unwrap();
 
         let expected = exportable_key_values(
-            &fixtures::recorded(&dir.path().join("answers.jsonl"))[0]["answer"],
+            &fixtures::read_json_lines(&dir.path().join("answers.jsonl"))[0]["answer"],
         );
         let actual = nodes.run_json(0, &["get", "", "--from-key"]);
         assert_eq!(actual["count"], expected.as_array().unwrap().len());

@@ -36,7 +36,7 @@ pub(crate) fn run(line: &[&str]) -> anyhow::Result<String> {
 }
 
 /// Like [`run`], for a command line whose arguments contain no spaces.
-pub(crate) fn run_line(line: &str) -> anyhow::Result<String> {
+pub(crate) fn run_command_line(line: &str) -> anyhow::Result<String> {
     run(&line.split(' ').collect::<Vec<_>>())
 }
 

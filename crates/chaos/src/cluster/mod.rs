@@ -38,7 +38,7 @@ use kv_proto::etcdserverpb::DeleteRangeRequest;
 use tokio::sync::watch;
 
 pub(crate) use clock::find_libfaketime;
-pub(crate) use command::run_line;
+pub(crate) use command::run_command_line;
 use compose::ComposeProject;
 pub(crate) use corruption::DataPart;
 pub(crate) use frontend::Frontend;

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use super::command::run_line;
+use super::command::run_command_line;
 
 /// The address number of the bridge, which the clients in this process use.
 const BRIDGE_HOST_NUMBER: u16 = 254;
@@ -44,12 +44,12 @@ pub(crate) fn command_prefix(node: u16) -> Vec<String> {
 impl Network {
     /// Creates the bridge, without nodes.
     pub(crate) fn new() -> anyhow::Result<Network> {
-        run_line("ip link add quorate type bridge")?;
-        run_line(&format!(
+        run_command_line("ip link add quorate type bridge")?;
+        run_command_line(&format!(
             "ip address add {}/24 dev quorate",
             address(BRIDGE_HOST_NUMBER)
         ))?;
-        run_line("ip link set quorate up")?;
+        run_command_line("ip link set quorate up")?;
         Ok(Network {
             nodes: BTreeSet::new(),
         })
@@ -65,14 +65,14 @@ impl Network {
         let address = address(node);
         let nsenter = command_prefix(node).join(" ");
 
-        run_line(&format!("ip netns add {name}"))?;
-        run_line(&format!(
+        run_command_line(&format!("ip netns add {name}"))?;
+        run_command_line(&format!(
             "ip link add port{node} type veth peer name eth0 netns {name}"
         ))?;
-        run_line(&format!("ip link set port{node} master quorate up"))?;
-        run_line(&format!("{nsenter} ip address add {address}/24 dev eth0"))?;
-        run_line(&format!("{nsenter} ip link set eth0 up"))?;
-        run_line(&format!("{nsenter} ip link set lo up"))?;
+        run_command_line(&format!("ip link set port{node} master quorate up"))?;
+        run_command_line(&format!("{nsenter} ip address add {address}/24 dev eth0"))?;
+        run_command_line(&format!("{nsenter} ip link set eth0 up"))?;
+        run_command_line(&format!("{nsenter} ip link set lo up"))?;
         Ok(())
     }
 

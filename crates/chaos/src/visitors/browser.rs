@@ -61,7 +61,7 @@ impl<'a> Browser<'a> {
 
         let response = self.submit(action, name).await;
         let location = self.resolve_link(response.location.as_deref());
-        match (response.status, location, response.earlier_entry()) {
+        match (response.status, location, response.conflicting_entry()) {
             (StatusCode::SEE_OTHER, Some(location), _) => {
                 self.read_confirmation(&location, name).await
             }

@@ -52,7 +52,7 @@ impl Page {
     }
 
     /// The existing entry on the page for a name that is taken.
-    pub(super) fn earlier_entry(&self) -> Option<NameEntry> {
+    pub(super) fn conflicting_entry(&self) -> Option<NameEntry> {
         parse_entry(text_between(&self.html, "<a class=\"name\"", "</p>")?)
     }
 

@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 
 use crate::call::{CallOp, KeySpan, KvCall};
 use crate::history::{Keys, Record, Request};
-use crate::key_index::{KeyId, KeyIndex, owner_key};
+use crate::key_index::{KeyId, KeyIndex, lock_owner_key};
 
 /// The groups of keys, as a disjoint-set forest.
 pub(super) struct KeyGroups(Vec<KeyId>);
@@ -28,7 +28,7 @@ impl KeyGroups {
                     name,
                     lease: Some(lease),
                 } => key_index
-                    .id(&owner_key(name, *lease))
+                    .id(&lock_owner_key(name, *lease))
                     .map(|id| (*lease, id)),
                 Request::Txn(_) => None,
                 Request::Delete {

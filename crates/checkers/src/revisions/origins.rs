@@ -6,7 +6,7 @@ use super::revision_times::{ObservedChange, RevisionTimes};
 use super::store::ModelStore;
 use crate::call::{CallOp, KeySpan, KvCall};
 use crate::history::{Record, Request};
-use crate::key_index::{KeyIndex, owner_key};
+use crate::key_index::{KeyIndex, lock_owner_key};
 use crate::lease_lifetime::lease_lifetimes;
 
 /// A possible origin of a revision.
@@ -92,7 +92,7 @@ impl<'a> OriginIndex<'a> {
                     lease: Some(lease),
                 } => {
                     origins.lease_guarantees_ns.insert(*lease, 0);
-                    let key = owner_key(name, *lease);
+                    let key = lock_owner_key(name, *lease);
                     origins
                         .lock_attempts
                         .entry(key.clone())
@@ -260,9 +260,9 @@ impl<'a> OriginIndex<'a> {
                     name,
                     lease: Some(lease),
                 } = &self.history[index].request
-                    && store.is_absent(&owner_key(name, *lease))
+                    && store.is_absent(&lock_owner_key(name, *lease))
                 {
-                    store.put(&owner_key(name, *lease), "", Some(*lease), revision);
+                    store.put(&lock_owner_key(name, *lease), "", Some(*lease), revision);
                 }
             }
             RevisionOrigin::LockKeyDeletion(index) => match &self.history[index].request {
@@ -270,7 +270,7 @@ impl<'a> OriginIndex<'a> {
                     name,
                     lease: Some(lease),
                 } => {
-                    store.delete(KeySpan::Key(&owner_key(name, *lease)), revision);
+                    store.delete(KeySpan::Key(&lock_owner_key(name, *lease)), revision);
                 }
                 Request::LockRelease { key, .. } => {
                     store.delete(KeySpan::Key(key), revision);

@@ -31,7 +31,7 @@ impl<V> KeyMapBuilder<V> {
     pub(crate) fn push(&mut self, key: &[u8], value: V) {
         self.open_page.push(key, value);
         if self.open_page.is_full(ENTRIES_PER_PAGE) {
-            self.full_pages.push(self.open_page.take_from(0));
+            self.full_pages.push(self.open_page.split_off(0));
         }
     }
 
@@ -50,7 +50,7 @@ impl<V> KeyMapBuilder<V> {
         wrap_page: fn(Page<V>) -> NodeEntries<L, S>,
     ) -> KeyMapBuilder<Node<L, S>> {
         if !self.open_page.values.is_empty() {
-            self.full_pages.push(self.open_page.take_from(0));
+            self.full_pages.push(self.open_page.split_off(0));
         }
 
         let mut parents = KeyMapBuilder::default();

@@ -224,7 +224,7 @@ impl<V> Page<V> {
     /// Moves the entries from `index` on to another page. Both are left with at least one, and
     /// without spare capacity.
     fn split(&mut self, index: usize) -> Page<V> {
-        let upper = self.take_from(index);
+        let upper = self.split_off(index);
         let mut values = std::mem::take(&mut self.values);
         values.shrink_to_fit();
         *self = self.repack(0..index, self.longest_prefix_len(0..index), values);
@@ -232,7 +232,7 @@ impl<V> Page<V> {
     }
 
     /// Moves the entries from `index` on, at least one, to a page without spare capacity.
-    pub(super) fn take_from(&mut self, index: usize) -> Page<V> {
+    pub(super) fn split_off(&mut self, index: usize) -> Page<V> {
         let indexes = index..self.values.len();
         let values = self.values.drain(index..).collect();
         let taken = self.repack(indexes.clone(), self.longest_prefix_len(indexes), values);

@@ -121,7 +121,7 @@ impl HoldPolicy {
 
     /// Whether the client or a balancer will send the call again after a refusal.
     #[must_use]
-    pub fn is_repeated(self) -> bool {
+    pub fn is_retried_by_caller(self) -> bool {
         self.client == Client::Quorate
             || self.is_repeated_by_balancer
             || self.go_retry() != GoRetry::Never
@@ -141,28 +141,28 @@ impl HoldPolicy {
 
     /// How long to hold the call before refusing it.
     #[must_use]
-    pub fn hold(self) -> Duration {
+    pub fn hold_duration(self) -> Duration {
         if !self.is_held() {
             return Duration::ZERO;
         }
         if self.is_repeated_by_balancer {
-            return self.brief_hold();
+            return self.brief_hold_duration();
         }
 
         match (self.go_retry(), self.timeout) {
             (GoRetry::Never, None) => DEFAULT_HOLD,
             (GoRetry::Never, Some(remaining)) => remaining - REFUSAL_MARGIN.min(remaining / 4),
-            (GoRetry::Reconnect, _) => self.brief_hold(),
+            (GoRetry::Reconnect, _) => self.brief_hold_duration(),
             (_, None) => GO_HOLD_MAX,
             (_, Some(remaining)) => {
-                (remaining / GO_HOLD_DIVISOR).clamp(self.brief_hold(), GO_HOLD_MAX)
+                (remaining / GO_HOLD_DIVISOR).clamp(self.brief_hold_duration(), GO_HOLD_MAX)
             }
         }
     }
 
     /// How long to hold a call that will be repeated, and that another member may serve.
     #[must_use]
-    pub fn brief_hold(self) -> Duration {
+    pub fn brief_hold_duration(self) -> Duration {
         self.timeout
             .map_or(BRIEF_HOLD, |remaining| BRIEF_HOLD.min(remaining / 4))
     }
@@ -252,7 +252,7 @@ mod tests {
             ("/v1/kv/a", &[AGENT], None, 0),
             ("/grpc.health.v1.Health/Check", &[GRPC, AGENT], None, 0),
         ] {
-            let hold = policy(path, headers, timeout_ms.map(Duration::from_millis)).hold();
+            let hold = policy(path, headers, timeout_ms.map(Duration::from_millis)).hold_duration();
             assert_eq!(
                 hold.as_millis(),
                 hold_ms,
@@ -268,7 +268,7 @@ mod tests {
             let mut remaining = Duration::from_secs(seconds);
             for attempt in 1..=100 {
                 let pause = Duration::from_millis(if attempt % 3 == 0 { 26 } else { 1 });
-                let hold = policy(Method::Put.path(), &[GRPC, GO], Some(remaining)).hold();
+                let hold = policy(Method::Put.path(), &[GRPC, GO], Some(remaining)).hold_duration();
                 remaining = remaining.saturating_sub(hold + pause);
             }
             assert_eq!(remaining, Duration::ZERO, "{seconds} s");

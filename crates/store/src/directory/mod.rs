@@ -35,8 +35,8 @@ use parking_lot::Mutex;
 
 use crate::{
     current::{
-        CurrentGeneration, FIRST_GENERATION, FORMAT, PLAIN_FORMAT, StoreFormat, parse_current,
-        write_current,
+        CurrentGeneration, FIRST_GENERATION, FORMAT, StoreFormat, UNCOMPRESSED_FORMAT,
+        parse_current, write_current,
     },
     engine::{
         CLOSE_POLL_INTERVAL, CLOSE_TIMEOUT, Engine, EngineError, MemEngine, SledOptions, ValueLog,
@@ -128,7 +128,7 @@ impl StoreDir {
         new_format: u32,
     ) -> Result<StoreDir, OpenError> {
         assert!(
-            (PLAIN_FORMAT..=FORMAT).contains(&new_format),
+            (UNCOMPRESSED_FORMAT..=FORMAT).contains(&new_format),
             "format {new_format} cannot be written"
         );
 
@@ -185,7 +185,7 @@ impl StoreDir {
         }
     }
 
-    pub(crate) fn tuning(&self) -> MaintenanceThresholds {
+    pub(crate) fn maintenance_thresholds(&self) -> MaintenanceThresholds {
         match self {
             StoreDir::Memory | StoreDir::Disk(_) => MaintenanceThresholds::PRODUCTION,
             StoreDir::Simulated(_) => MaintenanceThresholds::SIMULATED,

@@ -10,7 +10,7 @@ use kv_wal::internals::incidents;
 
 use super::{DiskDir, VerifyFn, list_generations};
 use crate::{
-    current::{CurrentGeneration, FIRST_GENERATION, PLAIN_FORMAT, SLED_FORMAT},
+    current::{CurrentGeneration, FIRST_GENERATION, SLED_FORMAT, UNCOMPRESSED_FORMAT},
     engine::{Batch, Engine, EngineError, SledEngine, ValueLog},
     load::applied_index,
 };
@@ -119,7 +119,7 @@ impl DiskDir {
         current: CurrentGeneration,
         verify: VerifyFn<'_, T>,
     ) -> Result<(ValueLog, T), EngineError> {
-        tracing::info!(dir = %self.dir.display(), "converting the store to format {PLAIN_FORMAT}");
+        tracing::info!(dir = %self.dir.display(), "converting the store to format {UNCOMPRESSED_FORMAT}");
         let old_engine =
             SledEngine::open(&self.generation_dir(current.generation), &self.sled_options)?;
 

@@ -179,7 +179,7 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns and clears the last disk error from which the engine recovered by using a second
     /// copy. Never blocks on the disk. Not public.
     #[doc(hidden)]
-    fn take_absorbed_error(&self) -> Option<EngineError> {
+    fn take_recovered_error(&self) -> Option<EngineError> {
         None
     }
 

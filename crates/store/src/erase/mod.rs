@@ -46,7 +46,7 @@ pub fn erase(store: &Store) -> Result<bool, StoreFault> {
         if worker.has_other_generations()? {
             return Ok(false);
         }
-        return free_space(store).map(|()| true);
+        return reclaim_disk_space(store).map(|()| true);
     }
 
     match run_passes(&worker, &mut erase_state, compacted) {
@@ -79,7 +79,7 @@ fn run_passes(
 ///
 /// # Errors
 /// [`StoreFault`]; no data is lost.
-pub fn free_space(store: &Store) -> Result<(), StoreFault> {
+pub fn reclaim_disk_space(store: &Store) -> Result<(), StoreFault> {
     store.sync()?;
     Ok(store.live().engine.defragment()?)
 }
@@ -157,7 +157,7 @@ impl Store {
     pub(crate) fn erase_and_free(&self) -> Result<(), StoreFault> {
         if !erase(self)? {
             tracing::warn!("not all compacted values are erased yet: a snapshot is open");
-            free_space(self)?;
+            reclaim_disk_space(self)?;
         }
         Ok(())
     }

@@ -115,7 +115,7 @@ impl EraseWorker<'_> {
         }
 
         self.check_space()?;
-        let sample_bytes = self.store.inner.dir.tuning().sample_bytes;
+        let sample_bytes = self.store.inner.dir.maintenance_thresholds().sample_bytes;
         dictionary_rotation::train_replacement(self.live, retirement.dictionaries, sample_bytes)
     }
 

@@ -108,8 +108,8 @@ pub fn damaged_piece_count(store: &Store) -> usize {
 
 /// Returns and clears the last disk error from which the engine recovered by itself. Never blocks
 /// on the disk.
-pub fn take_absorbed_error(store: &Store) -> Option<String> {
-    let error = store.live().engine.take_absorbed_error()?;
+pub fn take_recovered_error(store: &Store) -> Option<String> {
+    let error = store.live().engine.take_recovered_error()?;
     Some(format!("the index of the store: {error}"))
 }
 

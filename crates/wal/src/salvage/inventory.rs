@@ -14,7 +14,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::OpenError;
 use crate::format::{
     FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, PAGE_BYTES, RECORD_HEADER_BYTES,
-    SegmentHeader, encoded_bytes, segment_seed,
+    SegmentHeader, encoded_bytes, segment_checksum_seed,
 };
 use crate::names::file_name;
 use crate::options::MAX_SEGMENT_BYTES;
@@ -188,7 +188,7 @@ impl Inventory {
     /// Replays the records. Returns whether some were left out, because they belong to a torn
     /// write.
     fn replay_records(&mut self, number: u32, bytes: &mut [u8], is_newest: bool) -> bool {
-        let seed = segment_seed(self.log_id, number);
+        let seed = segment_checksum_seed(self.log_id, number);
         let mut offset = HEADER_BLOCK_BYTES;
         while let Some(rest) = bytes.get_mut(offset as usize..) {
             if let Some(record) = ScannedRecord::parse(rest, seed, offset) {

@@ -17,7 +17,7 @@ use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::{
     ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, SegmentHeader, decode_position, encoded_bytes,
-    is_checksum_valid, segment_seed,
+    is_checksum_valid, segment_checksum_seed,
 };
 use crate::names::{file_name, parse_name};
 use crate::newest_segment::find_newest_marker;
@@ -173,7 +173,7 @@ impl SalvagedLog {
         let Location {
             segment, offset, ..
         } = location;
-        let checksum_seed = segment_seed(self.inventory.log_id, segment);
+        let checksum_seed = segment_checksum_seed(self.inventory.log_id, segment);
         let size = encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes);
 
         let mut bytes =

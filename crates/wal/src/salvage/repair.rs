@@ -18,7 +18,8 @@ use super::partial_log::{VoteUncertainty, index_after};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{
     ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, LogState, PAGE_BYTES, RecordKind, RecordPlacement,
-    SEGMENT_MAX, SegmentHeader, encode_position, encode_record, encoded_bytes, segment_seed,
+    SEGMENT_MAX, SegmentHeader, encode_position, encode_record, encoded_bytes,
+    segment_checksum_seed,
 };
 use crate::names::{SPARE_NAMES, file_name};
 use crate::options::MAX_SEGMENT_BYTES;
@@ -181,7 +182,7 @@ impl RewritePlan<'_> {
         file.write_all_at(&header.encode(), 0)?;
 
         let mut placement = RecordPlacement {
-            seed: segment_seed(header.log_id, header.segment),
+            seed: segment_checksum_seed(header.log_id, header.segment),
             offset: HEADER_BLOCK_BYTES,
             durable: HEADER_BLOCK_BYTES,
             sequence: header.state.next_sequence,

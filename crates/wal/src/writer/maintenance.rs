@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use super::Writer;
 use crate::error::WriteError;
 use crate::format::{
-    HEADER_BLOCK_BYTES, RecordKind, RecordPlacement, encode_record, encoded_bytes, segment_seed,
+    HEADER_BLOCK_BYTES, RecordKind, RecordPlacement, encode_record, encoded_bytes,
+    segment_checksum_seed,
 };
 use crate::recovery::is_oldest_purged;
 use crate::state::SharedState;
@@ -169,7 +170,7 @@ impl Writer {
         }
 
         let placement = RecordPlacement {
-            seed: segment_seed(self.log_id, self.active_segment().number),
+            seed: segment_checksum_seed(self.log_id, self.active_segment().number),
             offset: self.end.written,
             durable: self.end.durable,
             sequence: self.state.next_sequence,

@@ -30,7 +30,7 @@ impl Library {
     /// days.
     async fn open(parts: &[&str], days: u32) -> Library {
         let library = Path::new(env!("CARGO_BIN_EXE_library"));
-        let quorate = programs::beside(library, "quorate");
+        let quorate = programs::build_sibling(library, "quorate");
         // The demo uses ports up to 61 above the first.
         let port = kv_process::ports::reserve(64).unwrap();
         let url = format!("http://127.0.0.1:{}", port + 1);
@@ -450,7 +450,7 @@ async fn the_steps_of_the_readme_work() {
 
     // This folder looks like the project after a build.
     let dir = tempfile::tempdir().unwrap();
-    let quorate = programs::beside(Path::new(env!("CARGO_BIN_EXE_library")), "quorate");
+    let quorate = programs::build_sibling(Path::new(env!("CARGO_BIN_EXE_library")), "quorate");
     let binaries = quorate.parent().unwrap();
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     fs::create_dir(dir.path().join("target")).unwrap();

@@ -1,7 +1,7 @@
 //! The page of the library, in a real browser.
 //!
-//! `Browser::finds` waits for the element at an XPath, `act` also sends it a WebDriver command, and
-//! `run` executes JavaScript. The element `own` lists the loans of the selected user.
+//! `Browser::wait_for_element` waits for the element at an XPath, `act` also sends it a WebDriver
+//! command, and `run` executes JavaScript. The element `own` lists the loans of the selected user.
 
 use kv_client::Documents;
 use quorate_browser::{Browser, ENTER};
@@ -25,7 +25,7 @@ const LOSE_RESPONSE: &str = "const ask = window.fetch;
 /// Waits until the element with this ID contains a text.
 async fn wait_for_text(browser: &Browser, id: &str, text: &str) {
     let path = format!("//*[@id='{id}'][not(@hidden)][contains(., '{text}')]");
-    browser.finds(&path).await;
+    browser.wait_for_element(&path).await;
 }
 
 /// Presses the button of a book in the catalogue, once its last action has ended.
@@ -90,7 +90,9 @@ async fn check_overdue_loan(library: &Library, browser: &Browser) {
     let return_button = "//*[@id='own']//button[@aria-label='Return Villette']";
     browser.act(return_button, "click", json!({})).await;
     wait_for_text(browser, "catalogue", "1 of 1 available").await;
-    browser.finds("//*[@id='overdue'][@hidden]").await;
+    browser
+        .wait_for_element("//*[@id='overdue'][@hidden]")
+        .await;
 }
 
 /// Titles and names are text, however long they are.
@@ -188,7 +190,7 @@ async fn check_failure_handling(library: &Library, browser: &Browser) {
 
     let changes = vec![services.remove("other")];
     library.store.change_if(vec![], changes).await.unwrap();
-    browser.finds("//*[@id='problems'][.='']").await;
+    browser.wait_for_element("//*[@id='problems'][.='']").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,8 @@
 //! The pages of the shop, in a real browser.
 //!
-//! `Browser::sees` waits for a text, and `finds` for an element by XPath. `act` sends a WebDriver
-//! command to such an element. `fill` completes and submits the form with a heading.
+//! `Browser::wait_for_text` waits for a text, and `wait_for_element` for an element by XPath. `act`
+//! sends a WebDriver command to such an element. `fill` completes and submits the form with a
+//! heading.
 
 use quorate_browser::{Browser, ENTER};
 use serde_json::json;
@@ -58,11 +59,11 @@ async fn people_can_buy() {
         ("price", "12,50"),
         ("quantity", "7"),
     ];
-    staff.sees("Add or update").await;
+    staff.wait_for_text("Add or update").await;
     staff.run(RECORD_SUBMISSION_TIME).await;
     staff.fill("Add or update", &cap).await;
-    staff.sees("“Night cap” has been saved").await;
-    visitor.sees("Night cap").await;
+    staff.wait_for_text("“Night cap” has been saved").await;
+    visitor.wait_for_text("Night cap").await;
 
     let sent = staff.run("return Number(sessionStorage.sentAt)").await;
     let appeared = visitor.run("return window.appearedAt").await;
@@ -87,16 +88,16 @@ async fn people_can_buy() {
         ("password", "correct horse"),
     ];
     visitor.fill("New here?", &account).await;
-    visitor.sees("grace").await;
+    visitor.wait_for_text("grace").await;
     check_reloads_alternate_storefronts(&visitor, &shop).await;
 
     visitor.press("Add Night cap to the cart").await;
     visitor.press("Add Silk scarf to the cart").await;
     visitor.press("Cart 2").await;
-    visitor.sees("47.40").await;
+    visitor.wait_for_text("47.40").await;
     visitor.press("Buy now").await;
-    visitor.sees("paid").await;
-    visitor.sees("It is on its way to you").await;
+    visitor.wait_for_text("paid").await;
+    visitor.wait_for_text("It is on its way to you").await;
 
     // Only the page to which the checkout has led follows a redirect.
     let redirects = "return performance.getEntriesByType('navigation')[0].redirectCount";
@@ -126,10 +127,10 @@ async fn forms_keep_input_and_scroll_position() {
     // Each button sends the quantity that was typed. The first line is the product that stays.
     type_quantity(&browser, "4").await;
     browser.press("Remove Canvas shoes").await;
-    browser.finds("//*[@class='badge'][.='4']").await;
+    browser.wait_for_element("//*[@class='badge'][.='4']").await;
 
     type_quantity(&browser, &format!("5{ENTER}")).await;
-    browser.finds("//*[@class='badge'][.='5']").await;
+    browser.wait_for_element("//*[@class='badge'][.='5']").await;
 
     type_quantity(&browser, "2").await;
     browser.press("Log in and buy").await;
@@ -139,14 +140,14 @@ async fn forms_keep_input_and_scroll_position() {
             &[("username", "ada"), ("password", "correct horse")],
         )
         .await;
-    browser.sees("Your cart").await;
-    browser.finds("//*[@class='badge'][.='2']").await;
+    browser.wait_for_text("Your cart").await;
+    browser.wait_for_element("//*[@class='badge'][.='2']").await;
 
     type_quantity(&browser, "3").await;
     browser.press("Buy now").await;
-    browser.sees("nothing has been bought yet").await;
+    browser.wait_for_text("nothing has been bought yet").await;
     browser.press("Buy now").await;
-    browser.sees("3 × ").await;
+    browser.wait_for_text("3 × ").await;
 
     check_saving_is_confirmed_in_the_list(&browser, &shop).await;
 }
@@ -162,7 +163,7 @@ async fn check_adding_keeps_scroll_position(browser: &Browser) {
         )
         .await;
 
-    browser.sees("1 in cart").await;
+    browser.wait_for_text("1 in cart").await;
     let is_kept = "const before = Number(sessionStorage.before); \
                    return before > 0 && Math.abs(scrollY - before) < 2 \
                        && document.activeElement.matches('.goods li:last-child button')";
@@ -181,7 +182,7 @@ async fn type_quantity(browser: &Browser, text: &str) {
 async fn check_saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
     browser.go(&format!("{}/account", shop.url)).await;
     browser.press("Log out").await;
-    browser.sees("Log in or register").await;
+    browser.wait_for_text("Log in or register").await;
     browser.go(&format!("{}/admin", shop.url)).await;
     let password = shop.password("staff");
     browser
@@ -198,7 +199,9 @@ async fn check_saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
         .act(&price, "value", json!({ "text": format!("19,99{ENTER}") }))
         .await;
 
-    browser.finds(&format!("{row}//*[@id='saved']")).await;
+    browser
+        .wait_for_element(&format!("{row}//*[@id='saved']"))
+        .await;
     assert_eq!(browser.run("return location.hash").await, "#saved");
     let no_customer = None;
     shop.poll_until("/products/straw-hat", no_customer, |hat| {
@@ -216,7 +219,7 @@ async fn check_description_and_image(staff: &Browser, visitor: &Browser, shop: &
     staff.press("Edit Night cap").await;
     let fields = [("description", "<b>Warm</b> & soft"), ("image_url", &url)];
     staff.fill("Edit Night cap", &fields).await;
-    visitor.sees("<b>Warm</b> & soft").await;
+    visitor.wait_for_text("<b>Warm</b> & soft").await;
 
     let image = format!(
         "const image = document.querySelector('img[src=\"{url}\"]'); image.loading = 'eager'"
@@ -228,7 +231,7 @@ async fn check_description_and_image(staff: &Browser, visitor: &Browser, shop: &
     .await;
 
     // The form as the browser sends it, with its empty fields.
-    staff.sees("Add or update").await;
+    staff.wait_for_text("Add or update").await;
     staff
         .fill(
             "Add or update",
@@ -276,24 +279,24 @@ async fn check_phone_without_scripts(shop: &Shop) {
             &[("username", "grace"), ("password", "correct horse")],
         )
         .await;
-    phone.sees("grace").await;
+    phone.wait_for_text("grace").await;
 
     phone.tab_to("Search").await;
     phone.type_keys("straw").await;
     phone.type_keys(ENTER).await;
     phone
-        .finds("//input[@name='from' and @value='q=straw']")
+        .wait_for_element("//input[@name='from' and @value='q=straw']")
         .await;
 
     phone.tab_to("Add Straw hat to the cart").await;
     phone.type_keys(ENTER).await;
-    phone.sees("Cart 1").await;
+    phone.wait_for_text("Cart 1").await;
     phone.tab_to("1 in cart: Straw hat").await;
     phone.type_keys(ENTER).await;
-    phone.sees("Your cart").await;
+    phone.wait_for_text("Your cart").await;
     phone.tab_to("Buy now").await;
     phone.type_keys(ENTER).await;
-    phone.sees("on its way").await;
+    phone.wait_for_text("on its way").await;
 
     for page in ["/", "/cart", "/my-orders", "/account", "/admin"] {
         assert_fits_viewport(&phone, shop, page).await;

@@ -72,7 +72,7 @@ impl Shop {
 
     /// Like [`Shop::start`], with a data directory and its base port.
     pub(crate) async fn start_in(dir: TempDir, port: u16, flags: &[&str]) -> Shop {
-        let quorate = programs::beside(Path::new(env!("CARGO_BIN_EXE_shop")), "quorate");
+        let quorate = programs::build_sibling(Path::new(env!("CARGO_BIN_EXE_shop")), "quorate");
         let binaries = quorate.parent().unwrap();
         let arguments = [
             "shop",

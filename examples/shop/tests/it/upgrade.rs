@@ -1,13 +1,13 @@
 //! The shop opens what earlier builds have stored, and continues to sell. tests/fixtures/README.md
 //! describes the data.
 //!
-//! `unpacked` yields a directory with the data of each earlier build, and `recorded` reads the JSON
-//! lines with that build's responses. `difference` finds the first mismatch between two responses,
-//! and ignores additional fields.
+//! `unpack_for_each_build` yields a directory with the data of each earlier build, and
+//! `read_json_lines` reads the JSON lines with that build's responses. `difference` finds the first
+//! mismatch between two responses, and ignores additional fields.
 
 use std::fs;
 
-use quorate_harness::fixtures::{demo, difference, recorded, unpacked};
+use quorate_harness::fixtures::{demo, difference, read_json_lines, unpack_for_each_build};
 use serde_json::{Value, json};
 
 use crate::shop::{Customer, Shop, wait_until};
@@ -137,9 +137,9 @@ async fn check_staff_can_change_a_price(shop: &Shop, password: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shop_opens_data_of_earlier_releases() {
-    for dir in unpacked("shop") {
-        let recordings = recorded(&dir.path().join("answers.jsonl"));
-        let cookies = recorded(&dir.path().join("cookies.json")).remove(0);
+    for dir in unpack_for_each_build("shop") {
+        let recordings = read_json_lines(&dir.path().join("answers.jsonl"));
+        let cookies = read_json_lines(&dir.path().join("cookies.json")).remove(0);
         let password = fs::read_to_string(dir.path().join("secrets/staff")).unwrap();
 
         let (port, _port_lock) = demo::base_port(dir.path()).await;

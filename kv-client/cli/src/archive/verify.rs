@@ -105,8 +105,8 @@ pub(super) fn first_backup_index(
 ) -> Result<usize, Failure> {
     // Damage before a later full backup only costs earlier points.
     let first_intact = timeline.first_intact_backup_index();
-    let is_repaired = !check_all && timeline.is_repaired();
-    if !is_repaired && !timeline.problems.is_empty() {
+    let has_backup_after_damage = !check_all && timeline.has_backup_after_damage();
+    if !has_backup_after_damage && !timeline.problems.is_empty() {
         // Objects that are missing come last, and may have been healed.
         return Err(timeline.problems.swap_remove(0).into());
     }

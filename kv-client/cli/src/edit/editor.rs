@@ -46,7 +46,7 @@ impl Editor {
         let Editor(command) = self;
         // Some editors use Ctrl-C, so the shell must survive it.
         let mut script = format!("trap : INT; {command} \"$@\"");
-        if SharedStdin::has_commands() {
+        if SharedStdin::is_repl_script() {
             // The editor must not consume the remaining lines of a `repl` script.
             script += " </dev/null";
         }

@@ -41,7 +41,7 @@ impl<'a> ValueSource<'a> {
         let value = match self {
             ValueSource::Argument(value) => return Ok(value.clone()),
             ValueSource::File(file) => kv_input::read(file, INPUT_BYTES_MAX),
-            ValueSource::Stdin if SharedStdin::has_commands() => {
+            ValueSource::Stdin if SharedStdin::is_repl_script() => {
                 return Err(Failure::usage(
                     "put needs a value in a repl script; otherwise it would read all remaining lines as the value",
                     "pass the value as an argument, in quotes if it begins with #",

@@ -56,7 +56,7 @@ pub(super) fn build_import_job(
     let progress = byte_progress_bar("reading");
     progress.set_length(path.metadata().map_or(0, |file| file.len()));
     let mut input: Box<dyn Read> = if path == Path::new("-") {
-        if SharedStdin::has_commands() {
+        if SharedStdin::is_repl_script() {
             return Err(invalid_file(
                 "standard input is already used for commands",
                 "name a file",

@@ -79,7 +79,7 @@ impl RequestParser {
     fn parse_words(&mut self, line: SplitLine) -> Result<(Request, RangeView), LineError> {
         // Text such as `a"b c"` is one word for a shell, but two here. The second would silently
         // become the end of a range.
-        if line.splits_quotes && matches!(&line.words[0][..], b"get" | b"del") {
+        if line.has_space_in_inner_quotes && matches!(&line.words[0][..], b"get" | b"del") {
             return Err(LineError::SplitQuotes);
         }
 

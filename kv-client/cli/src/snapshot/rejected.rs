@@ -13,7 +13,7 @@ use clap::{
 };
 
 use super::member::DEFAULT_NAME;
-use super::restore::{default_data_dir, mark_unfinished};
+use super::restore::{default_data_dir, mark_restore_unfinished};
 
 /// Makes a parser accept any value or none, except for the flags that select the directory.
 pub(crate) fn make_lenient(parser: Command) -> Command {
@@ -39,7 +39,7 @@ pub(crate) fn make_lenient(parser: Command) -> Command {
 /// Marks the directory, if these matches of a [`make_lenient`] parser are those of a restore.
 pub(crate) fn mark_restore_target(matches: &ArgMatches) {
     if let Some(dir) = restore_target_dir(matches) {
-        mark_unfinished(&dir);
+        mark_restore_unfinished(&dir);
     }
 }
 

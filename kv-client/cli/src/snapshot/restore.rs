@@ -104,7 +104,7 @@ impl Restore {
 
     /// Marks the directory of a restore that fails before it runs.
     pub(crate) fn mark_target_unfinished(&self) {
-        mark_unfinished(&self.target_dir());
+        mark_restore_unfinished(&self.target_dir());
     }
 }
 
@@ -194,7 +194,7 @@ fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
 
 /// Marks a missing or empty directory for a restore that was rejected. The caller reports that
 /// rejection, so other errors are ignored.
-pub(super) fn mark_unfinished(data_dir: &Path) {
+pub(super) fn mark_restore_unfinished(data_dir: &Path) {
     if begin_restore(data_dir).is_ok() {
         let display_path = kv_process::plain::Plain(data_dir.display());
         errln!("note: no node starts on {display_path} until a restore into it succeeds");

@@ -127,7 +127,7 @@ fn parser() -> clap::Command {
 fn parse(line: &str, parser: &mut clap::Command) -> Result<InputLine, LineError> {
     let etcdctl_result = match words::split(line, words::is_space) {
         // etcdctl would split `a"b c"` or `a\ b` into two words, where a shell sees one.
-        Ok(split_line) if split_line.splits_quotes || line.contains("\\ ") => None,
+        Ok(split_line) if split_line.has_space_in_inner_quotes || line.contains("\\ ") => None,
         Ok(split_line) => Some(parse_words(split_line.words, parser)),
         Err(error) => Some(Err(error.into())),
     };

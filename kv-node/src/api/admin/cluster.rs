@@ -85,7 +85,7 @@ pub(in crate::api) fn router(api: Api, overview: Overview) -> Router {
 
 /// Callers that may list the members may also see the cluster.
 async fn authorize_viewer(session: Session) -> Result<Session, Response> {
-    match session.authorize_diagnosis("request").await {
+    match session.authorize_status_access("request").await {
         Ok(()) => Ok(session),
         Err(rejection) => Err(Problem::from(rejection).into_response()),
     }

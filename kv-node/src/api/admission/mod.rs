@@ -106,7 +106,7 @@ fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateActi
 
     if is_answerable || !policy.is_grpc || !policy.is_held() {
         GateAction::Answer
-    } else if policy.is_repeated() {
+    } else if policy.is_retried_by_caller() {
         GateAction::Pass
     } else {
         // Leave time for the second attempt.
@@ -204,8 +204,8 @@ impl StartupAdmission {
             biased;
             port = self.wait_until_answerable(requirement) => port,
             () = self.stop.cancelled() => None,
-            () = sleep(policy.hold()) => None,
-            () = self.wait_until_served_elsewhere(policy.brief_hold()), if policy.is_repeated() => None,
+            () = sleep(policy.hold_duration()) => None,
+            () = self.wait_until_served_elsewhere(policy.brief_hold_duration()), if policy.is_retried_by_caller() => None,
         }
     }
 
@@ -235,8 +235,9 @@ impl StartupAdmission {
         policy: HoldPolicy,
         requirement: Requirement,
     ) -> Option<&ClientPort> {
-        let can_fail_over =
-            policy.is_grpc && policy.is_repeated() && requirement != Requirement::RunningNode;
+        let can_fail_over = policy.is_grpc
+            && policy.is_retried_by_caller()
+            && requirement != Requirement::RunningNode;
         let start_wait = if can_fail_over {
             QUORATE_CLIENT_WAIT
         } else if policy.is_grpc {

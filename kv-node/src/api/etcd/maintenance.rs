@@ -186,7 +186,8 @@ impl MaintenanceService {
             tokio::time::sleep(ERASE_RETRY_INTERVAL).await;
         }
 
-        self.run_blocking_on_store(internals::free_space).await?;
+        self.run_blocking_on_store(internals::reclaim_disk_space)
+            .await?;
         Err(MaintenanceError::SnapshotInProgress.into())
     }
 

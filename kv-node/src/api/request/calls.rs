@@ -256,7 +256,7 @@ impl Api {
 
     /// Fails if a new watch would stay silent, because another cluster has taken over and this one
     /// does not follow it.
-    pub(in crate::api) fn require_not_retired(&self) -> Result<(), ApiError> {
+    pub(in crate::api) fn require_cluster_not_replaced(&self) -> Result<(), ApiError> {
         if self.0.node.is_retired() {
             Err(ApiError::not_promoted())
         } else {
@@ -264,8 +264,8 @@ impl Api {
         }
     }
 
-    /// Resolves once [`Api::require_not_retired`] fails. That ends even the watches that accept
-    /// stale data.
+    /// Resolves once [`Api::require_cluster_not_replaced`] fails. That ends even the watches that
+    /// accept stale data.
     pub(in crate::api) fn wait_until_retired(&self) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
@@ -433,7 +433,7 @@ impl Api {
         command: &Command,
     ) -> Result<(i64, Response), ApiError> {
         self.0.node.hub().priority().yield_to_watches().await;
-        self.0.node.check_values(command)?;
+        self.0.node.reject_if_value_damaged(command)?;
 
         let result = self
             .0

@@ -70,7 +70,7 @@ pub(in crate::api) async fn authorize_call(
             Request::from_parts(head, Body::from(message)),
         )
     } else if matches!(method, Some(Method::MemberList | Method::Status)) {
-        (session.authorize_diagnosis(action).await, request)
+        (session.authorize_status_access(action).await, request)
     } else {
         (session.authorize_action(action, access).await, request)
     };

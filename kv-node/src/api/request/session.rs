@@ -267,7 +267,10 @@ impl Session {
     }
 
     /// Like [`Session::check_diagnosis_access`], and logs a refusal of this action.
-    pub(in crate::api) async fn authorize_diagnosis(&self, action: &str) -> Result<(), ApiError> {
+    pub(in crate::api) async fn authorize_status_access(
+        &self,
+        action: &str,
+    ) -> Result<(), ApiError> {
         let result = self.check_diagnosis_access().await;
         result.inspect_err(|error| self.audit_context().log(action, Some(error), |_| {}))
     }
@@ -304,7 +307,11 @@ impl Session {
             };
 
             // Clients of etcd rely on its request timeout to leave a member that is cut off.
-            let deadline = started_at + self.policy.hold().min(self.node().leader_wait_max());
+            let deadline = started_at
+                + self
+                    .policy
+                    .hold_duration()
+                    .min(self.node().leader_wait_max());
             // Boxed, so that requests that do not wait have small futures.
             if Box::pin(self.node().wait_for_usable_leader(deadline)).await {
                 continue;

@@ -66,7 +66,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
 
     let consistency = query.consistency(&head.headers)?;
     session.wait_until_readable(consistency).await?;
-    session.require_not_retired()?;
+    session.require_cluster_not_replaced()?;
     session.authorize(Request::Read(interest.range())).await?;
 
     // A watch that waits for a future revision has been given such an ID.

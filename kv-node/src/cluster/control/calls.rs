@@ -22,7 +22,7 @@ use kv_proto::peer::{
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::{Code, Request, Status};
 
-use super::messages::RequestWithLog;
+use super::messages::RequestWithLogSummary;
 use crate::consensus::raft::term_history::TermHistory;
 
 /// Handles a call. Requests and responses are JSON.
@@ -88,7 +88,7 @@ impl CallRegistry {
     }
 
     /// Like [`CallRegistry::with_handler`], for a call whose response is only valid within one
-    /// history. It refuses a caller that sends a [`RequestWithLog`] from another one.
+    /// history. It refuses a caller that sends a [`RequestWithLogSummary`] from another one.
     pub(crate) fn with_history_check<S, Q, A, F>(
         self,
         name: &'static str,
@@ -103,7 +103,7 @@ impl CallRegistry {
         F: Future<Output = Result<A, Status>> + Send + 'static,
     {
         let history = history.clone();
-        self.with_handler(name, state, move |state, call: RequestWithLog<Q>| {
+        self.with_handler(name, state, move |state, call: RequestWithLogSummary<Q>| {
             let checked = match call.log {
                 Some(log) => history.check_for_fork(&log),
                 None => Ok(()),

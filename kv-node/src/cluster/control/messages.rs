@@ -78,17 +78,17 @@ pub struct HelloResponse {
 /// A request together with the summary of its sender's log. Releases before 0.1.4 neither send nor
 /// read the summary.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RequestWithLog<Q> {
+pub(crate) struct RequestWithLogSummary<Q> {
     #[serde(flatten)]
     pub request: Q,
     #[serde(default)]
     pub log: Option<LogSummary>,
 }
 
-impl<Q> RequestWithLog<Q> {
-    pub(crate) fn new(history: &TermHistory, request: Q) -> RequestWithLog<Q> {
+impl<Q> RequestWithLogSummary<Q> {
+    pub(crate) fn new(history: &TermHistory, request: Q) -> RequestWithLogSummary<Q> {
         let log = history.summary();
-        RequestWithLog { request, log }
+        RequestWithLogSummary { request, log }
     }
 }
 

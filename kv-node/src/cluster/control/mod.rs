@@ -43,7 +43,7 @@ pub(crate) use calls::{CallRegistry, node_starting_error, wrong_member_error};
 pub use client::ControlClient;
 pub(crate) use client::{CLIENT_PORT_ERROR, ControlError, innermost_cause, send};
 pub(crate) use local::LocalNode;
-pub(crate) use messages::{ChangeRequest, ChangeResponse, HelloResponse, RequestWithLog};
+pub(crate) use messages::{ChangeRequest, ChangeResponse, HelloResponse, RequestWithLogSummary};
 pub use messages::{MemberRequest, MemberResponse, ProtocolRange};
 
 /// Handles requests about the membership. Implemented by the running node.

@@ -193,11 +193,11 @@ impl Connectivity {
             .collect();
 
         let can_commit = served.contains(&leader) && served.len() > self.voters.len() / 2;
-        let declines = self
+        let declines_leadership = self
             .reports
             .get(&leader)
-            .is_some_and(|report| report.health.declines);
-        if can_commit && !declines {
+            .is_some_and(|report| report.health.declines_leadership);
+        if can_commit && !declines_leadership {
             served
         } else {
             BTreeSet::new()
@@ -355,7 +355,7 @@ mod tests {
                 .get_mut(&declining)
                 .unwrap()
                 .health
-                .declines = true;
+                .declines_leadership = true;
             assert_eq!(connectivity.better_leaders(&[0].into()), expected);
         }
     }

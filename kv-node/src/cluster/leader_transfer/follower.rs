@@ -75,7 +75,7 @@ impl LeaderTransfer {
     /// Whether a call to the leader that has already begun is overdue, or will be. A congested link
     /// delivers responses in bursts, so no call may be overdue at the moment when a probe fails.
     async fn pending_call_becomes_overdue(&self) -> bool {
-        let overdue_after = self.0.network.timeouts().tick() * limits::OVERDUE;
+        let overdue_after = self.0.network.timeouts().tick() * limits::OVERDUE_TICKS;
         let mut health = self.0.health.subscribe();
         let result = timeout(
             overdue_after,
@@ -120,7 +120,7 @@ impl LeaderTransfer {
                 loses_requests.store(false, Ordering::Relaxed);
             }
 
-            sleep(leadership.tick_interval() * limits::OVERDUE).await;
+            sleep(leadership.tick_interval() * limits::OVERDUE_TICKS).await;
         }
     }
 }

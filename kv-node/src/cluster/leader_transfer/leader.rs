@@ -161,7 +161,7 @@ impl LeaderTransfer {
                     }
                     *self.0.ready_voters.lock() = watchdog.ready_voters();
                     self.0.expects_transfer.store(watchdog.expects_transfer(), Ordering::Relaxed);
-                    latest.take_if(|(_, _, ended_at)| ended_at.elapsed() > tick * limits::CONFIRMED);
+                    latest.take_if(|(_, _, ended_at)| ended_at.elapsed() > tick * limits::FAULT_CONFIRMATION_TICKS);
                 }
                 (result, check) = &mut running_check => {
                     tracing::debug!(?result, faulty = ?watchdog.confirmed_faults(), "the connectivity check has ended");
@@ -225,7 +225,7 @@ impl LeaderTransfer {
     ) -> ClusterSample {
         // The next heartbeat is sent one interval after the last one that was answered.
         let overdue_after =
-            self.0.heartbeat_interval + self.0.network.timeouts().tick() * limits::OVERDUE;
+            self.0.heartbeat_interval + self.0.network.timeouts().tick() * limits::OVERDUE_TICKS;
         let is_sending_snapshot = self.0.network.snapshot_transfers().is_sending();
         let local_health = self.health_as_leader();
         let metrics = self.0.raft.metrics();
@@ -306,7 +306,10 @@ fn choose_successor(
     // Followers replace a distant leader if they are near each other, so a slow check must not
     // choose one.
     let is_near_majority = |id: u64| {
-        result.is_linked_to_majority(id, result.limit * limits::PROBE / limits::SLOW_PROBE)
+        result.is_linked_to_majority(
+            id,
+            result.limit * limits::PROBE_TIMEOUT_TICKS / limits::SLOW_PROBE_TIMEOUT_TICKS,
+        )
     };
     let better = better.filter(|id| {
         check != CheckKind::Slow || is_near_majority(*id) || !is_near_majority(result.leader)
@@ -329,7 +332,7 @@ fn log_transfer_cause(successor: u64, local_health: VoterHealth, faulty: &BTreeS
             to,
             "transferring leadership, because a disk of this member does not respond"
         );
-    } else if local_health.declines {
+    } else if local_health.declines_leadership {
         tracing::warn!(
             to,
             "transferring leadership, because the disk of this member is nearly full"

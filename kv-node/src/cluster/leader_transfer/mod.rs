@@ -30,7 +30,7 @@
 //!    the voters that it would serve (see `choice`). Unless the leader is faulty itself, these must
 //!    include a faulty follower that the leader does not serve. For a priority, it is enough to
 //!    serve the same voters. A follower's fault counts here only if it has lasted for
-//!    [`limits::CONFIRMED`] (`Watchdog::confirmed_faults`).
+//!    [`limits::FAULT_CONFIRMATION_TICKS`] (`Watchdog::confirmed_faults`).
 //! 4. **Repeat.** After a recent *false alarm* (overdue work although the links proved healthy),
 //!    two checks must find a better leader (`Watchdog::confirm_transfer`). This rule does not apply
 //!    to the leader's own fault or to a priority.
@@ -238,7 +238,9 @@ impl LeaderTransfer {
     /// Transfers the leadership if this node leads, and does not take it back.
     pub(crate) async fn step_down(&self) {
         self.0.is_stopping.store(true, Ordering::Relaxed);
-        self.0.health.send_modify(|health| health.declines = true);
+        self.0
+            .health
+            .send_modify(|health| health.declines_leadership = true);
 
         let ready = self.0.ready_voters.lock().clone();
         transfer::transfer_to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0))
@@ -270,7 +272,8 @@ impl LeaderTransfer {
                 is_stalled: faults.is_stalled,
                 misses_leader: faults.is_leader_call_overdue,
                 in_cooldown,
-                declines: faults.low_space_ticks > 0 || self.0.is_stopping.load(Ordering::Relaxed),
+                declines_leadership: faults.low_space_ticks > 0
+                    || self.0.is_stopping.load(Ordering::Relaxed),
                 ..*current
             };
             std::mem::replace(current, health) != health
@@ -288,7 +291,7 @@ impl LeaderTransfer {
         let faults = *self.0.faults.lock();
         VoterHealth {
             is_stalled: faults.is_too_stalled_to_lead,
-            declines: faults.low_space_ticks >= limits::LEADER_LOW_SPACE,
+            declines_leadership: faults.low_space_ticks >= limits::LEADER_LOW_SPACE,
             ..self.health()
         }
     }

@@ -49,9 +49,9 @@ impl ProbeRequest {
     /// `tick` is the interval at which health is measured, and the unit of `limits`.
     pub(super) fn new(check: CheckKind, tick: Duration) -> ProbeRequest {
         let (bytes, ticks) = match check {
-            CheckKind::Large => (LARGE_PROBE_BYTES, limits::PROBE),
-            CheckKind::Small => (SMALL_PROBE_BYTES, limits::PROBE),
-            CheckKind::Slow => (SMALL_PROBE_BYTES, limits::SLOW_PROBE),
+            CheckKind::Large => (LARGE_PROBE_BYTES, limits::PROBE_TIMEOUT_TICKS),
+            CheckKind::Small => (SMALL_PROBE_BYTES, limits::PROBE_TIMEOUT_TICKS),
+            CheckKind::Slow => (SMALL_PROBE_BYTES, limits::SLOW_PROBE_TIMEOUT_TICKS),
             CheckKind::Priority => (SMALL_PROBE_BYTES, limits::PRIORITY_PROBE),
         };
         ProbeRequest {

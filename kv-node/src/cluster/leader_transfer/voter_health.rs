@@ -32,7 +32,7 @@ pub(super) struct VoterHealth {
     /// The voter does not want to lead, because it is stopping or its disk is nearly full. It still
     /// counts towards a quorum.
     #[serde(rename = "is_stopping")]
-    pub declines: bool,
+    pub declines_leadership: bool,
 }
 
 impl VoterHealth {
@@ -42,7 +42,7 @@ impl VoterHealth {
             is_stalled: false,
             misses_leader: false,
             in_cooldown: false,
-            declines: false,
+            declines_leadership: false,
         }
     }
 
@@ -53,7 +53,7 @@ impl VoterHealth {
 
     /// How long the voter lets the others campaign first.
     pub(super) fn campaign_delay(self, election_timeout: Duration) -> Duration {
-        if self.in_cooldown || self.declines {
+        if self.in_cooldown || self.declines_leadership {
             election_timeout
         } else if self.priority == 0 {
             election_timeout / 4

@@ -4,10 +4,11 @@
 //! A new fault starts a series of checks, each more tolerant than the one before ([`CheckKind`]).
 //! While the fault lasts, the series is repeated with exponential backoff.
 //!
-//! The constants in `limits` are numbers of ticks: work is overdue after `OVERDUE`, and justifies a
-//! transfer once it has been overdue for `CONFIRMED`. In a `VoterHealth`, `misses_leader` means
-//! that a call to the leader is overdue, and `declines` that the voter does not want to lead,
-//! because it is stopping or its disk is nearly full.
+//! The constants in `limits` are numbers of ticks: work is overdue after `OVERDUE_TICKS`, and
+//! justifies a transfer once it has been overdue for `FAULT_CONFIRMATION_TICKS`. In a
+//! `VoterHealth`, `misses_leader` means that a call to the leader is overdue, and
+//! `declines_leadership` that the voter does not want to lead, because it is stopping or its disk
+//! is nearly full.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,7 +69,7 @@ struct VoterState {
 
 impl VoterState {
     fn tick(&mut self, voter: &VoterSample, now: Duration, tick: Duration) {
-        let overdue_after = tick * limits::OVERDUE;
+        let overdue_after = tick * limits::OVERDUE_TICKS;
         self.progress.record(now, tick, voter.replication);
 
         let reports = |condition: fn(VoterHealth) -> bool| voter.health.is_some_and(condition);
@@ -155,12 +156,13 @@ impl Watchdog {
     pub(super) fn tick(&mut self, sample: &ClusterSample) -> Option<CheckKind> {
         self.now += self.tick;
         self.priority = sample.leader_health.priority;
-        let has_willing_voter = sample
-            .voters
-            .values()
-            .any(|voter| voter.health.is_some_and(|health| !health.declines));
-        self.has_local_fault =
-            sample.leader_health.is_stalled || (sample.leader_health.declines && has_willing_voter);
+        let has_willing_voter = sample.voters.values().any(|voter| {
+            voter
+                .health
+                .is_some_and(|health| !health.declines_leadership)
+        });
+        self.has_local_fault = sample.leader_health.is_stalled
+            || (sample.leader_health.declines_leadership && has_willing_voter);
         for (id, voter) in &sample.voters {
             self.voters
                 .entry(*id)
@@ -180,7 +182,7 @@ impl Watchdog {
         }
 
         self.lasting_faults
-            .extend(self.faulty_voters(limits::CONFIRMED));
+            .extend(self.faulty_voters(limits::FAULT_CONFIRMATION_TICKS));
         let faulty = self.faulty_voters(1);
         self.checked_faults.retain(|id| faulty.contains(id));
         let has_new_fault = faulty != self.checked_faults;
@@ -308,7 +310,7 @@ impl Watchdog {
     /// The voters that should lead because of their priority.
     pub(super) fn preferred_voters(&self) -> BTreeSet<u64> {
         let ticks = if self.priority == 0 {
-            limits::OVERDUE
+            limits::OVERDUE_TICKS
         } else {
             self.stable_ticks
         };
@@ -430,9 +432,9 @@ mod tests {
     fn a_leader_without_space_looks_for_a_successor_only_if_a_voter_has_space() {
         let checks_with_full_disks = |voters: &[u64]| {
             simulate_checks(|_, sample| {
-                sample.leader_health.declines = true;
+                sample.leader_health.declines_leadership = true;
                 for id in voters {
-                    health_mut(sample, *id).declines = true;
+                    health_mut(sample, *id).declines_leadership = true;
                 }
             })
         };
@@ -462,7 +464,7 @@ mod tests {
         for tick in 0..1000 {
             let mut sample = healthy_sample(tick);
             voter_mut(&mut sample, 1).is_heartbeat_overdue =
-                tick % u64::from(limits::CONFIRMED) > 0;
+                tick % u64::from(limits::FAULT_CONFIRMATION_TICKS) > 0;
             watchdog.tick(&sample);
             assert!(watchdog.confirmed_faults().is_empty());
             if watchdog.expects_transfer() {

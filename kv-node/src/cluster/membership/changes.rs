@@ -52,7 +52,11 @@ impl Membership {
     ///
     /// # Errors
     /// See [`ChangeError`].
-    pub async fn ask(&self, change: Change, deadline: Instant) -> Result<Changed, ChangeError> {
+    pub async fn request_change(
+        &self,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<Changed, ChangeError> {
         let request = ChangeRequest {
             cluster_id: self.cluster_id,
             change,

@@ -38,7 +38,7 @@ pub struct AutopilotReport {
 
 impl AutopilotReport {
     /// The report for clients, in which the health of a member says whether it is stalled.
-    pub(crate) fn with_stalled_health(mut self) -> AutopilotReport {
+    pub(crate) fn mark_stalled_members(mut self) -> AutopilotReport {
         for member in &mut self.members {
             if std::mem::take(&mut member.is_stalled) {
                 member.health = MemberHealth::Stalled;
@@ -63,7 +63,7 @@ pub struct MemberReport {
     pub health: MemberHealth,
     /// Whether the member is stalled. Releases without [`MemberHealth::Stalled`] could not read
     /// that variant, so between nodes its health is `catching_up`: see
-    /// [`AutopilotReport::with_stalled_health`].
+    /// [`AutopilotReport::mark_stalled_members`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stalled: bool,
     /// Whether the member's history was found to have forked.

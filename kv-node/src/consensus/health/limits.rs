@@ -40,9 +40,9 @@ macro_rules! fixed_limits {
 
 limits! {
     /// A write, a heartbeat or a call to the leader is overdue.
-    OVERDUE = ELECTION_TICKS / 2;
+    OVERDUE_TICKS = ELECTION_TICKS / 2;
     /// Work that has been overdue for this long can justify a leader transfer.
-    CONFIRMED = ELECTION_TICKS / 2;
+    FAULT_CONFIRMATION_TICKS = ELECTION_TICKS / 2;
     /// A leader whose log has stored nothing transfers the leadership.
     LEADER_LOG_STALL = 3 * ELECTION_TICKS;
     /// A leader whose log has stored nothing, and has a full queue, transfers the leadership.
@@ -55,7 +55,7 @@ limits! {
 
     /// A member that has no leader, or whose calls to the leader get no answer, stops proposing
     /// writes.
-    UNANSWERED = 3 * ELECTION_TICKS;
+    UNANSWERED_TICKS = 3 * ELECTION_TICKS;
     /// A member that has stored nothing while the others commit stops serving clients.
     LOG_STALL = ELECTION_TICKS * 5 / 2;
     /// A member that stores entries this long after their commit stops serving clients.
@@ -77,9 +77,9 @@ limits! {
     LEADER_PAUSE = 5 * ELECTION_TICKS;
 
     /// The timeout of a candidate's probe of another voter. The leader's probes get twice as long.
-    PROBE = ELECTION_TICKS / 2;
+    PROBE_TIMEOUT_TICKS = ELECTION_TICKS / 2;
     /// The limit for probes if the shorter one has found no better leader.
-    SLOW_PROBE = 2 * ELECTION_TICKS;
+    SLOW_PROBE_TIMEOUT_TICKS = 2 * ELECTION_TICKS;
     /// The limit for probes before a transfer to a voter with a higher priority.
     PRIORITY_PROBE = ELECTION_TICKS;
     /// The diagnosis reports a link with a longer round trip as slow.
@@ -125,7 +125,7 @@ fixed_limits! {
     /// A member that has been silent or running for less time may only be starting.
     STARTUP_MS: u64 = 5_000, "ms";
     /// An archive or a standby cluster is reported as lagging.
-    COPY_LAG_MS: u64 = 10_000, "ms";
+    REPLICATION_LAG_WARNING_MS: u64 = 10_000, "ms";
     /// A larger difference between two clocks is reported, as in etcd.
     CLOCK_OFFSET_MS_MAX: u64 = 1_000, "ms";
     /// For autopilot, a follower that lacks more entries has not caught up.
@@ -221,16 +221,16 @@ const _: () = {
         "a member counts as running between its probes"
     );
     assert!(
-        CONFIRMED <= PROBE,
+        FAULT_CONFIRMATION_TICKS <= PROBE_TIMEOUT_TICKS,
         "a fault is confirmed by the time that its probe has failed"
     );
-    assert!(PROBE < SLOW_PROBE);
+    assert!(PROBE_TIMEOUT_TICKS < SLOW_PROBE_TIMEOUT_TICKS);
     assert!(
-        2 * ROUND_TRIP < PROBE,
+        2 * ROUND_TRIP < PROBE_TIMEOUT_TICKS,
         "a link that is not slow passes a probe on a new connection"
     );
     assert!(
-        OVERDUE < LEADER_FULL_LOG_STALL && LEADER_FULL_LOG_STALL <= LEADER_LOG_STALL,
+        OVERDUE_TICKS < LEADER_FULL_LOG_STALL && LEADER_FULL_LOG_STALL <= LEADER_LOG_STALL,
         "a voter reports a stall before it would give up the leadership for it"
     );
     assert!(
@@ -243,7 +243,7 @@ const _: () = {
     );
     assert!(FOLLOWER_LAG < FOLLOWER_STALL);
     assert!(
-        CHECK_PAUSE_MAX + 2 * (2 * PROBE + SLOW_PROBE) < FALSE_ALARM,
+        CHECK_PAUSE_MAX + 2 * (2 * PROBE_TIMEOUT_TICKS + SLOW_PROBE_TIMEOUT_TICKS) < FALSE_ALARM,
         "the next series of checks can confirm a result"
     );
     assert!(

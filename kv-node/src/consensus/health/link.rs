@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::limits;
 
-/// The last four probes in `LinkProgress::loss_bits`. A link has recovered once none of them has
+/// The last four probes in `LinkHistory::loss_bits`. A link has recovered once none of them has
 /// waited for a retransmission.
 const RECENT_PROBES_MASK: u8 = 0b1111;
 
@@ -82,7 +82,7 @@ impl ProbeResult {
 
 /// The recent past of a link.
 #[derive(Debug, Default)]
-pub(crate) struct LinkProgress {
+pub(crate) struct LinkHistory {
     /// The shortest round trip since the link last carried a large probe.
     pub usual_round_trip: Option<Duration>,
     state: LinkState,
@@ -102,7 +102,7 @@ pub(crate) struct LinkProgress {
     last_error: String,
 }
 
-impl LinkProgress {
+impl LinkHistory {
     /// When the next probe is due; `None` for the first one.
     pub(crate) fn next_probe_at(&self, is_operator_waiting: bool) -> Option<Instant> {
         let interval = match self.state {
@@ -226,7 +226,7 @@ mod tests {
             ('s', ProbeFault::Slow),
             ('L', ProbeFault::Lossy),
         ];
-        let mut link = LinkProgress::default();
+        let mut link = LinkHistory::default();
         let start = Instant::now();
 
         let mut history = String::new();
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn two_long_failures_are_a_fault_whatever_their_kinds() {
         let start = Instant::now();
-        let mut link = LinkProgress::default();
+        let mut link = LinkHistory::default();
         let failures = [(0, ProbeFault::Unanswered), (4, ProbeFault::Slow)];
 
         let states = failures.map(|(second, fault)| {

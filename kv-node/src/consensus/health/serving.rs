@@ -81,8 +81,8 @@ impl ServingState {
             since.is_some_and(|since| since.elapsed() > tick * ticks)
         };
 
-        (is_older(calls.any_leader_unanswered_since, limits::UNANSWERED)
-            && is_older(calls.unanswered_since, limits::OVERDUE))
+        (is_older(calls.any_leader_unanswered_since, limits::UNANSWERED_TICKS)
+            && is_older(calls.unanswered_since, limits::OVERDUE_TICKS))
             || self.loses_large_requests.load(Ordering::Relaxed)
     }
 

@@ -554,7 +554,7 @@ impl Peer for PeerService {
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<FrameStream>, Status> {
         self.check_caller_log(&request)?;
-        let encoding = if request.metadata().contains_key(send::PACKED_HEADER) {
+        let encoding = if request.metadata().contains_key(send::ACCEPT_PACKED_HEADER) {
             SnapshotEncoding::Packed
         } else {
             SnapshotEncoding::Plain

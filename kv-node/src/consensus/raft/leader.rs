@@ -319,7 +319,7 @@ impl Leadership {
     /// time. A leader that has lost its quorum still sends heartbeats at intervals, and for each
     /// read.
     pub(crate) fn has_stalled_leader(&self) -> bool {
-        let limit = self.tick_interval() * limits::UNANSWERED;
+        let limit = self.tick_interval() * limits::UNANSWERED_TICKS;
         self.serving.unanswered_for() > limit
             && self.contact.0.lock().committed_at.elapsed() > limit
     }

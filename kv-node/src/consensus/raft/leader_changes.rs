@@ -23,7 +23,7 @@ pub(crate) async fn detect_leader_loss(leadership: Leadership) {
     let serving = leadership.serving();
     let election_timeout = leadership.election_timeout();
     let long_outage =
-        leadership.tick_interval() * limits::UNANSWERED - leader_lease(election_timeout);
+        leadership.tick_interval() * limits::UNANSWERED_TICKS - leader_lease(election_timeout);
     let mut leaderless_checks = 0_u32;
     let sample_gap = election_timeout / 50;
     let has_working_leader = || leadership.has_leader() && !leadership.has_stalled_leader();

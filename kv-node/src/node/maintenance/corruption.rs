@@ -20,7 +20,7 @@ use tonic::Status;
 
 use crate::{
     cluster::{
-        control::{CallRegistry, ControlClient, ControlError, RequestWithLog},
+        control::{CallRegistry, ControlClient, ControlError, RequestWithLogSummary},
         status::MemberInfo,
     },
     consensus::raft::{leader::Leader, term_history::TermHistory},
@@ -323,7 +323,7 @@ impl Comparison<'_> {
         };
         // Attach a summary of this node's log, so that a peer whose log conflicts with it (a forked
         // history) can refuse the request.
-        let request = RequestWithLog::new(self.node.inner.peer_logs.history(), request);
+        let request = RequestWithLogSummary::new(self.node.inner.peer_logs.history(), request);
 
         for (id, response) in request_hashes(self.client, self.responsive_peers(), &request).await {
             match response {
@@ -355,7 +355,7 @@ enum HashOutcome {
 async fn request_hashes(
     client: &ControlClient,
     members: Vec<MemberInfo>,
-    request: &RequestWithLog<HashRequest>,
+    request: &RequestWithLogSummary<HashRequest>,
 ) -> Vec<(u64, HashOutcome)> {
     let requests: Vec<_> = members
         .into_iter()
@@ -370,7 +370,7 @@ async fn request_hashes(
 async fn request_hash(
     client: &ControlClient,
     member: MemberInfo,
-    request: &RequestWithLog<HashRequest>,
+    request: &RequestWithLogSummary<HashRequest>,
 ) -> (u64, HashOutcome) {
     let rpc_name = if request.request.from.is_some() {
         HASH_SLICE_RPC

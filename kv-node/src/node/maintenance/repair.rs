@@ -176,8 +176,8 @@ impl Repairer {
         let store = self.node.store();
         loop {
             metrics::set_damaged_pieces(repair::damaged_piece_count(store));
-            let file_error = self.node.inner.last_error.take_incident();
-            if let Some(error) = repair::take_absorbed_error(store).or(file_error) {
+            let file_error = self.node.inner.last_error.take_file_error();
+            if let Some(error) = repair::take_recovered_error(store).or(file_error) {
                 self.node.record_disk_error(error);
             }
             metrics::set_last_error_time(self.node.inner.last_error.unix_s());
@@ -294,7 +294,7 @@ impl Node {
     /// Rejects a command that needs a damaged value. Once such a command is in the log, no later
     /// entry can be applied until the value is repaired, which may never happen. If there are other
     /// voters, the check is skipped unless damage is known, to save time.
-    pub(crate) fn check_values(&self, command: &Command) -> Result<(), StoreFault> {
+    pub(crate) fn reject_if_value_damaged(&self, command: &Command) -> Result<(), StoreFault> {
         let store = self.store();
         if self.voters() > 1 && repair::damaged_piece_count(store) == 0 {
             return Ok(());

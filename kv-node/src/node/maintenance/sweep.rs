@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_store::{
     Size, Store, StoreFault, SweepStep,
-    internals::{free_space, retained},
+    internals::{reclaim_disk_space, retained},
 };
 use tokio::time::Instant;
 
@@ -52,7 +52,7 @@ fn sweep_slice(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
         return Ok(true);
     }
     if should_reclaim_space(store.size()?, quota_bytes) {
-        free_space(store)?;
+        reclaim_disk_space(store)?;
     }
     Ok(false)
 }

@@ -20,7 +20,7 @@ use crate::{
     consensus::{
         health::{
             limits,
-            link::{LinkProgress, LinkState, ProbeFault},
+            link::{LinkHistory, LinkState, ProbeFault},
         },
         peer::{
             network::{Network, url_host},
@@ -52,7 +52,7 @@ struct PeerLink {
     is_probing: bool,
     /// When a probe of that member last arrived here.
     ping_received_at: Option<Instant>,
-    link: LinkProgress,
+    link: LinkHistory,
 }
 
 impl PeerLink {

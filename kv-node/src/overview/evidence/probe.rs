@@ -5,8 +5,8 @@
 //! small one was slow.
 //!
 //! The diagnosis is the list of problems in the cluster's status. `limits::ROUND_TRIP` and
-//! `limits::PROBE` are in ticks, the interval at which health is measured. `ProbeFault::Foreign`
-//! means that something other than the member's peer port answers.
+//! `limits::PROBE_TIMEOUT_TICKS` are in ticks, the interval at which health is measured.
+//! `ProbeFault::Foreign` means that something other than the member's peer port answers.
 
 use std::{error::Error, io, sync::Arc, time::Duration};
 
@@ -162,8 +162,8 @@ impl LinkProber {
         transport: Transport,
         round_trip: Duration,
     ) -> Result<(), ProbeFailure> {
-        let time_limit =
-            self.network.timeouts().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
+        let time_limit = self.network.timeouts().tick() * limits::PROBE_TIMEOUT_TICKS
+            + round_trip * SLOW_START_ROUND_TRIPS;
         let echoed = self
             .measure_echo(target, transport, LARGE_PROBE_BYTES, time_limit)
             .await;

@@ -106,7 +106,7 @@ fn check_archive(archive: &Archive) -> Option<TextAndFix> {
             format!("The archive fails, with a lag of {lag}: {error}"),
             fix,
         )),
-        (None, _) if archive.lag_ms >= limits::COPY_LAG_MS => {
+        (None, _) if archive.lag_ms >= limits::REPLICATION_LAG_WARNING_MS => {
             Some((format!("The archive is slow: it has a lag of {lag}"), fix))
         }
         (None, Some((first, last))) if archive.backup_unix_ms.is_none() => Some((
@@ -138,7 +138,7 @@ fn check_standby(standby: &Standby) -> Option<TextAndFix> {
         )),
         (StandbyState::Primary, Some(error)) => Some((format!("--standby-of: {error}"), "Make sure that clients write to only one of the clusters.")),
         (_, Some(error)) => Some((format!("This standby cannot follow its source: {error}"), "It keeps trying.")),
-        (StandbyState::Following, None) if standby.lag_ms >= limits::COPY_LAG_MS => Some((
+        (StandbyState::Following, None) if standby.lag_ms >= limits::REPLICATION_LAG_WARNING_MS => Some((
             format!("This standby has a lag of {}", duration(standby.lag_ms)),
             "Check the source, and the network to it.",
         )),

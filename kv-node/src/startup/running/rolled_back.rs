@@ -19,7 +19,7 @@ use super::{Running, error::RunError};
 use crate::{
     cluster::{
         bootstrap::Bootstrap,
-        control::{CallRegistry, ControlClient, RequestWithLog},
+        control::{CallRegistry, ControlClient, RequestWithLogSummary},
         membership::JoinRejection,
     },
     consensus::{
@@ -55,7 +55,8 @@ pub(super) fn register_handler(
     cluster_id: u64,
     network: &Network,
 ) -> CallRegistry {
-    // Refuses callers whose log, as summarized in `RequestWithLog`, belongs to another history.
+    // Refuses callers whose log, as summarized in `RequestWithLogSummary`, belongs to another
+    // history.
     calls.with_history_check(
         CALL_NAME,
         network.history(),
@@ -110,7 +111,7 @@ impl Running {
             cluster_id: identity.cluster_id.unwrap_or_default(),
             node_id: identity.node_id,
         };
-        let request = &RequestWithLog::new(&self.history, request);
+        let request = &RequestWithLogSummary::new(&self.history, request);
         let (_, election_timeout) = self.settings.raft_timing();
         let call_timeout = election_timeout / 2;
         let responses = join_all(

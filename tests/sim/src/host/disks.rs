@@ -141,7 +141,7 @@ impl DiskTiming {
 }
 
 /// Does the work of the log's thread.
-pub(super) async fn drive_log(
+pub(super) async fn run_log_writer(
     wal: Wal,
     durability: Arc<DurabilityChecker>,
     requested: Arc<Notify>,

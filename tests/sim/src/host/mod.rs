@@ -37,7 +37,7 @@ pub(crate) use self::{
     lifecycle::Exit,
 };
 use self::{
-    disks::{drive_log, log_options, store_options},
+    disks::{log_options, run_log_writer, store_options},
     lifecycle::{ExitSlot, ProcessLifecycle, StopMode},
 };
 use crate::{
@@ -308,7 +308,7 @@ impl Machine {
                     verdict.add_violation(format!("node {host} {violation}"));
                 }
 
-                let driver = drive_log(
+                let driver = run_log_writer(
                     wal.clone(),
                     durability.clone(),
                     requested,

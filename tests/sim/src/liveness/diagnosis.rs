@@ -125,7 +125,7 @@ pub(super) fn check_reports(
                 .collect(),
         };
 
-        let is_in_minority = !outage.is_shared() && !outage.healthy.contains(&node);
+        let is_in_minority = !outage.affects_all_members() && !outage.healthy.contains(&node);
         let mut result = view.check_no_healthy_member_blamed();
         if result.is_ok() && !is_in_minority {
             result = view.check_all_faults_reported();
@@ -162,7 +162,9 @@ impl ReportView<'_> {
             let command = finding.problem.command.as_deref().unwrap_or_default();
             if (0..self.outage.nodes)
                 .filter(|node| command.ends_with(&format!("remove {}", self.ids[*node])))
-                .any(|node| self.outage.is_shared() || self.outage.healthy.contains(&node))
+                .any(|node| {
+                    self.outage.affects_all_members() || self.outage.healthy.contains(&node)
+                })
             {
                 return Err("advises removing a healthy member".to_owned());
             }
@@ -227,7 +229,7 @@ impl ReportView<'_> {
     fn is_link_reported(&self, link: Link) -> bool {
         let (from, to) = link;
         let is_healthy =
-            |node: usize| self.outage.is_shared() || self.outage.healthy.contains(&node);
+            |node: usize| self.outage.affects_all_members() || self.outage.healthy.contains(&node);
         let faults: Vec<OutageFault> = self
             .outage
             .faults
@@ -263,7 +265,8 @@ impl ReportView<'_> {
         // No member of the majority can observe a link between two other members. Their evidence
         // cannot cross a link that drops large packets.
         let can_observe = |node| {
-            is_healthy(node) && (!self.outage.is_shared() || self.has_recent_status_from(node))
+            is_healthy(node)
+                && (!self.outage.affects_all_members() || self.has_recent_status_from(node))
         };
         if !(can_observe(from) || can_observe(to)) || !has_harmful_fault {
             return true;

@@ -136,14 +136,14 @@ impl Outage {
         // `check_serves` takes the longest pause in service that is allowed.
         match self.faults.first() {
             _ if self.is_down(node) => Ok(()),
-            Some(OutageFault::Flawed(_, LinkFault::Far { ms })) if self.is_shared() => {
+            Some(OutageFault::Flawed(_, LinkFault::Far { ms })) if self.affects_all_members() => {
                 // The first read takes up to five round trips.
                 observations.check_serves(
                     window,
                     (3 * election_timeout).max(Duration::from_millis(11 * ms)),
                 )
             }
-            _ if self.is_shared() => Ok(()),
+            _ if self.affects_all_members() => Ok(()),
             // A killed leader's connections break, so the followers do not wait for the election
             // timeout.
             Some(OutageFault::Killed(0)) if self.faults.len() == 1 && self.nodes == 3 => {

@@ -124,7 +124,7 @@ impl World {
 
             let is_split = check_agreement(&self.read_responses.borrow(), &responses)?;
             if is_split && !was_split {
-                self.count_case("exception: two sides with quorums of their own");
+                self.record_coverage("exception: two sides with quorums of their own");
             }
             was_split = is_split;
 
@@ -134,7 +134,7 @@ impl World {
     }
 
     /// Sends one linearizable read to any machine, even one that clients do not use.
-    pub(super) async fn probe(&self, host: Host) -> Option<ReadResponse> {
+    pub(super) async fn try_read(&self, host: Host) -> Option<ReadResponse> {
         let (_, response) = self.read(host, self.node(host)?).await?;
         Some(response)
     }

@@ -3,8 +3,8 @@
 //!
 //! A *fork* means that members of one cluster have committed different writes at the same revision.
 //! It can follow an *incident*, in which the simulation (`World`) replaces disks with older copies.
-//! The members on the losing side are *outvoted*, and must stop serving. `count_case` counts how
-//! often a run has reached a situation, to measure coverage.
+//! The members on the losing side are *outvoted*, and must stop serving. `record_coverage` counts
+//! how often a run has reached a situation, to measure coverage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -103,7 +103,7 @@ impl World {
         if outvoted.is_empty() {
             return Ok(());
         }
-        self.count_case("outvoted sides with quorums of their own");
+        self.record_coverage("outvoted sides with quorums of their own");
 
         let links: Vec<_> = outvoted
             .iter()
@@ -111,7 +111,7 @@ impl World {
             .collect();
         self.net.cut(&links);
         if self.chance_percent(50) {
-            self.inject(|| outvoted.iter().for_each(|host| self.crash(*host)))?;
+            self.inject_faults(|| outvoted.iter().for_each(|host| self.crash(*host)))?;
             outvoted.iter().for_each(|host| self.start(*host));
         }
 
@@ -143,7 +143,7 @@ impl World {
         let mut nodes = Vec::new();
         for (host, node) in self.nodes() {
             if is_outvoted(&node) && self.forks.borrow_mut().outvoted.insert(host) {
-                self.count_case("outvoted members");
+                self.record_coverage("outvoted members");
             }
             nodes.push((host, node, self.contents(host)?.committed));
         }
@@ -192,7 +192,7 @@ impl World {
                     finding.problem.text
                 ));
                 if forks.reported.is_empty() {
-                    self.count_case("forks");
+                    self.record_coverage("forks");
                 }
                 forks.reported.insert(host, finding.clone());
             }

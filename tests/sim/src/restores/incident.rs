@@ -60,7 +60,7 @@ impl World {
                 4..6 => self.transfer_leadership(host).await,
                 _ if !self.is_enabled(host) => self.start(host),
                 6 if has_spare => self.stop(&[host]).await?,
-                7 if has_spare => self.inject(|| self.crash(host))?,
+                7 if has_spare => self.inject_faults(|| self.crash(host))?,
                 _ => {}
             }
         }
@@ -92,7 +92,7 @@ impl World {
     /// Replaces disks, starts all machines, and repairs the cluster. Returns `false` if no quorum
     /// is left for that.
     pub(super) async fn run_incident(&self, foreign: Option<(Host, Disks)>) -> CheckResult<bool> {
-        self.count_case("incidents");
+        self.record_coverage("incidents");
         let foreign_host = foreign.as_ref().map(|(host, _)| *host);
         let incident = self.draw_incident(foreign);
         let start_order = incident.start_order.clone();
@@ -124,7 +124,7 @@ impl World {
         self.repair(&serving).await?;
         let history = self.contents(serving.hosts[0])?.all;
         if self.ledger.borrow_mut().end_incident(&history) {
-            self.count_case("incidents that lose writes");
+            self.record_coverage("incidents that lose writes");
         }
         if !must_lose_nothing || !self.forks.borrow().outvoted.is_empty() {
             self.epoch.set(self.epoch.get() + 1);
@@ -233,14 +233,14 @@ impl World {
         self.stop(&stopped).await?;
 
         let replaced: Vec<Host> = incident.replaced.iter().map(|(host, _)| *host).collect();
-        self.inject(|| {
+        self.inject_faults(|| {
             crashed.iter().for_each(|host| self.crash(*host));
             for (host, disks) in incident.replaced {
                 self.replace_disks(host, disks);
             }
         })?;
         if let Some(host) = foreign_host {
-            self.count_case("strangers");
+            self.record_coverage("strangers");
             self.servers[host].borrow_mut().has_foreign_volume = true;
         }
 
@@ -249,7 +249,7 @@ impl World {
             && self.has_complete_member(&replaced, &incident.start_order)?;
         self.ledger.borrow_mut().begin_incident(must_lose_nothing);
         if must_lose_nothing {
-            self.count_case("incidents that must lose nothing");
+            self.record_coverage("incidents that must lose nothing");
         }
         Ok(must_lose_nothing)
     }
@@ -317,7 +317,7 @@ impl World {
                 .await
                 .unwrap_or_default();
             if evidence.contains(r#""awaited":""#) {
-                self.count_case("starts with withheld votes");
+                self.record_coverage("starts with withheld votes");
             }
         }
     }

@@ -201,7 +201,7 @@ impl World {
             .try_for_each(|host| self.record_set_aside_store(*host))
     }
 
-    /// Kills a process or cuts its power. Call it within [`World::inject`].
+    /// Kills a process or cuts its power. Call it within [`World::inject_faults`].
     pub(super) fn crash(&self, host: Host) {
         let is_power_cut = self.chance_percent(50);
         let seed = self.random.borrow_mut().next();
@@ -218,7 +218,8 @@ impl World {
         });
     }
 
-    /// Replaces the disks of a machine whose node does not run. Call it within [`World::inject`].
+    /// Replaces the disks of a machine whose node does not run. Call it within
+    /// [`World::inject_faults`].
     pub(super) fn replace_disks(&self, host: Host, disks: Disks) {
         let mut server = self.servers[host].borrow_mut();
         server.machine.restore_disks(disks);
@@ -248,7 +249,7 @@ impl World {
 
     /// Injects faults that may destroy data. What is missing before them, or goes missing after
     /// them, is the fault of a node.
-    pub(super) fn inject(&self, faults: impl FnOnce()) -> CheckResult {
+    pub(super) fn inject_faults(&self, faults: impl FnOnce()) -> CheckResult {
         self.check_copies()?;
         faults();
         self.ledger.borrow_mut().record_fault(&self.all_contents()?);
@@ -304,7 +305,7 @@ impl World {
             return Ok(());
         }
 
-        self.count_case("stores set aside");
+        self.record_coverage("stores set aside");
         let applied = self.contents(host)?.applied;
         server.borrow_mut().set_aside_writes.extend(applied);
         server.borrow().create_store_dir();
@@ -340,7 +341,7 @@ impl World {
                 self.trace
                     .log(format_args!("node {host} restarts: {reason}"));
                 if self.servers[host].borrow().machine.has_left() {
-                    self.count_case("older copies that join as new members");
+                    self.record_coverage("older copies that join as new members");
                 }
                 self.record_set_aside_store(host)
             }
@@ -351,7 +352,7 @@ impl World {
                     .refused_at
                     .replace(Instant::now());
                 if earlier.is_none() {
-                    self.count_case("nodes that refuse to run");
+                    self.record_coverage("nodes that refuse to run");
                 }
                 Ok(())
             }

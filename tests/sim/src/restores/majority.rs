@@ -107,7 +107,7 @@ impl World {
     }
 
     /// Checks both the service and the status of an intact majority, if there is one.
-    pub(super) async fn check_majority(&self) -> CheckResult {
+    pub(super) async fn check_majority_serves(&self) -> CheckResult {
         self.check_majority_serves().await?;
         self.check_majority_status().await
     }
@@ -121,7 +121,7 @@ impl World {
 
     async fn wait_until_serving(&self, host: Host) -> CheckResult {
         let started_at = Instant::now();
-        while self.probe(host).await.is_none() || !self.write(host).await {
+        while self.try_read(host).await.is_none() || !self.write(host).await {
             if started_at.elapsed() > STEP_TIMEOUT {
                 let readiness = self.node(host).map(|node| node.checks());
                 return Err(format!(
@@ -141,7 +141,7 @@ impl World {
             return Ok(());
         };
         if !self.are_all_intact() {
-            self.count_case("intact majorities beside replaced disks");
+            self.record_coverage("intact majorities beside replaced disks");
         }
 
         let findings = self.fetch_findings(queried_host).await;

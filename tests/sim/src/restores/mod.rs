@@ -155,7 +155,7 @@ impl World {
     }
 
     async fn run_situation(&self) -> CheckResult {
-        self.count_case(&format!("situation: {}", self.setup.situation.name()));
+        self.record_coverage(&format!("situation: {}", self.setup.situation.name()));
         match self.setup.situation {
             Situation::Any | Situation::Disks => Box::pin(self.run_incidents()).await?,
             Situation::Recovery => Box::pin(self.run_recovery()).await?,
@@ -176,7 +176,7 @@ impl World {
         for _ in 0..self.setup.incidents {
             self.run_normally().await?;
             if !self.run_incident(foreign.take()).await? {
-                self.count_case("incidents that leave no quorum");
+                self.record_coverage("incidents that leave no quorum");
                 break;
             }
         }
@@ -208,7 +208,7 @@ impl World {
     }
 
     /// Notes that the run has reached a case.
-    fn count_case(&self, case: &str) {
+    fn record_coverage(&self, case: &str) {
         self.trace.log(format_args!("counted: {case}"));
         *self.counts.borrow_mut().entry(case.to_owned()).or_default() += 1;
     }

@@ -236,7 +236,7 @@ impl World {
             .log(format_args!("the operator replaces the nodes {others:?}"));
         self.stop(&others).await?;
         // Data that is lost within `inject` is not blamed on the nodes.
-        self.inject(|| {
+        self.inject_faults(|| {
             others
                 .iter()
                 .for_each(|host| self.replace_disks(*host, Disks::empty()))
@@ -258,7 +258,7 @@ impl World {
         self.hosts()
             .for_each(|host| self.set_role(host, Role::Intact));
         if !advised_ids.is_empty() {
-            self.count_case("forks repaired as the status advises");
+            self.record_coverage("forks repaired as the status advises");
         }
         Ok(())
     }

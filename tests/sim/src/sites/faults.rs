@@ -33,7 +33,7 @@ impl World {
             self.faults.set(self.faults.get() + 1);
 
             let site = &self.sites[self.random_in(0..5) as usize % SITE_COUNT];
-            let index = self.random_in(0..site.founders() as u64) as usize;
+            let index = self.random_in(0..site.initial_member_count() as u64) as usize;
             match self.random_in(0..20) {
                 0 => {
                     self.crash_and_restart(site, index, CrashKind::Process)
@@ -167,7 +167,7 @@ impl World {
         let Some(leader) = site.up_to_date_leader().await else {
             return;
         };
-        let Some(&host) = site.hosts().get(site.founders()) else {
+        let Some(&host) = site.hosts().get(site.initial_member_count()) else {
             if site.is_enabled.get() {
                 site.add_node();
                 self.wait_for_fault_duration().await;
@@ -191,7 +191,7 @@ impl World {
     }
 
     async fn promote_added_node(&self, site: &Site) {
-        let host = site.hosts().get(site.founders()).copied();
+        let host = site.hosts().get(site.initial_member_count()).copied();
         let Some((leader, host)) = site.leader().zip(host) else {
             return;
         };

@@ -114,7 +114,7 @@ impl Site {
             .collect()
     }
 
-    pub(super) fn founders(&self) -> usize {
+    pub(super) fn initial_member_count(&self) -> usize {
         self.founders
     }
 

@@ -1,7 +1,7 @@
 //! The commands that the console shows, taken from a real browser and run in a shell.
 //!
-//! `finds` waits for an XPath to match, and `sees` for a text. A test returns early unless its
-//! `Need`, a prerequisite with installation advice (`cure`), is met.
+//! `wait_for_element` waits for an XPath to match, and `sees` for a text. A test returns early
+//! unless its `Need`, a prerequisite with installation advice (`cure`), is met.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -37,13 +37,15 @@ async fn open_for_editing(node: &TestNode, page: &str) -> Browser {
     browser.go(&format!("{}/console/#/{page}", node.url)).await;
     browser.press("Enable editing").await;
     browser.press("Allow changes").await;
-    browser.finds("//button[.='Disable editing']").await;
+    browser
+        .wait_for_element("//button[.='Disable editing']")
+        .await;
     browser
 }
 
 /// The command in the open dialog, which is then closed.
 async fn read_dialog_command(browser: &Browser) -> String {
-    browser.finds("//dialog[@open]//code").await;
+    browser.wait_for_element("//dialog[@open]//code").await;
     let script = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code').textContent;
         return new Promise((done) => (dialog.addEventListener('close', () => done(line), { once: true }), dialog.close()))";
     browser.run(script).await.as_str().unwrap().to_owned()
@@ -73,7 +75,7 @@ async fn read_menu_commands(
                 .await;
         }
 
-        browser.finds("//dialog[@open]").await;
+        browser.wait_for_element("//dialog[@open]").await;
         let line = browser.run(script).await;
         commands.insert((*entry).to_owned(), line.as_str().unwrap().to_owned());
     }
@@ -136,7 +138,7 @@ async fn commands_change_exactly_their_key() {
     let mut expected = read_all_keys(&node).await;
 
     let browser = open_for_editing(&node, "keys").await;
-    browser.finds(r"//button[.='\ufeffk']").await;
+    browser.wait_for_element(r"//button[.='\ufeffk']").await;
     let mut commands = Vec::new();
     for row in 1..=keys.len() {
         browser
@@ -237,7 +239,7 @@ async fn commands_change_exactly_their_user_or_role() {
     let browser = open_for_editing(&node, "users").await;
     for table in ["users", "roles"] {
         browser
-            .finds(&format!("//section[@aria-label='{table}']//td"))
+            .wait_for_element(&format!("//section[@aria-label='{table}']//td"))
             .await;
     }
     let fits_window_script = "return document.documentElement.scrollWidth <= innerWidth";
@@ -341,7 +343,7 @@ async fn commands_for_members_and_leases_can_be_pasted() {
             .await;
     }
     browser.press("Add").await;
-    browser.sees("Start it with these").await;
+    browser.wait_for_text("Start it with these").await;
 
     let lines = read_dialog_command(&browser).await;
     for shell in SHELLS {

@@ -9,7 +9,7 @@
 use std::{collections::BTreeSet, env, fs, process::Command};
 
 use kv_proto::Method;
-use quorate_harness::{Execute, peers};
+use quorate_harness::{Execute, python_venv_bin};
 use regex::Regex;
 
 use super::routes;
@@ -27,7 +27,7 @@ const NON_API_PATTERN: &str = "^/($|console|assets/|names|events$|missing$)";
 
 /// Runs one of the scripts here, and returns its output. `None` if the test is skipped.
 fn run_python(script: &str, arguments: &[&str]) -> Option<String> {
-    let mut python = Command::new(peers()?.join("python"));
+    let mut python = Command::new(python_venv_bin()?.join("python"));
     let output = python
         .arg("-B")
         .arg(script)

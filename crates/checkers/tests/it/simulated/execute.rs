@@ -28,8 +28,9 @@ impl Store {
             BUG_RATE_PER_MILLE
         };
 
-        let is_injected =
-            self.bug == bug && self.revision > LAST_BUG_FREE_REVISION && random.chance(per_mille);
+        let is_injected = self.bug == bug
+            && self.revision > LAST_BUG_FREE_REVISION
+            && random.chance_per_mille(per_mille);
         if is_injected {
             self.bug_occurrences += 1;
         }

@@ -130,7 +130,7 @@ impl Simulation {
         self.store.now_ns += 1 + self.random.below(TICK_NS_MAX);
         self.store.expire_leases();
 
-        if !self.delayed_requests.is_empty() && self.random.chance(50) {
+        if !self.delayed_requests.is_empty() && self.random.chance_per_mille(50) {
             let index = self.random.below(self.delayed_requests.len() as u64) as usize;
             let request = self.delayed_requests.swap_remove(index);
             self.store.execute(&request, &mut self.random);
@@ -153,9 +153,9 @@ impl Simulation {
 
     fn start_request(&mut self, client: &Client) -> ClientState {
         let request = self.next_request(client);
-        let planned = if self.random.chance(self.plan.failed_per_mille) {
+        let planned = if self.random.chance_per_mille(self.plan.failed_per_mille) {
             PlannedOutcome::NotExecuted
-        } else if self.random.chance(self.plan.unknown_per_mille) {
+        } else if self.random.chance_per_mille(self.plan.unknown_per_mille) {
             PlannedOutcome::Unknown
         } else {
             PlannedOutcome::Executed
@@ -186,7 +186,7 @@ impl Simulation {
                 }
                 // A lock: the client waits, or gives up at some point because its lease may have
                 // ended.
-                None if self.random.chance(990) => {
+                None if self.random.chance_per_mille(990) => {
                     return ClientState::Requesting(record, PlannedOutcome::Executed);
                 }
                 None => record.outcome = Outcome::Unknown("gave up".into()),

@@ -19,7 +19,7 @@ impl Random {
         self.next() % end
     }
 
-    pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
+    pub(crate) fn chance_per_mille(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 }

@@ -9,7 +9,7 @@ use super::{Client, Simulation};
 
 impl Simulation {
     pub(super) fn next_request(&mut self, client: &Client) -> Request {
-        if self.plan.uses_all_features && self.random.chance(350) {
+        if self.plan.uses_all_features && self.random.chance_per_mille(350) {
             return self.lease_or_lock_request(client);
         }
 
@@ -40,7 +40,7 @@ impl Simulation {
             },
             92..94 => Request::SetRead {
                 set: format!("s/{}/", self.random.below(self.plan.sets)),
-                serializable: self.plan.uses_all_features && self.random.chance(500),
+                serializable: self.plan.uses_all_features && self.random.chance_per_mille(500),
             },
             _ if self.plan.uses_all_features => self.stale_or_historical_read(),
             _ => Request::Read {
@@ -52,9 +52,16 @@ impl Simulation {
     }
 
     fn stale_or_historical_read(&mut self) -> Request {
-        let is_historical = self.random.chance(300);
+        let is_historical = self.random.chance_per_mille(300);
         Request::Read {
-            keys: Keys::Prefix(if self.random.chance(500) { "r/" } else { "t/" }.into()),
+            keys: Keys::Prefix(
+                if self.random.chance_per_mille(500) {
+                    "r/"
+                } else {
+                    "t/"
+                }
+                .into(),
+            ),
             serializable: !is_historical,
             revision: is_historical.then(|| 1 + self.random.below(self.store.revision)),
         }
@@ -72,7 +79,7 @@ impl Simulation {
     /// The value that a comparison expects, usually the key's current one.
     fn expected_value(&mut self, key: &str) -> Option<String> {
         let current = self.store.current.get(key).map(|kv| kv.value.clone());
-        if self.random.chance(800) {
+        if self.random.chance_per_mille(800) {
             current
         } else {
             Some("v1".into())
@@ -92,7 +99,7 @@ impl Simulation {
             (_, kv) => {
                 // Sometimes expect a wrong version, so that the comparison fails.
                 let version = kv.map_or(0, |kv| kv.version);
-                if self.random.chance(200) {
+                if self.random.chance_per_mille(200) {
                     Test::Version(version + 1)
                 } else {
                     Test::Version(version)
@@ -110,7 +117,7 @@ impl Simulation {
         } else {
             vec![put(first), put(second)]
         };
-        let otherwise = if self.random.chance(300) {
+        let otherwise = if self.random.chance_per_mille(300) {
             vec![Op::Delete(Keys::Prefix("t/".into()))]
         } else {
             vec![Op::Read(Keys::Key(key(second)))]

@@ -99,14 +99,14 @@ fn watch_record(
 
         let revision = commit.revision;
         // Sometimes, several revisions arrive in one response.
-        if !pending.is_empty() && !random.chance(200) {
+        if !pending.is_empty() && !random.chance_per_mille(200) {
             let events = std::mem::take(&mut pending);
             responses.push(WatchResponse {
                 at_ns,
                 revision,
                 events,
             });
-        } else if pending.is_empty() && random.chance(100) {
+        } else if pending.is_empty() && random.chance_per_mille(100) {
             responses.push(WatchResponse {
                 at_ns,
                 revision,

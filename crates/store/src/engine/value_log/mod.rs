@@ -121,7 +121,7 @@ pub struct ValueLog {
     memory_index: RwLock<MemoryIndex>,
     index: RwLock<Arc<dyn Engine>>,
     is_index_damaged: AtomicBool,
-    /// An error from which the engine has recovered, see [`Engine::take_absorbed_error`].
+    /// An error from which the engine has recovered, see [`Engine::take_recovered_error`].
     recovered_error: Mutex<Option<EngineError>>,
     /// Locked during writes, syncs and background work.
     writer: Mutex<WriterState>,
@@ -236,7 +236,7 @@ impl Engine for ValueLog {
         })
     }
 
-    fn take_absorbed_error(&self) -> Option<EngineError> {
+    fn take_recovered_error(&self) -> Option<EngineError> {
         self.recovered_error.lock().take()
     }
 

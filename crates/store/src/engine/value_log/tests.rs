@@ -431,6 +431,6 @@ fn a_value_that_the_index_has_lost_is_read_from_the_manifest_and_reported_once()
     }
 
     fixture.assert_matches_model();
-    assert!(fixture.engine().take_absorbed_error().is_some());
-    assert!(fixture.engine().take_absorbed_error().is_none());
+    assert!(fixture.engine().take_recovered_error().is_some());
+    assert!(fixture.engine().take_recovered_error().is_none());
 }

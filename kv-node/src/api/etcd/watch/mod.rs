@@ -117,7 +117,7 @@ async fn serve_stream(
         ReadBarrierError::NoLeader => ReadBarrierError::TimedOut,
         error => error,
     })?;
-    session.require_not_retired()?;
+    session.require_cluster_not_replaced()?;
 
     let feed = session.node().hub().feed();
     let feed = feed.ok_or(ReadBarrierError::TooManyRequests)?;

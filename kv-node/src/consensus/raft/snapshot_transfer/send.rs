@@ -64,7 +64,7 @@ const QUEUE_CHUNKS: usize = 4;
 /// What release 0.1.1 says to a packed snapshot.
 const PACKED_UNSUPPORTED_MESSAGE: &str = "the snapshot has format 3, this version reads 2";
 /// A node that fetches a snapshot sets this header if it can read a packed one.
-pub(crate) const PACKED_HEADER: &str = "quorate-packed-snapshot";
+pub(crate) const ACCEPT_PACKED_HEADER: &str = "quorate-packed-snapshot";
 
 /// The frames of a snapshot after the header, without the chunks that the receiver already has.
 pub(crate) fn chunk_stream(

@@ -38,13 +38,13 @@ impl World {
         // the crash.
         self.stop(&[others[0]]).await?;
         self.check_majority_serves().await?;
-        self.inject(|| self.crash_before_store_sync(absent, before_catching_up))?;
+        self.inject_faults(|| self.crash_before_store_sync(absent, before_catching_up))?;
         self.start(absent);
-        self.check_majority().await?;
+        self.check_majority_serves().await?;
 
-        self.inject(|| self.crash(others[1]))?;
+        self.inject_faults(|| self.crash(others[1]))?;
         self.start(others[0]);
-        self.check_majority().await
+        self.check_majority_serves().await
     }
 
     /// Transfers the leadership, and waits until the new term has a committed entry.

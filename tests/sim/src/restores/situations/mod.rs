@@ -50,7 +50,7 @@ impl World {
             self.stop(&[host]).await
         } else {
             // Data that is lost within `inject` is not blamed on the nodes.
-            self.inject(|| self.crash(host))
+            self.inject_faults(|| self.crash(host))
         }
     }
 
@@ -98,7 +98,7 @@ impl World {
     /// Waits until a node outside the cluster answers reads.
     async fn wait_until_outsider_serves(&self, host: Host) -> CheckResult {
         let started_at = Instant::now();
-        while self.probe(host).await.is_none() {
+        while self.try_read(host).await.is_none() {
             if started_at.elapsed() > STEP_TIMEOUT {
                 return Err(format!(
                     "the separate cluster on node {host} does not serve"
@@ -114,7 +114,7 @@ impl World {
     pub(super) async fn check_none_serves(&self, hosts: &[Host], violation: &str) -> CheckResult {
         let started_at = Instant::now();
         while started_at.elapsed() < OBSERVATION_PERIOD {
-            let responses = join_all(hosts.iter().map(|host| self.probe(*host))).await;
+            let responses = join_all(hosts.iter().map(|host| self.try_read(*host))).await;
             if let Some(index) = responses.iter().position(Option::is_some) {
                 return Err(format!("{violation}: node {} answers a read", hosts[index]));
             }

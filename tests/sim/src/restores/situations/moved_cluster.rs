@@ -29,7 +29,7 @@ impl World {
 
         self.restart_members().await?;
         self.sleep_random_ms(0..2_000).await;
-        self.check_majority().await
+        self.check_majority_serves().await
     }
 
     /// Replaces the members one by one, or adds all new ones first.
@@ -65,7 +65,7 @@ impl World {
             .await?;
 
         self.stop(&[host]).await?;
-        self.inject(|| self.replace_disks(host, Disks::empty()))
+        self.inject_faults(|| self.replace_disks(host, Disks::empty()))
     }
 
     /// Starts the wiped founders. With their usual static flags, they get the ID of the real

@@ -37,7 +37,7 @@ impl World {
         let is_partition = self.chance_percent(50);
         self.net.cut(&links_between(survivor, &lost_hosts));
         if !is_partition {
-            self.inject(|| lost_hosts.iter().for_each(|host| self.crash(*host)))?;
+            self.inject_faults(|| lost_hosts.iter().for_each(|host| self.crash(*host)))?;
         }
         self.start_successor(survivor, recovered, &lost_hosts)
             .await?;
@@ -49,13 +49,13 @@ impl World {
 
         self.net.heal(&links_between(survivor, &lost_hosts));
         if is_partition {
-            self.count_case("partitions that heal after a recovery");
+            self.record_coverage("partitions that heal after a recovery");
             self.wait_until_fenced(&lost_hosts).await?;
         } else {
-            self.count_case("lost machines that boot after a recovery");
+            self.record_coverage("lost machines that boot after a recovery");
             self.start_fenced_members(&lost_hosts).await?;
         }
-        self.check_majority().await?;
+        self.check_majority_serves().await?;
 
         self.restart_without_successor(survivor, &lost_hosts)
             .await?;
@@ -73,14 +73,14 @@ impl World {
 
         self.sleep_random_ms(0..2_000).await;
         self.restart_members().await?;
-        self.check_majority().await
+        self.check_majority_serves().await
     }
 
     /// Recovers a copy of a running member on a machine outside the cluster, and waits until it
     /// serves.
     pub(super) async fn start_practice_recovery(&self, original: Host, host: Host) -> CheckResult {
         let recovered = self.recover(original, host).await?;
-        self.inject(|| self.replace_disks(host, recovered))?;
+        self.inject_faults(|| self.replace_disks(host, recovered))?;
         self.configure_as_copy(host, original);
         self.start(host);
         self.wait_until_outsider_serves(host).await
@@ -125,7 +125,7 @@ impl World {
             .iter()
             .for_each(|host| self.set_role(*host, Role::Outsider));
         self.take_down(survivor).await?;
-        self.inject(|| self.replace_disks(survivor, recovered))?;
+        self.inject_faults(|| self.replace_disks(survivor, recovered))?;
         self.set_role(survivor, Role::Intact);
 
         // The ledger tracks acknowledged writes. An unprotected incident may lose some.
@@ -164,7 +164,7 @@ impl World {
     /// them from serving.
     async fn restart_without_successor(&self, survivor: Host, lost_hosts: &[Host]) -> CheckResult {
         self.net.cut(&links_between(survivor, lost_hosts));
-        self.inject(|| lost_hosts.iter().for_each(|host| self.crash(*host)))?;
+        self.inject_faults(|| lost_hosts.iter().for_each(|host| self.crash(*host)))?;
         self.start_fenced_members(lost_hosts).await?;
         self.net.heal(&links_between(survivor, lost_hosts));
         Ok(())
@@ -181,9 +181,9 @@ impl World {
     /// The fence applies to the old member, so a new one at its address must be able to join.
     async fn rejoin(&self, survivor: Host, host: Host) -> CheckResult {
         self.stop(&[host]).await?;
-        self.inject(|| self.replace_disks(host, Disks::empty()))?;
+        self.inject_faults(|| self.replace_disks(host, Disks::empty()))?;
         self.set_role(host, Role::Intact);
         self.add_member(survivor, host).await?;
-        self.check_majority().await
+        self.check_majority_serves().await
     }
 }

@@ -2,8 +2,8 @@
 //! responds, so it must keep its place.
 //!
 //! `World` is the state of the simulated run. Its `probe` sends one linearizable read to a machine,
-//! and `check_majority` verifies that the members with intact disks serve, and report a correct
-//! status.
+//! and `check_majority_serves` verifies that the members with intact disks serve, and report a
+//! correct status.
 
 use tokio::time::{Instant, sleep};
 
@@ -27,14 +27,14 @@ impl World {
         let copy = self.add_machine(Role::Outsider);
         self.configure_as_copy(copy, original);
         // Data that is lost within `inject` is not blamed on the nodes.
-        self.inject(|| self.replace_disks(copy, disks))?;
+        self.inject_faults(|| self.replace_disks(copy, disks))?;
         self.start(copy);
         self.check_not_displaced(original, copy).await?;
 
         self.transfer_leadership(self.random_below(self.setup.voters))
             .await;
         self.check_not_displaced(original, copy).await?;
-        self.check_majority().await?;
+        self.check_majority_serves().await?;
 
         // Nothing that the copy has told the others may count against the member at its next start.
         self.take_down(copy).await?;
@@ -64,7 +64,7 @@ impl World {
             }
 
             if self
-                .probe(copy)
+                .try_read(copy)
                 .await
                 .is_some_and(|response| response.member_id == id)
             {
