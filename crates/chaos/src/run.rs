@@ -28,7 +28,7 @@ use crate::{
     scenario::{FaultOptions, Scenario},
     upgrade::FeatureChecks,
     visitors::{SiteHistory, Visitors},
-    workload::{self, LoadConfig, Recorder, Workload},
+    workload::{self, LoadConfig, OPERATIONS_DURING_FAULT_MIN, Recorder, Workload},
 };
 
 /// Load without faults at the beginning of a run.

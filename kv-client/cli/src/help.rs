@@ -82,6 +82,7 @@ impl Cli {
     pub fn parser(program: &str) -> Command {
         let parser = with_name_and_help(Cli::command(), program);
         if program == ETCDCTL {
+            // etcdctl does not accept `-o` and `--output` for `--write-out`.
             return parser.mut_args(output_alias::remove);
         }
         parser

@@ -532,7 +532,6 @@ impl Node {
         change: Change,
         deadline: Instant,
     ) -> Result<Changed, ChangeError> {
-        // `ask` sends the change to the leader.
         let changed = self
             .inner
             .membership

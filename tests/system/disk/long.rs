@@ -2,7 +2,7 @@
 //!
 //! A case either corrupts a file, or injects a fault at a `Point`: the nth operation of one kind on
 //! one kind of file, during a `Phase` of the node's activity such as its start.
-//! `sweep_setting("X")` reads the variable `QUORATE_SWEEP_X`.
+//! `sweep_env_var("X")` reads the variable `QUORATE_SWEEP_X`.
 
 use std::cell::RefCell;
 use std::path::Path;

@@ -30,7 +30,7 @@ impl Fixture {
         fixture
     }
 
-    /// Writes `count` keys, one every 10 ms.
+    /// Makes `count` puts, one every 10 ms.
     pub(crate) fn put_keys(&mut self, count: usize) {
         for _ in 0..count {
             self.source.apply(Command::Put(Put {

@@ -6,7 +6,7 @@ use quorate_checkers::history::{Answer, Keys, Outcome, Reply, Request, TxnReply}
 use quorate_checkers::wire;
 
 /// In a range request, selects the current revision.
-const CURRENT_REVISION: i64 = 0;
+const CURRENT_REVISION: u64 = 0;
 
 /// Executes a request, and returns its outcome.
 pub(crate) async fn execute(client: &Client, request: &Request) -> Outcome {

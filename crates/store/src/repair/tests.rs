@@ -71,7 +71,7 @@ impl TestMember {
     /// Key `n` is at revision `n + 2`.
     fn populated(keys_per_block: usize) -> TestMember {
         let member = TestMember::open(SimDir::new());
-        let puts: Vec<_> = (0..KEYS).map(|number| put(number)).collect();
+        let puts: Vec<_> = (0..KEYS).map(put).collect();
         for block in puts.chunks(keys_per_block) {
             member.apply(block).unwrap();
         }

@@ -192,6 +192,7 @@ impl PeerService {
                 .history()
                 .summary()
                 .and_then(|local| local.last_term_and_index());
+        // Even a recent log is rejected if it lacks entries that are known to be committed.
         if is_behind || self.peer_logs.may_elect(&log.unwrap_or_default()) {
             return elections::vote_rejection(&self.raft, &self.leader_contact, request);
         }
@@ -291,6 +292,7 @@ impl LeaderStream {
         };
 
         let request = format::peer::decode_append(&frame.payload)
+            // Works around openraft #2245: the commit index can be from after the request's term.
             .map(guards::strip_later_term_commit)
             .map_err(decode_error_status);
         if let Ok(request) = &request {
@@ -431,6 +433,7 @@ impl Peer for PeerService {
         });
         let requests = requests.take_until(cancel.clone().cancelled_owned());
 
+        // An acknowledgement that repeats the previous one is sent together with the next.
         let responses =
             delayed_acks::delay_duplicates(self.raft.stream_append(requests)).map(|response| {
                 match response {
@@ -455,6 +458,7 @@ impl Peer for PeerService {
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let log = self.check_caller_log(&request)?;
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
+        // After a leader transfer, the request must name the vote of the previous leader.
         let request = elections::with_transfer_source(&self.raft, request);
         let candidate = request.vote.leader_id;
         let candidate_last = request.last_log_id;

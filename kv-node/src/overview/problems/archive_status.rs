@@ -94,6 +94,7 @@ fn check_archive(archive: &Archive) -> Option<TextAndFix> {
     }
 
     match (&archive.error, archive.gap) {
+        // A foreign archive belongs to another cluster.
         (Some(error), _)
             if archive.is_refused || *error == kv_archive::ArchiveError::Foreign.to_string() =>
         {

@@ -107,7 +107,7 @@ impl World {
     }
 
     /// Checks both the service and the status of an intact majority, if there is one.
-    pub(super) async fn check_majority_serves(&self) -> CheckResult {
+    pub(super) async fn check_majority_health(&self) -> CheckResult {
         self.check_majority_serves().await?;
         self.check_majority_status().await
     }

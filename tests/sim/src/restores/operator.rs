@@ -235,7 +235,7 @@ impl World {
         self.trace
             .log(format_args!("the operator replaces the nodes {others:?}"));
         self.stop(&others).await?;
-        // Data that is lost within `inject` is not blamed on the nodes.
+        // Data that is lost within `inject_faults` is not blamed on the nodes.
         self.inject_faults(|| {
             others
                 .iter()

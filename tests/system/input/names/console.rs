@@ -1,7 +1,7 @@
 //! The commands that the console shows, taken from a real browser and run in a shell.
 //!
-//! `wait_for_element` waits for an XPath to match, and `sees` for a text. A test returns early
-//! unless its `Need`, a prerequisite with installation advice (`cure`), is met.
+//! `wait_for_element` waits for an XPath to match, and `wait_for_text` for a text. A test returns
+//! early unless its `Need`, a prerequisite with installation advice (`cure`), is met.
 
 use std::collections::BTreeMap;
 use std::process::Command;

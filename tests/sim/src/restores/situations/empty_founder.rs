@@ -16,7 +16,7 @@ impl World {
     pub(in crate::restores) async fn run_empty_founder(&self) -> CheckResult {
         self.prepare_cluster().await?;
         self.take_down(FOUNDER).await?;
-        // `inject` tells the checker that data lost in this step is not the fault of a node.
+        // `inject_faults` tells the checker that data lost in this step is not the fault of a node.
         self.inject_faults(|| self.replace_disks(FOUNDER, Disks::empty()))?;
 
         // After a short absence the others may have no leader, and after a long one they may call
@@ -34,7 +34,7 @@ impl World {
         self.check_none_serves(&[FOUNDER], "a founder serves without its data")
             .await?;
         // The other members must still serve, and report their status correctly.
-        self.check_majority_serves().await?;
+        self.check_majority_health().await?;
 
         let has_intact_majority = true;
         let serving = self

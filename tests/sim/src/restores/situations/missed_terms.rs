@@ -40,11 +40,11 @@ impl World {
         self.check_majority_serves().await?;
         self.inject_faults(|| self.crash_before_store_sync(absent, before_catching_up))?;
         self.start(absent);
-        self.check_majority_serves().await?;
+        self.check_majority_health().await?;
 
         self.inject_faults(|| self.crash(others[1]))?;
         self.start(others[0]);
-        self.check_majority_serves().await
+        self.check_majority_health().await
     }
 
     /// Transfers the leadership, and waits until the new term has a committed entry.

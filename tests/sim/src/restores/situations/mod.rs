@@ -49,7 +49,7 @@ impl World {
         if self.chance_percent(50) {
             self.stop(&[host]).await
         } else {
-            // Data that is lost within `inject` is not blamed on the nodes.
+            // Data that is lost within `inject_faults` is not blamed on the nodes.
             self.inject_faults(|| self.crash(host))
         }
     }

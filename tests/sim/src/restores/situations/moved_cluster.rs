@@ -29,7 +29,7 @@ impl World {
 
         self.restart_members().await?;
         self.sleep_random_ms(0..2_000).await;
-        self.check_majority_serves().await
+        self.check_majority_health().await
     }
 
     /// Replaces the members one by one, or adds all new ones first.

@@ -55,7 +55,7 @@ impl World {
             self.record_coverage("lost machines that boot after a recovery");
             self.start_fenced_members(&lost_hosts).await?;
         }
-        self.check_majority_serves().await?;
+        self.check_majority_health().await?;
 
         self.restart_without_successor(survivor, &lost_hosts)
             .await?;
@@ -73,7 +73,7 @@ impl World {
 
         self.sleep_random_ms(0..2_000).await;
         self.restart_members().await?;
-        self.check_majority_serves().await
+        self.check_majority_health().await
     }
 
     /// Recovers a copy of a running member on a machine outside the cluster, and waits until it
@@ -184,6 +184,6 @@ impl World {
         self.inject_faults(|| self.replace_disks(host, Disks::empty()))?;
         self.set_role(host, Role::Intact);
         self.add_member(survivor, host).await?;
-        self.check_majority_serves().await
+        self.check_majority_health().await
     }
 }

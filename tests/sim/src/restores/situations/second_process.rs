@@ -1,9 +1,9 @@
 //! A second process starts at another address, on a copy of a member's disk. The member still
 //! responds, so it must keep its place.
 //!
-//! `World` is the state of the simulated run. Its `probe` sends one linearizable read to a machine,
-//! and `check_majority_serves` verifies that the members with intact disks serve, and report a
-//! correct status.
+//! `World` is the state of the simulated run. Its `try_read` sends one linearizable read to a
+//! machine, and `check_majority_health` verifies that the members with intact disks serve, and
+//! report a correct status.
 
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +26,7 @@ impl World {
 
         let copy = self.add_machine(Role::Outsider);
         self.configure_as_copy(copy, original);
-        // Data that is lost within `inject` is not blamed on the nodes.
+        // Data that is lost within `inject_faults` is not blamed on the nodes.
         self.inject_faults(|| self.replace_disks(copy, disks))?;
         self.start(copy);
         self.check_not_displaced(original, copy).await?;
@@ -34,7 +34,7 @@ impl World {
         self.transfer_leadership(self.random_below(self.setup.voters))
             .await;
         self.check_not_displaced(original, copy).await?;
-        self.check_majority_serves().await?;
+        self.check_majority_health().await?;
 
         // Nothing that the copy has told the others may count against the member at its next start.
         self.take_down(copy).await?;
