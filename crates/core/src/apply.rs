@@ -3,12 +3,21 @@
 //! `Command::As` wraps a command with its caller. A *standby* is a cluster that replicates another
 //! one, and rejects the writes of clients.
 
+use crate::auth::ChangedPart;
+use crate::quota::{QUOTA_ROLE, QuotaChange, QuotaTable, names_quota_role};
 use crate::txn::{self, TxnBranch};
 use crate::write::{CommandWriter, WriteError};
 use crate::{
-    AuthCommand, Caller, Command, Compact, Effects, Error, MetadataEntry, MetadataKey, Outcome,
-    Request, Response, State, Txn, Values,
+    AuthCommand, AuthError, Caller, Command, Compact, Effects, Error, MetadataEntry, MetadataKey,
+    Outcome, Request, Response, State, Txn, Values,
 };
+
+/// Whether prefix quotas apply to a command. Its log entry decides, so that all members agree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QuotaMode {
+    Ignore,
+    Enforce,
+}
 
 impl State {
     /// Applies one committed command.
@@ -28,6 +37,17 @@ impl State {
         command: &Command,
         effects: &mut Effects,
     ) -> Result<Outcome, V::Error> {
+        self.apply_in_mode(values, command, QuotaMode::Ignore, effects)
+    }
+
+    /// Like [`State::apply`], with or without prefix quotas.
+    pub(crate) fn apply_in_mode<V: Values>(
+        &mut self,
+        values: &V,
+        command: &Command,
+        mode: QuotaMode,
+        effects: &mut Effects,
+    ) -> Result<Outcome, V::Error> {
         let (caller, command) = command.split();
         let admission = self
             .authorize(caller, Request::Command(command))
@@ -41,19 +61,21 @@ impl State {
         }
 
         let result = match command {
-            Command::Auth(change) => self
-                .apply_auth(change, effects)
-                .map_err(WriteError::Rejected),
+            Command::Auth(change) => match (mode, QuotaChange::from_command(command)) {
+                (QuotaMode::Enforce, Some(change)) => self.change_quota(change, effects),
+                _ => self.apply_auth(change, effects),
+            }
+            .map_err(WriteError::Rejected),
             Command::As { .. } => unreachable!("the command was split from its caller"),
             Command::Compact(compact) => self.compact(compact).map_err(WriteError::Rejected),
             Command::Txn(txn) => {
-                self.write_atomically(values, effects, |writer| writer.execute_txn(txn))
+                self.write_atomically(values, mode, effects, |writer| writer.execute_txn(txn))
             }
             Command::DeleteRange(delete) => {
-                self.write_atomically(values, effects, |writer| writer.delete_range(delete))
+                self.write_atomically(values, mode, effects, |writer| writer.delete_range(delete))
             }
             Command::Put(put) => {
-                self.write_atomically(values, effects, |writer| writer.put_outside_txn(put))
+                self.write_atomically(values, mode, effects, |writer| writer.put_outside_txn(put))
             }
             Command::LeaseGrant(grant) => self
                 .grant_lease(grant, effects)
@@ -87,11 +109,19 @@ impl State {
     fn write_atomically<'a, V: Values>(
         &'a mut self,
         values: &'a V,
+        mode: QuotaMode,
         effects: &'a mut Effects,
         run: impl FnOnce(&mut CommandWriter<'a, V>) -> Result<Response, WriteError<V::Error>>,
     ) -> Result<Response, WriteError<V::Error>> {
         let mut writer = CommandWriter::new(self, values, effects);
-        let result = run(&mut writer);
+        let mut result = run(&mut writer);
+        if mode == QuotaMode::Enforce
+            && result.is_ok()
+            && let Err(error) = writer.check_quotas()
+        {
+            result = Err(error.into());
+        }
+
         match &result {
             Ok(_) => writer.commit(),
             Err(_) => writer.roll_back(),
@@ -116,7 +146,9 @@ impl State {
     /// # Errors
     /// If the caller lacks permission.
     pub fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<(), Error> {
-        Ok(self.auth.check(caller, request, self)?)
+        Ok(self.auth.check_with(caller, request, |lease, permitted| {
+            permitted.covers_keys(|from| self.leases.first_key_from(lease, from))
+        })?)
     }
 
     /// Executes a transaction that does not write, without the log.
@@ -149,12 +181,36 @@ impl State {
         command: &AuthCommand,
         effects: &mut Effects,
     ) -> Result<Response, Error> {
-        for part in self.auth.apply(command)? {
+        let changed = self.auth.apply(command)?;
+        self.store_auth(changed, effects);
+        if names_quota_role(command) {
+            self.quotas = QuotaTable::from_auth(&self.auth);
+        }
+        Ok(Response::Auth)
+    }
+
+    fn change_quota(
+        &mut self,
+        change: QuotaChange,
+        effects: &mut Effects,
+    ) -> Result<Response, Error> {
+        self.quotas
+            .apply_change(change)
+            .map_err(|_| AuthError::InvalidManagement)?;
+
+        let changed = self
+            .auth
+            .replace_role(QUOTA_ROLE, self.quotas.to_permissions());
+        self.store_auth(changed, effects);
+        Ok(Response::Auth)
+    }
+
+    fn store_auth(&self, changed: Vec<ChangedPart>, effects: &mut Effects) {
+        for part in changed {
             match self.auth.metadata_entry(&part) {
                 Some(entry) => effects.set_metadata(&MetadataEntry::Auth(entry)),
                 None => effects.remove_metadata(&MetadataKey::Auth(part.into_key())),
             }
         }
-        Ok(Response::Auth)
     }
 }

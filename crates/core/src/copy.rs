@@ -15,6 +15,7 @@
 use crate::auth::AuthRestorer;
 use crate::history::REVISION_MAX;
 use crate::metadata::{MetadataEntry, MetadataKey};
+use crate::quota::QuotaTable;
 use crate::restore;
 use crate::{
     AuthMetadata, Command, Copied, Effects, Error, Record, Response, Revision, Source,
@@ -195,7 +196,9 @@ impl State {
         }
         if let Some(auth_entries) = &copied.auth {
             self.replace_auth(auth_entries, effects);
+            self.quotas = QuotaTable::from_auth(&self.auth);
         }
+        self.quotas.clear_caches();
         Ok(())
     }
 

@@ -9,6 +9,7 @@
 use thin_vec::ThinVec;
 
 use crate::Revision;
+use crate::usage::WRITE_OVERHEAD_BYTES;
 
 /// The largest revision and version that is accepted. No cluster ever reaches it, and counting up
 /// from it cannot overflow.
@@ -78,6 +79,11 @@ impl HistoryEntry {
         u64::from(self.bytes)
     }
 
+    /// What a prefix quota counts for this write.
+    pub(crate) fn usage_bytes(&self) -> u64 {
+        self.bytes() + WRITE_OVERHEAD_BYTES
+    }
+
     /// The entry itself, unless it is a deletion.
     fn as_put(&self) -> Option<&HistoryEntry> {
         (!self.is_deletion()).then_some(self)
@@ -139,6 +145,16 @@ impl KeyHistory {
         }
         // A put becomes garbage once the write that supersedes it is compacted.
         self.get(1).map_or(i64::MAX, HistoryEntry::main_revision)
+    }
+
+    /// What a prefix quota counts for this key: the value at the compacted revision, and all later
+    /// writes.
+    pub(crate) fn usage_bytes(&self, compacted: i64) -> u64 {
+        let later_writes = self.iter().skip(self.len_through(compacted));
+        later_writes
+            .chain(self.visible_at(compacted))
+            .map(HistoryEntry::usage_bytes)
+            .sum()
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -8,7 +8,8 @@ use crate::footprint::{self, update_history};
 use crate::history::{HistoryEntry, KeyHistory};
 use crate::key_map::{KeyMap, KeyMapBuilder, KeyParts};
 use crate::subtree_stats::{StatsDelta, SubtreeStats};
-use crate::{KeyRange, Revision};
+use crate::usage::KeyUsage;
+use crate::{KeyRange, Revision, prefix_end};
 
 /// All keys, each with its unswept writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,6 +110,22 @@ impl KeyIndex {
             |stats| stats.live_keys_at(revision),
             |history| history.visible_at(revision).is_some(),
         )
+    }
+
+    /// The usage of the keys with a prefix, including the writes of a command in progress.
+    pub(crate) fn prefix_usage(&self, prefix: &[u8], compacted: i64) -> KeyUsage {
+        let end = prefix_end(prefix);
+        let range = KeyRange::new(prefix, &end);
+        let latest_revision = i64::MAX;
+
+        KeyUsage {
+            bytes: self.keys.sum(
+                range,
+                |stats| stats.usage_bytes(compacted),
+                |history| history.usage_bytes(compacted),
+            ),
+            keys: self.count(range, latest_revision) as u64,
+        }
     }
 
     /// Writes a key at `at` and returns its creation revision and version.
@@ -246,6 +263,9 @@ impl KeyIndex {
         );
 
         for key in emptied_keys {
+            self.keys.update(KeyRange::One(&key), |_, history| {
+                Some(StatsDelta::from_removal(history))
+            });
             self.remove(&key);
         }
         self.bytes -= freed_bytes;

@@ -57,7 +57,7 @@ impl State {
         })
     }
 
-    fn visit_slice(
+    pub(crate) fn visit_slice(
         &self,
         keys: KeyRange<'_>,
         mut max_keys: usize,

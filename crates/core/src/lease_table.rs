@@ -87,6 +87,13 @@ impl LeaseTable {
             .flat_map(|lease| &lease.keys)
     }
 
+    /// The first key of a lease that is not less than `from`.
+    pub(crate) fn first_key_from(&self, id: i64, from: &[u8]) -> Option<&[u8]> {
+        let keys = &self.by_id.get(&id)?.keys;
+        let mut later = keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+        later.next().map(Key::as_slice)
+    }
+
     /// The lease of a key; 0 for none.
     pub(crate) fn lease_of_key(&self, key: &[u8]) -> i64 {
         self.attached.get(key).copied().unwrap_or(0)

@@ -80,6 +80,7 @@ mod metadata;
 mod nesting;
 mod permissions;
 mod plan;
+mod quota;
 mod record;
 mod response;
 mod restore;
@@ -93,6 +94,8 @@ mod subtree_stats;
 mod sweep;
 mod txn;
 mod unswept;
+mod usage;
+mod usage_queries;
 mod validate;
 mod values;
 mod write;
@@ -141,9 +144,18 @@ pub mod internals {
     pub use crate::large_revision::LargeRevision;
     pub use crate::lineage::{Evidence, Fork, Lineage, PrimaryTerm};
     pub use crate::log_command::{Amendment, LogCommand};
+    pub use crate::quota::{
+        ExceededLimit, PREFIX_BYTES_MAX, QUOTA_ROLE, QUOTAS_MAX, Quota, QuotaChange,
+        QuotaChangeError, QuotaStatus, QuotaViolation, names_quota_role,
+    };
     pub use crate::role::{Epoch, Promotion, Role, role};
     pub use crate::selector::{KeySelector, shortest_separator};
     pub use crate::unswept::UnsweptWrite;
+    pub use crate::usage::{KeyUsage, WRITE_OVERHEAD_BYTES};
+    pub use crate::usage_queries::{
+        KeySize, check_quota_change, has_quotas, prefix_usage, quota_statuses, quota_violation,
+        visit_key_sizes,
+    };
 
     /// Whether the secret for tokens may have been derived from a backup. Every import sets
     /// [`crate::Settings::valid_from`]. So does disabling authentication, and the two cannot be

@@ -10,7 +10,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::{
-    Authorship, Caller, Command, Origin, StandbyChange, State, large_revision::LargeRevision,
+    Authorship, Caller, Command, Effects, Origin, Outcome, StandbyChange, State, Values,
+    apply::QuotaMode, large_revision::LargeRevision,
 };
 
 /// A command in the log. [`Command`] is released and cannot grow, so a new command is a variant
@@ -44,6 +45,13 @@ pub enum LogCommand<'a> {
     /// A change of the cluster's configuration. The node keeps that beside its members, so only the
     /// command inside reaches a store.
     Amend(Amendment),
+    /// A write that prefix quotas apply to, or a change of a quota.
+    WithQuotas {
+        /// The command, with its caller.
+        command: Command,
+        /// When it was sent, and from where, unless the command contains that.
+        origin: Option<Origin<'a>>,
+    },
 }
 
 /// Replaces the cluster configuration and applies a command, unless another amendment came first.
@@ -61,9 +69,10 @@ impl LogCommand<'_> {
     /// The [`Command`] inside, if the variant has one.
     pub fn command(&self) -> Option<&Command> {
         match self {
-            Self::Plain(command) | Self::Write { command, .. } | Self::Copy { command, .. } => {
-                Some(command)
-            }
+            Self::Plain(command)
+            | Self::Write { command, .. }
+            | Self::Copy { command, .. }
+            | Self::WithQuotas { command, .. } => Some(command),
             Self::CopyLarge { .. } => None,
             Self::Amend(amendment) => amendment.command.as_ref(),
         }
@@ -75,14 +84,33 @@ impl LogCommand<'_> {
     /// For an amendment, which the node has to decide first.
     pub fn resolve_command(&self, state: &State) -> Cow<'_, Command> {
         match self {
-            Self::Plain(command) | Self::Write { command, .. } | Self::Copy { command, .. } => {
-                Cow::Borrowed(command)
-            }
+            Self::Plain(command)
+            | Self::Write { command, .. }
+            | Self::Copy { command, .. }
+            | Self::WithQuotas { command, .. } => Cow::Borrowed(command),
             Self::CopyLarge { revision, .. } => Cow::Owned(
                 Command::Standby(StandbyChange::Copy(revision.unpack(state))).by(Caller::Node),
             ),
             Self::Amend(_) => panic!("an amendment has reached a store"),
         }
+    }
+
+    /// Applies `command`, which is the result of [`LogCommand::resolve_command`].
+    ///
+    /// # Errors
+    /// As [`State::apply`].
+    pub fn apply_resolved<V: Values>(
+        &self,
+        state: &mut State,
+        values: &V,
+        command: &Command,
+        effects: &mut Effects,
+    ) -> Result<Outcome, V::Error> {
+        let mode = match self {
+            Self::WithQuotas { .. } => QuotaMode::Enforce,
+            _ => QuotaMode::Ignore,
+        };
+        state.apply_in_mode(values, command, mode, effects)
     }
 
     /// The authors of the revisions that it copies, if it is a copy.
@@ -104,7 +132,11 @@ impl LogCommand<'_> {
     /// When it was sent, and from where.
     pub fn origin(&self) -> Option<Origin<'_>> {
         match self {
-            Self::Write { origin, .. } => Some(*origin),
+            Self::Write { origin, .. }
+            | Self::WithQuotas {
+                origin: Some(origin),
+                ..
+            } => Some(*origin),
             _ => self.command()?.origin(),
         }
     }

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use crate::auth::UserAccess;
+use crate::auth::{RangeSet, UserAccess};
 use crate::{Auth, AuthError, Caller, Command, DeleteRange, KeyRange, Op, Put, Txn};
 
 /// A request, as far as permissions depend on it.
@@ -56,6 +56,20 @@ impl Auth {
         request: Request<'_>,
         leases: &impl LeaseKeys,
     ) -> Result<(), AuthError> {
+        self.check_with(caller, request, |lease, permitted| {
+            leases
+                .keys_of(lease)
+                .all(|key| permitted.covers(KeyRange::One(key)))
+        })
+    }
+
+    /// Like [`Auth::check`]. `covers_lease` tells whether a set contains all keys of a lease.
+    pub(crate) fn check_with(
+        &self,
+        caller: &Caller,
+        request: Request<'_>,
+        covers_lease: impl Fn(i64, &RangeSet) -> bool,
+    ) -> Result<(), AuthError> {
         if !self.is_enabled() {
             return Ok(());
         }
@@ -79,7 +93,7 @@ impl Auth {
                 request => {
                     let checker = PermissionChecker {
                         access,
-                        leases,
+                        covers_lease,
                         writable_leases: RefCell::default(),
                     };
                     checker.allows_request(request)
@@ -96,13 +110,13 @@ impl Auth {
 /// Checks one request recursively.
 struct PermissionChecker<'a, L> {
     access: &'a UserAccess,
-    leases: &'a L,
+    covers_lease: L,
     /// The leases whose keys have been checked. A transaction can attach very many keys to the same
     /// one.
     writable_leases: RefCell<BTreeSet<i64>>,
 }
 
-impl<L: LeaseKeys> PermissionChecker<'_, L> {
+impl<L: Fn(i64, &RangeSet) -> bool> PermissionChecker<'_, L> {
     fn allows_request(&self, request: Request<'_>) -> bool {
         match request {
             Request::Command(command) => self.allows_command(command),
@@ -178,8 +192,7 @@ impl<L: LeaseKeys> PermissionChecker<'_, L> {
             return true;
         }
 
-        let mut keys = self.leases.keys_of(lease);
-        let is_writable = keys.all(|key| self.access.write.covers(KeyRange::One(key)));
+        let is_writable = (self.covers_lease)(lease, &self.access.write);
         if is_writable {
             self.writable_leases.borrow_mut().insert(lease);
         }
@@ -187,8 +200,6 @@ impl<L: LeaseKeys> PermissionChecker<'_, L> {
     }
 
     fn can_read_lease_keys(&self, lease: i64) -> bool {
-        self.leases
-            .keys_of(lease)
-            .all(|key| self.access.read.covers(KeyRange::One(key)))
+        (self.covers_lease)(lease, &self.access.read)
     }
 }

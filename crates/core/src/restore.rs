@@ -13,6 +13,7 @@ use crate::index::{IndexBuilder, KeyIndex};
 use crate::key::Key;
 use crate::lease_table::LeaseTable;
 use crate::metadata::{MetadataEntry, MetadataKey};
+use crate::quota::QuotaTable;
 use crate::saved_keys::SavedKeysDecoder;
 use crate::{RecordHead, RestoreError, Revision, SavedKeysError, Source, State};
 
@@ -182,11 +183,13 @@ impl Restorer {
 
         self.finish_saved_keys();
         self.leases.restore_attached(self.attached)?;
+        let auth = self.auth.finish();
         Ok(State {
             index: self.index,
             revision,
             compacted,
-            auth: self.auth.finish(),
+            quotas: QuotaTable::from_auth(&auth),
+            auth,
             leases: self.leases,
             alarms: self.alarms,
             source: self.source,

@@ -8,6 +8,7 @@ use crate::index::KeyIndex;
 use crate::lease_table::LeaseTable;
 use crate::metadata::MetadataEntry;
 use crate::plan::Plan;
+use crate::quota::QuotaTable;
 use crate::{Alarm, Auth, Error, KeyLookup, Put, Range, RangeResult, Revision, Source, Values};
 
 /// The replicated state without values: revisions, the key index, and metadata.
@@ -17,6 +18,8 @@ pub struct State {
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     pub(crate) auth: Auth,
+    /// Prefix quotas, derived from a reserved role in `auth`.
+    pub(crate) quotas: QuotaTable,
     pub(crate) leases: LeaseTable,
     pub(crate) alarms: Alarms,
     /// The cluster that this one copies, while this one is a standby.
@@ -43,6 +46,7 @@ impl State {
             revision: Self::FIRST_REVISION,
             compacted: Self::NEVER_COMPACTED,
             auth: Auth::new(),
+            quotas: QuotaTable::default(),
             leases: LeaseTable::default(),
             alarms: Alarms::default(),
             source: None,

@@ -1,5 +1,5 @@
-//! Per-subtree statistics of the key index: the number of keys, now and at recent revisions, and
-//! whether there is garbage to sweep.
+//! Per-subtree statistics of the key index: the number of keys, now and at recent revisions,
+//! their size, and whether there is garbage to sweep.
 //!
 //! Every page of a list reports how many keys are left, at the revision of the first page. So the
 //! current number of keys is not enough, and visiting whatever has changed since would make a list
@@ -29,6 +29,8 @@ const CHANGES_MAX: usize = 1 << 18;
 pub(crate) struct SubtreeStats {
     /// The number of keys that exist now.
     live_keys: usize,
+    /// The sum of [`HistoryEntry::usage_bytes`] over all writes, including compacted ones.
+    usage_bytes: u64,
     /// The revision after which `created` and `deleted` are complete.
     complete_after: i64,
     /// The revisions at which keys were created, in order, once for each key.
@@ -44,6 +46,7 @@ pub(crate) struct StatsDelta {
     revision: i64,
     /// How many more keys exist.
     key_delta: isize,
+    bytes_delta: i64,
     /// Whether a compaction will make a write unreachable because of them.
     makes_garbage: bool,
 }
@@ -61,7 +64,18 @@ impl StatsDelta {
         StatsDelta {
             revision: entry.main_revision(),
             key_delta,
+            bytes_delta: entry.usage_bytes().cast_signed(),
             makes_garbage: previous.is_some() || entry.is_deletion(),
+        }
+    }
+
+    /// The removal of a deleted key's remaining writes from the index.
+    pub(crate) fn from_removal(history: &KeyHistory) -> StatsDelta {
+        StatsDelta {
+            revision: history.latest().main_revision(),
+            key_delta: 0,
+            bytes_delta: -SubtreeStats::from_value(history).usage_bytes.cast_signed(),
+            makes_garbage: false,
         }
     }
 
@@ -69,6 +83,7 @@ impl StatsDelta {
     pub(crate) fn inverse(self) -> StatsDelta {
         StatsDelta {
             key_delta: -self.key_delta,
+            bytes_delta: -self.bytes_delta,
             ..self
         }
     }
@@ -82,6 +97,7 @@ impl Add for StatsDelta {
         StatsDelta {
             revision: self.revision,
             key_delta: self.key_delta + other.key_delta,
+            bytes_delta: self.bytes_delta + other.bytes_delta,
             makes_garbage: self.makes_garbage || other.makes_garbage,
         }
     }
@@ -91,6 +107,7 @@ impl Default for SubtreeStats {
     fn default() -> SubtreeStats {
         SubtreeStats {
             live_keys: 0,
+            usage_bytes: 0,
             complete_after: 0,
             created: ThinVec::new(),
             deleted: ThinVec::new(),
@@ -117,6 +134,11 @@ impl SubtreeStats {
 
     pub(crate) fn may_have_garbage(&self, compacted: i64) -> bool {
         self.first_garbage_revision <= compacted
+    }
+
+    /// What a prefix quota counts for the subtree; `None` if it may contain compacted writes.
+    pub(crate) fn usage_bytes(&self, compacted: i64) -> Option<u64> {
+        (!self.may_have_garbage(compacted)).then_some(self.usage_bytes)
     }
 
     /// No key was created or deleted after this revision.
@@ -177,6 +199,7 @@ impl Summary<KeyHistory> for SubtreeStats {
     fn from_value(history: &KeyHistory) -> SubtreeStats {
         SubtreeStats {
             live_keys: usize::from(history.current_put().is_some()),
+            usage_bytes: history.iter().map(HistoryEntry::usage_bytes).sum(),
             complete_after: history.latest().main_revision(),
             first_garbage_revision: history.first_garbage_revision(),
             ..SubtreeStats::default()
@@ -185,6 +208,7 @@ impl Summary<KeyHistory> for SubtreeStats {
 
     fn merge(&mut self, other: &SubtreeStats) {
         self.live_keys += other.live_keys;
+        self.usage_bytes += other.usage_bytes;
         self.complete_after = self.complete_after.max(other.last_change_revision());
         self.first_garbage_revision = self
             .first_garbage_revision
@@ -192,6 +216,10 @@ impl Summary<KeyHistory> for SubtreeStats {
     }
 
     fn apply_change(&mut self, change: StatsDelta, is_leaf: bool) {
+        self.usage_bytes = self
+            .usage_bytes
+            .checked_add_signed(change.bytes_delta)
+            .expect("only existing writes are removed");
         if change.makes_garbage {
             self.first_garbage_revision = self.first_garbage_revision.min(change.revision);
         }
@@ -213,5 +241,6 @@ impl Summary<KeyHistory> for SubtreeStats {
 
     fn refresh_bounds(&mut self, recomputed: &SubtreeStats) {
         self.first_garbage_revision = recomputed.first_garbage_revision;
+        self.usage_bytes = recomputed.usage_bytes;
     }
 }

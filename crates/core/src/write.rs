@@ -64,12 +64,21 @@ impl<'a, V: Values> CommandWriter<'a, V> {
         }
     }
 
-    /// Advances the revision if anything was written, and updates the keys of leases.
+    /// Advances the revision if anything was written, and updates leases and prefix quotas.
     pub(crate) fn commit(self) {
         self.state.revision = self.visible_revision();
         for (_, record) in &self.effects.records[self.first_record..] {
             self.state.leases.apply_record(record);
+            self.state.quotas.count_write(record);
         }
+    }
+
+    /// Fails if the writes so far exceed a prefix quota.
+    pub(crate) fn check_quotas(&mut self) -> Result<(), Error> {
+        let records = &self.effects.records[self.first_record..];
+        self.state
+            .quotas
+            .check_writes(records, &self.state.index, self.state.compacted)
     }
 
     /// Undoes the writes of the command.

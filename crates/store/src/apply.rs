@@ -116,7 +116,7 @@ pub(crate) fn apply(
         let attribution = core.state.attribute(command);
         let revision_before = core.state.revision();
         let compacted_before = core.state.compacted();
-        match core.state.apply(&values, command, &mut effects) {
+        match log_command.apply_resolved(&mut core.state, &values, command, &mut effects) {
             Ok(outcome) => {
                 let revision = outcome.revision;
                 if let Some(copied) = log_command.copied_authors() {

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     consensus::raft::Raft,
     consensus::raft::roles::RoleWatcher,
+    data_dir::quota::SpaceMonitor,
     format::{
         protocol::Feature,
         types::{Member, TypeConfig},
@@ -33,6 +34,7 @@ pub(crate) struct VersionTracker {
     protocol: u32,
     metrics: RoleWatcher,
     client: ControlClient,
+    space: SpaceMonitor,
     versions: Arc<Mutex<MemberVersions>>,
     recheck: Arc<Notify>,
 }
@@ -45,8 +47,11 @@ impl VersionTracker {
         protocol: u32,
         raft: &Raft,
         client: ControlClient,
+        space: SpaceMonitor,
     ) -> VersionTracker {
+        space.set_prefix_quotas_suspended(protocol < Feature::PrefixQuotas.min_protocol());
         VersionTracker {
+            space,
             cluster_id,
             protocol,
             metrics: RoleWatcher::new(raft),
@@ -138,6 +143,13 @@ impl VersionTracker {
     async fn poll_members(&self) {
         let round = self.fetch_versions().await;
         self.versions.lock().record(round);
+
+        // A member that has never answered must not turn quotas off. If it runs an earlier
+        // release, it stops at the first entry that they apply to.
+        let feature = Feature::PrefixQuotas;
+        self.space.set_prefix_quotas_suspended(
+            self.is_known_unsupported(feature) || !self.all_responding_support(feature),
+        );
     }
 
     async fn fetch_versions(&self) -> BTreeMap<u64, Option<u32>> {

@@ -21,7 +21,10 @@ use std::{
     time::Duration,
 };
 
-use kv_core::{AlarmKind, internals::memory_bytes};
+use kv_core::{
+    AlarmKind,
+    internals::{has_quotas, memory_bytes},
+};
 use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
 use kv_wal::internals::incidents::{exists, record_if_failed};
@@ -72,6 +75,8 @@ pub(crate) struct SpaceMonitor {
     /// The store uses as much disk space as the quota allows. With small values, this is more than
     /// the size of all keys and values.
     is_quota_reached: Arc<AtomicBool>,
+    /// A member is known to run a release without prefix quotas.
+    are_prefix_quotas_suspended: Arc<AtomicBool>,
     allowance: Arc<Mutex<Allowance>>,
     /// The directory of the reserve. A simulated node has none.
     reserve_dir: Arc<OnceLock<PathBuf>>,
@@ -88,6 +93,7 @@ impl SpaceMonitor {
             is_disk_low: Arc::default(),
             free_bytes: Arc::new(u64::MAX.into()),
             is_quota_reached: Arc::default(),
+            are_prefix_quotas_suspended: Arc::default(),
             allowance: Arc::default(),
             reserve_dir: Arc::default(),
             wal,
@@ -115,6 +121,22 @@ impl SpaceMonitor {
         {
             tokio::time::sleep(ALARM_POLL_INTERVAL).await;
         }
+    }
+
+    /// Whether there are prefix quotas, and writes must be checked against them.
+    pub(crate) fn enforces_prefix_quotas(&self) -> bool {
+        self.store.with_state(has_quotas) && !self.are_prefix_quotas_suspended()
+    }
+
+    /// Whether prefix quotas wait for a member to be upgraded. They can reach such a cluster from a
+    /// backup or a primary cluster.
+    pub(crate) fn are_prefix_quotas_suspended(&self) -> bool {
+        self.are_prefix_quotas_suspended.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_prefix_quotas_suspended(&self, is_suspended: bool) {
+        self.are_prefix_quotas_suspended
+            .store(is_suspended, Ordering::Relaxed);
     }
 
     fn has_no_space_alarm(&self) -> bool {

@@ -483,6 +483,13 @@ fn cluster_configs_and_large_copies_match_golden_file() {
             }),
         ),
         (
+            "WithQuotas",
+            LogCommand::WithQuotas {
+                command: quota_change_sample(),
+                origin: None,
+            },
+        ),
+        (
             "CopyLarge",
             LogCommand::CopyLarge {
                 revision: large_revision_sample(),
@@ -502,6 +509,15 @@ fn cluster_configs_and_large_copies_match_golden_file() {
         );
     }
     golden.finish();
+}
+
+fn quota_change_sample() -> Command {
+    let quota = kv_core::internals::Quota {
+        prefix: "jobs/".into(),
+        bytes_max: Some(100),
+        keys_max: None,
+    };
+    kv_core::internals::QuotaChange::Set(quota).to_command()
 }
 
 /// A revision that deletes two existing keys of a standby, and one unknown key.

@@ -12,7 +12,7 @@ use kv_core::{
 };
 use serde::Deserialize;
 
-use super::{FormatError, Record, frame, types::ClusterConfig};
+use super::{FormatError, Record, command::WITH_QUOTAS_VERSION, frame, types::ClusterConfig};
 
 /// The number of [`Command::As`], with which its encoding begins.
 const COMMAND_AS_TAG: u8 = 5;
@@ -21,6 +21,7 @@ const COPY_VERSION: u8 = 2;
 /// The frame versions of [`LogCommand::CopyLarge`] and [`LogCommand::Amend`].
 const LARGE_COPY_VERSION: u8 = 3;
 const AMENDMENT_VERSION: u8 = 4;
+
 /// The number of [`Caller::User`], as which an origin is encoded.
 const CALLER_USER_TAG: u8 = 2;
 
@@ -110,6 +111,34 @@ impl TxnView<'_> {
 /// See [`FormatError`].
 pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatError> {
     let (version, body) = frame::open(frame)?;
+    if version != WITH_QUOTAS_VERSION {
+        return decode_body(frame, version, body);
+    }
+
+    let (command, origin) = match decode_body(frame, 1, body)? {
+        LogCommand::Write { command, origin } => (command, Some(origin)),
+        LogCommand::Plain(command) => (command, None),
+        _ => unreachable!("version 1 has no other commands"),
+    };
+    Ok(LogCommand::WithQuotas { command, origin })
+}
+
+/// Turns an encoded [`Command`] into an encoded [`LogCommand::WithQuotas`].
+///
+/// # Errors
+/// If the frame is damaged, or contains something else.
+pub(crate) fn mark_with_quotas(frame: &[u8]) -> Result<Bytes, FormatError> {
+    match frame::open(frame)? {
+        (1, body) => frame::seal_with_suffix(WITH_QUOTAS_VERSION, &(), body),
+        (version, _) => Err(FormatError::Version(version)),
+    }
+}
+
+fn decode_body<'a>(
+    frame: &Bytes,
+    version: u8,
+    body: &'a [u8],
+) -> Result<LogCommand<'a>, FormatError> {
     match (version, body) {
         // See `Command::sent`.
         (1, [COMMAND_AS_TAG, fields @ ..]) => {
@@ -181,6 +210,13 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
                     write,
                 ),
             )
+        }
+        LogCommand::WithQuotas { command, origin } => {
+            let command = command.clone();
+            mark_with_quotas(&encode_command(&match *origin {
+                Some(origin) => LogCommand::Write { command, origin },
+                None => LogCommand::Plain(command),
+            })?)
         }
         LogCommand::Copy { command, authors } => frame::seal(COPY_VERSION, &(authors, command)),
         LogCommand::CopyLarge { revision, authors } => {

@@ -42,7 +42,9 @@ use serde::{Serialize, de::DeserializeOwned};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::with_fixed_checksum;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
-pub(crate) use log_command::{decode_command, decode_whole_command, encode_command};
+pub(crate) use log_command::{
+    decode_command, decode_whole_command, encode_command, mark_with_quotas,
+};
 
 /// The maximum size of an entry in the log, so that it also fits into a message to a follower.
 pub(crate) const MAX_ENTRY_BYTES: usize = MAX_FRAME_BYTES / 2;

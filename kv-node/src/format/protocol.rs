@@ -28,6 +28,8 @@ pub(crate) enum Feature {
     ClusterConfig,
     /// A restored cluster signs its tokens with a random salt.
     TokenSalt,
+    /// Limits on the bytes and keys under a prefix.
+    PrefixQuotas,
 }
 
 impl Feature {
@@ -39,7 +41,7 @@ impl Feature {
             | Feature::Rewrites
             | Feature::Standby => 2,
             Feature::ClusterConfig => 3,
-            Feature::TokenSalt => 4,
+            Feature::TokenSalt | Feature::PrefixQuotas => 4,
         }
     }
 
@@ -49,6 +51,7 @@ impl Feature {
             LogCommand::Plain(_) | LogCommand::Write { .. } => None,
             LogCommand::Copy { .. } => Some(Feature::Standby),
             LogCommand::CopyLarge { .. } | LogCommand::Amend(_) => Some(Feature::ClusterConfig),
+            LogCommand::WithQuotas { .. } => Some(Feature::PrefixQuotas),
         }
     }
 }

@@ -8,6 +8,7 @@
 //! | `metrics` | the Prometheus recorder of the process, and the metrics of disk, network and Raft |
 //! | `operations`, `leases` | counts of what the applied commands did |
 //! | `audit` | the audit log |
+//! | `client_id` | the user or address to which shared resources are attributed |
 //! | `archive_status` | the lag of the archive and of a standby |
 //! | `findings` | the result of the diagnosis |
 //! | `scrub`, `damage` | the progress of verifying and repairing the store |
@@ -22,6 +23,7 @@
 
 pub(crate) mod archive_status;
 pub(crate) mod audit;
+pub(crate) mod client_id;
 pub(crate) mod damage;
 pub(crate) mod durations;
 pub(crate) mod findings;

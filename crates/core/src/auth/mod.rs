@@ -25,6 +25,7 @@ pub use caller::Caller;
 pub use command::{AuthCommand, PasswordHash, Permission, PermissionKind, PermissionRange, Secret};
 pub use error::AuthError;
 pub use metadata::{AuthMetadata, AuthMetadataKey};
+pub(crate) use ranges::RangeSet;
 pub(crate) use restore::AuthRestorer;
-pub(crate) use users::UserAccess;
 pub use users::{Auth, Settings, User};
+pub(crate) use users::{ChangedPart, UserAccess};

@@ -92,6 +92,24 @@ impl RangeSet {
             })
     }
 
+    /// Whether all keys of a sorted collection are in the set. `first_key_from` returns the
+    /// collection's first key that is not less than its argument. It is called once for each
+    /// interval with keys, however many those are.
+    pub(crate) fn covers_keys<'a>(
+        &self,
+        first_key_from: impl Fn(&[u8]) -> Option<&'a [u8]>,
+    ) -> bool {
+        let mut from: &[u8] = &[];
+        while let Some(key) = first_key_from(from) {
+            match self.find_interval(key) {
+                None => return false,
+                Some(Interval { end: None, .. }) => break,
+                Some(Interval { end: Some(end), .. }) => from = end,
+            }
+        }
+        true
+    }
+
     /// The interval that contains the key.
     fn find_interval(&self, key: &[u8]) -> Option<&Interval> {
         let next_index = self

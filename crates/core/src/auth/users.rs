@@ -397,6 +397,27 @@ impl Auth {
         Ok(self.finish_role_change(role))
     }
 
+    /// Creates a role or replaces its permissions. Without permissions, the role is deleted.
+    pub(crate) fn replace_role(
+        &mut self,
+        name: &str,
+        permissions: Vec<Permission>,
+    ) -> Vec<ChangedPart> {
+        let mut changed = if permissions.is_empty() {
+            self.delete_role(name).unwrap_or_default()
+        } else {
+            let role = permissions
+                .into_iter()
+                .map(|permission| (permission.range, permission.kind));
+            self.roles.insert(name.to_owned(), role.collect());
+            self.finish_role_change(name)
+        };
+
+        self.settings.revision += 1;
+        changed.push(ChangedPart::Settings);
+        changed
+    }
+
     fn user_mut(&mut self, name: &str) -> Result<&mut User, AuthError> {
         self.users.get_mut(name).ok_or(AuthError::UserNotFound)
     }

@@ -139,14 +139,27 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         cached_count: impl Fn(&S) -> Option<usize>,
         predicate: impl Fn(&V) -> bool,
     ) -> usize {
+        let count = self.sum(
+            range,
+            |summary| cached_count(summary).map(|count| count as u64),
+            |value| u64::from(predicate(value)),
+        );
+        count as usize
+    }
+
+    /// Adds up `measure` for the values in a range. `cached_sum` returns that sum for a subtree, if
+    /// its summary has it.
+    pub(crate) fn sum(
+        &self,
+        range: KeyRange<'_>,
+        cached_sum: impl Fn(&S) -> Option<u64>,
+        measure: impl Fn(&V) -> u64,
+    ) -> u64 {
         match range {
-            KeyRange::One(key) => usize::from(self.get(key).is_some_and(predicate)),
-            KeyRange::From(first) => self
-                .root
-                .count(Some(first), None, &cached_count, &predicate),
+            KeyRange::One(key) => self.get(key).map_or(0, measure),
+            KeyRange::From(first) => self.root.sum(Some(first), None, &cached_sum, &measure),
             KeyRange::Span(first, end) => {
-                self.root
-                    .count(Some(first), Some(end), &cached_count, &predicate)
+                self.root.sum(Some(first), Some(end), &cached_sum, &measure)
             }
             KeyRange::Nothing => 0,
         }

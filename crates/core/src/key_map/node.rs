@@ -216,20 +216,20 @@ impl<V, S: Summary<V>> Node<V, S> {
         is_complete
     }
 
-    /// Counts the values that satisfy `predicate`, from `first` up to `end`. A bound is `None` if
-    /// it is outside of this node. `cached_count` reads a subtree's count from its summary.
-    pub(super) fn count(
+    /// Adds up `measure` for the values from `first` up to `end`. A bound is `None` if it is
+    /// outside of this node. `cached_sum` reads a subtree's sum from its summary.
+    pub(super) fn sum(
         &self,
         first: Option<&[u8]>,
         end: Option<&[u8]>,
-        cached_count: &impl Fn(&S) -> Option<usize>,
-        predicate: &impl Fn(&V) -> bool,
-    ) -> usize {
+        cached_sum: &impl Fn(&S) -> Option<u64>,
+        measure: &impl Fn(&V) -> u64,
+    ) -> u64 {
         if first.is_none()
             && end.is_none()
-            && let Some(count) = cached_count(&self.summary)
+            && let Some(sum) = cached_sum(&self.summary)
         {
-            return count;
+            return sum;
         }
 
         match &self.entries {
@@ -237,7 +237,7 @@ impl<V, S: Summary<V>> Node<V, S> {
                 let start_index = first.map_or(0, |key| page.lower_bound(key));
                 let end_index = end.map_or(page.values.len(), |key| page.lower_bound(key));
                 let values = &page.values[start_index..end_index];
-                values.iter().filter(|value| predicate(value)).count()
+                values.iter().map(measure).sum()
             }
             NodeEntries::Inner(page) => {
                 let first_child = first.map_or(0, |key| page.child_index(key));
@@ -246,7 +246,7 @@ impl<V, S: Summary<V>> Node<V, S> {
                 for child in first_child..=last_child {
                     let first = if child == first_child { first } else { None };
                     let end = if child == last_child { end } else { None };
-                    total += page.values[child].count(first, end, cached_count, predicate);
+                    total += page.values[child].sum(first, end, cached_sum, measure);
                 }
                 total
             }

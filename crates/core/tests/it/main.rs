@@ -7,6 +7,7 @@ mod large;
 mod memory_store;
 mod model;
 mod model_comparison;
+mod quota;
 mod saved_keys;
 mod scripts;
 mod standby;

@@ -50,6 +50,11 @@ impl MemoryStore {
             .apply(self, command, &mut effects)
             .expect("no read fails");
 
+        self.store(effects);
+        outcome
+    }
+
+    pub(crate) fn store(&mut self, effects: Effects) {
         for (at, record) in effects.records {
             assert!(
                 self.records.insert(at, record).is_none(),
@@ -66,7 +71,6 @@ impl MemoryStore {
                 ),
             }
         }
-        outcome
     }
 
     /// Deletes the records that a sweep dropped.

@@ -47,7 +47,7 @@ impl<'a> CommandDependencies<'a> {
         dependencies
     }
 
-    fn require(&mut self, required: RequiredState) {
+    pub(super) fn require(&mut self, required: RequiredState) {
         self.required = self.required.max(required);
     }
 

@@ -147,8 +147,13 @@ impl Salvage {
             self.mark_log_gap();
         }
 
-        let dependencies =
+        let mut dependencies =
             CommandDependencies::from_command(command, self.state.auth().is_enabled());
+        if matches!(log_command, LogCommand::WithQuotas { .. }) {
+            // Whether the write fits depends on all other keys with its prefix.
+            dependencies.require(RequiredState::Keys);
+        }
+
         let Some(records) =
             ignore_damage(self.execute(log_command, command, dependencies.required))?
         else {
@@ -184,9 +189,9 @@ impl Salvage {
         let previous_revision = self.state.revision();
         let mut effects = Effects::default();
         let outcome = if required == RequiredState::Values {
-            self.state.apply(&self.sources, command, &mut effects)?
+            log_command.apply_resolved(&mut self.state, &self.sources, command, &mut effects)?
         } else {
-            self.state.apply(&EmptyValues, command, &mut effects)?
+            log_command.apply_resolved(&mut self.state, &EmptyValues, command, &mut effects)?
         };
 
         // Revisions that a standby copies from another cluster bring their authors. For others, the

@@ -49,7 +49,7 @@ use crate::{
     consensus::read_index::ReadBarrierError,
     format::types::{AppliedClusterConfig, ProposeError},
     security::auth::{Source, TokenStatus, is_diagnosis_token},
-    telemetry::instruments::LatencyHistogram,
+    telemetry::{client_id::ClientId, instruments::LatencyHistogram},
 };
 
 /// The header in which gRPC clients send their token. They can also use that of HTTP clients,
@@ -352,6 +352,26 @@ impl Session {
         } else {
             Duration::ZERO
         }
+    }
+
+    /// The client to which the request's use of shared resources is attributed. A token's user is
+    /// only known after [`Session::caller`].
+    pub(in crate::api) fn client_id(&self) -> ClientId {
+        let user = match &self.credentials {
+            Credentials::Token(token) => token.caller.get().and_then(user_name).map(Arc::from),
+            // Without authentication, the certificate may be that of a balancer.
+            Credentials::Certificate(name)
+                if self.node().store().auth(|auth| auth.is_enabled()) =>
+            {
+                Some(name.clone())
+            }
+            Credentials::Certificate(_) | Credentials::Anonymous => None,
+        };
+        let (address, _proxy) = self.source.normalized().client_and_proxy();
+
+        user.map(ClientId::User)
+            .or(address.map(ClientId::Address))
+            .unwrap_or(ClientId::Unknown)
     }
 
     /// Where the request comes from.

@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kv_core::{
     Caller, Command, Outcome,
-    internals::{Amendment, LogCommand},
+    internals::{Amendment, LogCommand, QuotaChange},
 };
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::TaskTracker;
@@ -320,12 +320,30 @@ impl Proposer {
         Proposal::new(&command).ok()
     }
 
+    /// Marks a proposal if it changes a prefix quota, or must be checked against them. A cluster
+    /// without quotas thus keeps writing entries that earlier releases can read.
+    fn mark_with_quotas(&self, proposal: Proposal, command: Option<&Command>) -> Proposal {
+        let needs_mark = command.is_some_and(|command| match command.bare() {
+            Command::Put(_) | Command::Txn(_) => self.space.enforces_prefix_quotas(),
+            other => QuotaChange::from_command(other).is_some(),
+        });
+        if !needs_mark {
+            return proposal;
+        }
+
+        let encoded = format::mark_with_quotas(&proposal.encoded);
+        Proposal {
+            encoded: encoded.expect("the proposal is the encoding of the command"),
+        }
+    }
+
     async fn submit(
         &self,
         proposal: Proposal,
         command: Option<&Command>,
     ) -> Result<EntryOutcome, SubmitError> {
         if !command.is_some_and(Command::is_stamped) {
+            let proposal = self.mark_with_quotas(proposal, command);
             return self.submitter.submit(proposal).await;
         }
 
@@ -384,7 +402,10 @@ impl Proposer {
                 LogCommand::Plain(command) | LogCommand::Write { command, .. } => Some(command),
                 LogCommand::Amend(_) => None,
                 // Only the leader proposes data that is replicated from another cluster.
-                LogCommand::Copy { .. } | LogCommand::CopyLarge { .. } => {
+                // Likewise, only the leader decides whether quotas apply.
+                LogCommand::Copy { .. }
+                | LogCommand::CopyLarge { .. }
+                | LogCommand::WithQuotas { .. } => {
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }
             };

@@ -148,6 +148,7 @@ impl Running {
             self.settings.formats.protocol,
             &raft,
             client.clone(),
+            space.clone(),
         );
         let lease_keeper = LeaseKeeper::new(
             store.clone(),
