@@ -1,7 +1,6 @@
 //! Limits the connections and the concurrent requests of clients.
 //!
-//! A client is identified by its address. It can open any number of connections, and everything
-//! behind the same address shares its limits.
+//! A client is identified by its address. Everything behind the same address shares its limits.
 //!
 //! `Room` is a pool of fixed capacity that evicts idle reservations when it is full, and a `Place`
 //! is one reservation in it. `moves` marks a reservation as busy, `moved` as idle from now on, and
@@ -27,6 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::{
     descriptors::overflow_limit,
     fair_pool::{Place, Room},
+    observer::{RejectionCallback, RejectionObserver},
     startup_gate::StartupGate,
 };
 
@@ -39,6 +39,10 @@ const IPV6_CLIENT_MASK: Ipv6Addr = Ipv6Addr::new(0xffff, 0xffff, 0xffff, 0xffff,
 pub(crate) const STREAMS_MAX: u32 = 1 << 15;
 /// Maximum number of concurrent requests on a connection.
 const REQUESTS_MAX: usize = STREAMS_MAX as usize / 2;
+
+/// The last 1/N of the connections is reserved for clients that have fewer than that. Other clients
+/// cannot evict their idle connections either, so a leak of busy connections does not affect them.
+const RESERVE_DIVISOR: usize = 16;
 
 /// Limits for all clients together, on all ports that share this value. Clones share the same
 /// limits.
@@ -57,6 +61,8 @@ struct ClientsInner {
     accepted: AtomicU64,
     connections_refused: AtomicU64,
     requests_refused: AtomicU64,
+    connection_observer: RejectionObserver,
+    request_observer: RejectionObserver,
     /// Keeps HTTP/2 clients waiting until the server is ready.
     gate: OnceLock<StartupGate>,
 }
@@ -100,6 +106,16 @@ pub fn set_startup_gate(clients: &Clients, gate: StartupGate) {
     assert!(clients.0.gate.set(gate).is_ok(), "clients have one gate");
 }
 
+/// Sets the callback for connections that are rejected or delayed because there are too many.
+pub fn on_rejected_connection(clients: &Clients, callback: RejectionCallback) {
+    clients.0.connection_observer.set(callback);
+}
+
+/// Sets the callback for requests whose client has too many in progress.
+pub fn on_rejected_request(clients: &Clients, callback: RejectionCallback) {
+    clients.0.request_observer.set(callback);
+}
+
 impl Clients {
     /// Limits connections and concurrent requests to these numbers.
     #[must_use]
@@ -115,6 +131,8 @@ impl Clients {
             accepted: AtomicU64::new(0),
             connections_refused: AtomicU64::new(0),
             requests_refused: AtomicU64::new(0),
+            connection_observer: RejectionObserver::default(),
+            request_observer: RejectionObserver::default(),
             gate: OnceLock::new(),
         }))
     }
@@ -153,11 +171,11 @@ impl Clients {
         self.0.gate.get().filter(|gate| !gate.is_open())
     }
 
-    /// Adds a connection. `None` if the limit is reached and all others have requests in progress.
+    /// Adds a connection. `None` if the limit is reached and no other one can be evicted.
     pub(crate) fn connect(&self, address: IpAddr) -> Option<Arc<Connection>> {
         let address = client_of(address);
-        let slot_count = 1;
-        let Some(reservation) = self.0.connections.place(address, slot_count) else {
+        let Some(reservation) = self.reserve_connection(address) else {
+            self.0.connection_observer.notify(address);
             self.0.connections_refused.fetch_add(1, Relaxed);
             return None;
         };
@@ -173,10 +191,35 @@ impl Clients {
         }))
     }
 
+    fn reserve_connection(&self, client: IpAddr) -> Option<Place> {
+        let pool = &self.0.connections;
+        let reserved = self.reserved_for_others(client);
+        if reserved > 0 && !pool.shrink_below(self.0.connections_max - reserved, reserved) {
+            return None;
+        }
+
+        let slot_count = 1;
+        pool.place(client, slot_count)
+    }
+
+    /// How many connections a client has to leave free.
+    fn reserved_for_others(&self, client: IpAddr) -> usize {
+        let reserve = self.0.connections_max / RESERVE_DIVISOR;
+        // Each connection holds one reference to its client.
+        let held = self
+            .0
+            .by_address
+            .lock()
+            .get(&client)
+            .map_or(0, Weak::strong_count);
+        if held >= reserve { reserve } else { 0 }
+    }
+
     /// Adds a connection if no other one has to be closed for it. Waiting clients ask so often that
     /// they would otherwise evict a busy client between two of its calls.
     pub(crate) fn connect_if_free(&self, address: IpAddr) -> Option<Arc<Connection>> {
-        if self.connections() >= self.0.connections_max {
+        let reserved = self.reserved_for_others(client_of(address));
+        if self.connections() + reserved >= self.0.connections_max {
             return None;
         }
         self.connect(address)
@@ -238,6 +281,7 @@ impl Connection {
             && connection_requests < REQUESTS_MAX;
         if !is_within_limits {
             shared.requests_refused.fetch_add(1, Relaxed);
+            shared.request_observer.notify(client.address);
             return None;
         }
         Some(guard)
@@ -374,6 +418,28 @@ mod tests {
         let _request = fifth.begin_request().unwrap();
         assert!(clients.connect(address(6)).is_none());
         assert_eq!((clients.accepted(), clients.connections_refused()), (5, 1));
+    }
+
+    #[test]
+    fn leaked_busy_connections_neither_evict_nor_lock_out_other_clients() {
+        let clients = Clients::new(64, 1000);
+        let (sender, rejected) = std::sync::mpsc::channel();
+        on_rejected_connection(
+            &clients,
+            Box::new(move |client| sender.send(client).unwrap()),
+        );
+        let (balancer, leaker) = (address(1), address(2));
+        let idle = clients.connect(balancer).unwrap();
+
+        let leaked: Vec<_> =
+            std::iter::from_fn(|| clients.connect(leaker)?.begin_request()).collect();
+        assert_eq!(leaked.len(), 59);
+        assert!(clients.connect_if_free(leaker).is_none());
+
+        assert!(clients.connect(balancer).is_some());
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(idle.reservation.poll_lost(&mut context).is_pending());
+        assert_eq!(rejected.try_iter().collect::<Vec<_>>(), [leaker]);
     }
 
     #[test]

@@ -24,6 +24,8 @@ use std::{
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
+use crate::observer::{RejectionCallback, RejectionObserver};
+
 /// When the pool is full, 1/N of it is freed at once, so that not every new reservation has to
 /// search for stalled ones.
 const EVICTION_DIVISOR: usize = 16;
@@ -44,6 +46,7 @@ struct FairPoolInner {
     stall_timeout: Duration,
     created_at: Instant,
     reservations: Mutex<ReservationTable>,
+    observer: RejectionObserver,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +75,11 @@ pub struct Place {
     pub(crate) state: Arc<ReservationState>,
 }
 
+/// Sets the callback for reservations that find no space in a pool.
+pub fn on_rejected_reservation(pool: &Room, callback: RejectionCallback) {
+    pool.0.observer.set(callback);
+}
+
 impl Room {
     /// Creates an empty pool of this size. Reservations without progress for `stall_timeout` can be
     /// evicted.
@@ -82,6 +90,7 @@ impl Room {
             stall_timeout,
             created_at: Instant::now(),
             reservations: Mutex::default(),
+            observer: RejectionObserver::default(),
         }))
     }
 
@@ -115,6 +124,28 @@ impl Room {
         self.0.reservations.lock().total_size
     }
 
+    /// Tries to get the taken space below `limit`, at the expense of clients that hold at least
+    /// `client_size_min`. Returns whether it is below.
+    pub(crate) fn shrink_below(&self, limit: usize, client_size_min: usize) -> bool {
+        let mut reservations = self.0.reservations.lock();
+        if reservations.total_size >= limit {
+            let additional = 1;
+            reservations.evict_stalled(
+                limit - limit / EVICTION_DIVISOR,
+                additional,
+                |_, client_size| client_size < client_size_min,
+                self.stall_cutoff_ms(),
+            );
+        }
+        reservations.total_size < limit
+    }
+
+    /// Reservations without progress since this time are stalled.
+    fn stall_cutoff_ms(&self) -> Option<u64> {
+        let timeout_ms = u64::try_from(self.0.stall_timeout.as_millis()).unwrap_or(ALWAYS_ACTIVE);
+        self.now_ms().checked_sub(timeout_ms)
+    }
+
     /// Milliseconds since the pool was created, counted from 1.
     fn now_ms(&self) -> u64 {
         u64::try_from(self.0.created_at.elapsed().as_millis())
@@ -127,11 +158,7 @@ impl Place {
     #[must_use]
     pub fn grow(&self, additional: usize) -> bool {
         self.moved();
-        let FairPoolInner {
-            capacity,
-            stall_timeout,
-            ..
-        } = *self.pool.0;
+        let capacity = self.pool.0.capacity;
         let mut reservations = self.pool.0.reservations.lock();
         let Some((reserved, _)) = reservations.entries.get(&self.id) else {
             return false;
@@ -143,16 +170,16 @@ impl Place {
             .min(capacity.div_ceil(2))
             .saturating_sub(*reserved);
         if reservations.total_size + additional > capacity {
-            let timeout_ms = u64::try_from(stall_timeout.as_millis()).unwrap_or(ALWAYS_ACTIVE);
-            let stall_cutoff_ms = self.pool.now_ms().checked_sub(timeout_ms);
             reservations.evict_stalled(
                 capacity - capacity / EVICTION_DIVISOR,
                 additional,
-                self.id,
-                stall_cutoff_ms,
+                |id, _| id == self.id,
+                self.pool.stall_cutoff_ms(),
             );
         }
         if reservations.total_size + additional > capacity {
+            drop(reservations);
+            self.pool.0.observer.notify(self.state.client);
             return false;
         }
 
@@ -225,12 +252,12 @@ impl ReservationTable {
     }
 
     /// Evicts reservations without progress since `stall_cutoff_ms`, until `additional` fits below
-    /// `target_size`.
+    /// `target_size`. `is_exempt` gets the ID of a reservation and the total size of its client.
     fn evict_stalled(
         &mut self,
         target_size: usize,
         additional: usize,
-        exempt_id: u64,
+        is_exempt: impl Fn(u64, usize) -> bool,
         stall_cutoff_ms: Option<u64>,
     ) {
         let mut size_by_client: HashMap<IpAddr, usize> = HashMap::new();
@@ -244,8 +271,9 @@ impl ReservationTable {
             .entries
             .iter()
             .map(|(id, (_, state))| (state, state.last_progress_ms.load(Relaxed), *id))
-            .filter(|(_, progress_ms, id)| {
-                stall_cutoff_ms.is_some_and(|cutoff| *progress_ms <= cutoff) && *id != exempt_id
+            .filter(|(state, progress_ms, id)| {
+                stall_cutoff_ms.is_some_and(|cutoff| *progress_ms <= cutoff)
+                    && !is_exempt(*id, size_by_client[&state.client])
             })
             .map(|(state, progress_ms, id)| {
                 (Reverse(size_by_client[&state.client]), progress_ms, id)

@@ -5,7 +5,7 @@
 //!
 //! | resource | who is evicted or rejected |
 //! | --- | --- |
-//! | connections | the client with the most connections: first one without a request so far, then the one that has been idle for longest; never one with requests in progress; if there is none, see `overflow` |
+//! | connections | the client with the most connections: first one without a request so far, then the one that has been idle for longest; never one with requests in progress; if there is none, see `overflow`. The last sixteenth is reserved for clients with few connections |
 //! | concurrent requests | a client that already has as many as are left free gets an error |
 //! | bytes that the service counts in a [`Room`] | the client that holds most, beginning with what has been stalled for longest |
 //!
@@ -22,6 +22,7 @@ mod fair_pool;
 mod frames;
 mod linger;
 mod listener;
+mod observer;
 mod overflow;
 mod response;
 mod response_abort;
@@ -82,8 +83,10 @@ use write_batching::BatchingStream;
 pub mod internals {
     pub use crate::{
         bind::{bind, bind_host, bind_ipv6_only},
-        clients::set_startup_gate,
+        clients::{on_rejected_connection, on_rejected_request, set_startup_gate},
         descriptors::FileBudget,
+        fair_pool::on_rejected_reservation,
+        observer::RejectionCallback,
         shutdown::shutdown_deadline,
         startup_gate::{GateAction, GatePolicy, StartupGate},
     };

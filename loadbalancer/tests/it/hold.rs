@@ -96,6 +96,28 @@ async fn calls_wait_for_a_node_and_are_executed_once() {
 }
 
 #[tokio::test]
+async fn held_calls_count_towards_their_clients_share_of_the_limit() {
+    let mut config = test_config();
+    config.limits.in_flight_max = 4;
+    let fixture = Fixture::start(config).await;
+    fixture.resolver.set("nodes", unused_addresses());
+    let node = TestBackend::echo("node").await;
+    let put = || call(&fixture, Method::Put, &[PYTHON_CLIENT]);
+
+    let (first, second, ()) = tokio::join!(put(), put(), async {
+        fixture
+            .wait_until(Kind::Node, "two calls wait", |pool| pool.requests == 2)
+            .await;
+        let error = put().await;
+        assert!(error.contains("too many concurrent requests"), "{error}");
+        fixture.resolver.set("nodes", [node.addr]);
+    });
+
+    assert_eq!([first, second], ["node:x"; 2]);
+    assert_eq!(fixture.pool(Kind::Node).rejected, 1);
+}
+
+#[tokio::test]
 async fn timed_out_call_gets_an_error_that_its_client_retries() {
     let fixture = Fixture::start(test_config()).await;
     let deadline = ("grpc-timeout", "20m");

@@ -117,6 +117,10 @@ impl MemoryClaim {
         }
     }
 
+    pub(in crate::api) fn source(&self) -> Source {
+        self.source
+    }
+
     pub(in crate::api) fn encoding(&self) -> ResponseEncoding {
         self.encoding
     }

@@ -97,7 +97,7 @@ async fn acquire_permit(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
 }
 
 /// A first-come, first-served queue for each key.
-struct KeyedQueues<K>(Mutex<HashMap<K, Arc<Semaphore>>>);
+pub(super) struct KeyedQueues<K>(Mutex<HashMap<K, Arc<Semaphore>>>);
 
 impl<K> Default for KeyedQueues<K> {
     fn default() -> KeyedQueues<K> {
@@ -107,6 +107,10 @@ impl<K> Default for KeyedQueues<K> {
 
 impl<K: Eq + Hash> KeyedQueues<K> {
     fn get_or_create(&self, key: K) -> Arc<Semaphore> {
+        self.get_or_create_with_permits(key, 1)
+    }
+
+    pub(super) fn get_or_create_with_permits(&self, key: K, permits: usize) -> Arc<Semaphore> {
         let mut queues = self.0.lock();
         if queues.len() >= CLIENTS_MAX {
             queues.retain(|_, queue| Arc::strong_count(queue) > 1);
@@ -114,7 +118,7 @@ impl<K: Eq + Hash> KeyedQueues<K> {
 
         queues
             .entry(key)
-            .or_insert_with(|| Arc::new(Semaphore::new(1)))
+            .or_insert_with(|| Arc::new(Semaphore::new(permits)))
             .clone()
     }
 }

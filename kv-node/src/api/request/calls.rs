@@ -21,6 +21,7 @@ use tokio::{
     time::Instant,
 };
 
+use super::{fair_queue::FairQueue, write_queue::WriteQueue};
 use crate::{
     api::{
         admin::version::{EtcdProfile, EtcdVersion},
@@ -40,7 +41,10 @@ use crate::{
         blocking::{block_in_place, spawn_blocking},
         shared::Shared,
     },
-    telemetry::{durations, operations::OperationCounters},
+    security::auth::Source,
+    telemetry::{
+        client_id::ClientId, durations, instruments::Limit, operations::OperationCounters,
+    },
 };
 
 /// The node as seen by the services. Clones share it.
@@ -53,7 +57,8 @@ struct ApiInner {
     cluster_id: u64,
     member_id: u64,
     core_limits: kv_core::Limits,
-    scan_permits: Semaphore,
+    writes: WriteQueue,
+    scan_permits: FairQueue,
     rewrite_permits: Semaphore,
     upload_permits: Semaphore,
     encoding_permits: FairSemaphore,
@@ -66,7 +71,7 @@ type AdmitFn<'a> = &'a mut dyn FnMut(usize) -> Result<(), ApiError>;
 
 /// Ranges of keys that are read at the same time. Each can block a thread, and the number of
 /// threads is limited.
-const SCANS_MAX: usize = 16;
+const SCANS_MAX: u32 = 16;
 
 /// Undos, reverts and imports that run at the same time. Each can take a few hundred MB of memory.
 const REWRITES_MAX: usize = 2;
@@ -118,7 +123,8 @@ impl Api {
             core_limits: kv_core::Limits {
                 max_txn_ops: node.limits().max_txn_ops,
             },
-            scan_permits: Semaphore::new(SCANS_MAX),
+            writes: WriteQueue::new(),
+            scan_permits: FairQueue::new(SCANS_MAX),
             rewrite_permits: Semaphore::new(REWRITES_MAX),
             upload_permits: Semaphore::new(REWRITES_MAX),
             encoding_permits: FairSemaphore::new(),
@@ -290,24 +296,22 @@ impl Api {
     }
 
     /// Runs a read that may return many keys, without blocking other tasks of this thread.
-    pub(in crate::api) async fn run_scan<T>(&self, read: impl FnOnce() -> T) -> T {
-        // The semaphore is never closed.
-        let _permit = self.0.scan_permits.acquire().await;
+    pub(super) async fn run_scan_for<T>(&self, source: Source, read: impl FnOnce() -> T) -> T {
+        let _permit = match self.0.scan_permits.try_acquire(1) {
+            Some(permit) => permit,
+            None => Box::pin(self.0.scan_permits.acquire(source, 1)).await,
+        };
         block_in_place(read)
     }
 
     /// Waits until another undo, revert or import may run.
-    pub(in crate::api) async fn acquire_rewrite_permit(
-        &self,
-    ) -> Result<SemaphorePermit<'_>, ApiError> {
+    pub(super) async fn acquire_rewrite_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         self.acquire_permit(&self.0.rewrite_permits).await
     }
 
     /// Waits until another import may be read. A slow client must not hold a rewrite permit
     /// meanwhile.
-    pub(in crate::api) async fn acquire_upload_permit(
-        &self,
-    ) -> Result<SemaphorePermit<'_>, ApiError> {
+    pub(super) async fn acquire_upload_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         self.acquire_permit(&self.0.upload_permits).await
     }
 
@@ -330,10 +334,11 @@ impl Api {
         read: impl Fn(AdmitFn<'_>) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
         let admission = &self.0.admission;
+        let source = claim.source();
         loop {
             let mut attempt = || read(&mut |bytes| admission.admit(claim, bytes));
             let result = if is_scan {
-                self.run_scan(attempt).await
+                self.run_scan_for(source, attempt).await
             } else {
                 attempt()
             };
@@ -342,8 +347,16 @@ impl Api {
             }
 
             // Boxed, so that reads that do not wait have small futures.
-            Box::pin(admission.wait_for_memory(claim)).await?;
+            let waited = Box::pin(admission.wait_for_memory(claim)).await;
+            waited.inspect_err(|_| self.record_memory_rejection(source))?;
         }
+    }
+
+    fn record_memory_rejection(&self, source: Source) {
+        let (address, _proxy) = source.normalized().client_and_proxy();
+        let client = address.map_or(ClientId::Unknown, ClientId::Address);
+        let rejections = self.0.node.instruments().rejections();
+        rejections.record(Limit::ReadMemory, client);
     }
 
     /// Like [`Api::range_as_caller`], for a result that no client receives.
@@ -430,8 +443,15 @@ impl Api {
     /// revision after it, and the response.
     pub(in crate::api) async fn propose_with_origin(
         &self,
+        source: Source,
         command: &Command,
     ) -> Result<(i64, Response), ApiError> {
+        let _slots = match self.0.writes.try_admit(command) {
+            Some(slots) => slots,
+            // Boxed, so that writes that do not wait have small futures.
+            None => Box::pin(self.wait_for_write_slots(source, command)).await?,
+        };
+
         self.0.node.hub().priority().yield_to_watches().await;
         self.0.node.reject_if_value_damaged(command)?;
 
@@ -442,6 +462,24 @@ impl Api {
             .await;
         let outcome = result.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
         Ok((outcome.revision, outcome.result?))
+    }
+
+    async fn wait_for_write_slots(
+        &self,
+        source: Source,
+        command: &Command,
+    ) -> Result<SemaphorePermit<'_>, ProposeError> {
+        if let Some(slots) = self.0.writes.admit(source, command, self.deadline()).await {
+            return Ok(slots);
+        }
+
+        self.0.metrics.proposals_failed.increment(1);
+        // Writes also pile up during an outage, through which etcd's clients expect to be held.
+        if self.0.node.leader().is_none() {
+            Err(ProposeError::NoLeader)
+        } else {
+            Err(ProposeError::TooManyRequests)
+        }
     }
 
     /// Waits until this node has removed everything that was compacted before the call.

@@ -34,7 +34,7 @@ use kv_proto::{
 };
 use kv_store::RangePieces;
 use kv_tls::PeerCertificate;
-use tokio::time::Instant;
+use tokio::{sync::SemaphorePermit, time::Instant};
 
 use super::{
     accounting::{AuditContext, TxnPurpose, user_name},
@@ -48,8 +48,11 @@ use crate::{
     cluster::membership::changes::ChangeError,
     consensus::read_index::ReadBarrierError,
     format::types::{AppliedClusterConfig, ProposeError},
-    security::auth::{Source, TokenStatus, is_diagnosis_token},
-    telemetry::{client_id::ClientId, instruments::LatencyHistogram},
+    security::auth::{PasswordError, Source, TokenStatus, is_diagnosis_token},
+    telemetry::{
+        client_id::ClientId,
+        instruments::{LatencyHistogram, Limit},
+    },
 };
 
 /// The header in which gRPC clients send their token. They can also use that of HTTP clients,
@@ -303,7 +306,7 @@ impl Session {
                         ReadBarrierError::NoLeader | ReadBarrierError::TimedOut,
                     )),
                 ) if !self.policy.requires_leader => error,
-                result => return result,
+                result => return result.inspect_err(|error| self.record_if_queue_full(error)),
             };
 
             // Clients of etcd rely on its request timeout to leave a member that is cut off.
@@ -372,6 +375,44 @@ impl Session {
         user.map(ClientId::User)
             .or(address.map(ClientId::Address))
             .unwrap_or(ClientId::Unknown)
+    }
+
+    /// Records that a shared limit has rejected the request.
+    pub(in crate::api) fn record_rejection(&self, limit: Limit) {
+        let rejections = self.node().instruments().rejections();
+        rejections.record(limit, self.client_id());
+    }
+
+    /// Records a rejection if a proposal, a read barrier or a password check found its queue full.
+    pub(in crate::api) fn record_if_queue_full(&self, error: &ApiError) {
+        let limit = match error {
+            ApiError::Propose(ProposeError::TooManyRequests) => Limit::Writes,
+            ApiError::Read(ReadBarrierError::TooManyRequests) => Limit::Reads,
+            ApiError::Password(PasswordError::TooMany) => Limit::Logins,
+            _ => return,
+        };
+        self.record_rejection(limit);
+    }
+
+    /// Runs a read that may return many keys, once it is this client's turn.
+    pub(in crate::api) async fn run_scan<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.api.run_scan_for(self.source, read).await
+    }
+
+    /// Like [`Api::acquire_rewrite_permit`], and records a rejection.
+    pub(in crate::api) async fn acquire_rewrite_permit(
+        &self,
+    ) -> Result<SemaphorePermit<'_>, ApiError> {
+        let permit = self.api.acquire_rewrite_permit().await;
+        permit.inspect_err(|_| self.record_rejection(Limit::Rewrites))
+    }
+
+    /// Like [`Api::acquire_upload_permit`], and records a rejection.
+    pub(in crate::api) async fn acquire_upload_permit(
+        &self,
+    ) -> Result<SemaphorePermit<'_>, ApiError> {
+        let permit = self.api.acquire_upload_permit().await;
+        permit.inspect_err(|_| self.record_rejection(Limit::Rewrites))
     }
 
     /// Where the request comes from.
@@ -572,7 +613,6 @@ impl Session {
         let caller = self.prepare_read(keys, consistency).await?;
 
         let result = self
-            .api
             .run_scan(|| self.node().store().level_by(&caller, request))
             .await
             .map_err(ApiError::from);
@@ -646,7 +686,7 @@ impl Session {
         } else if self.lacks_required_leader() {
             Err(ProposeError::NoLeader.into())
         } else {
-            self.retry_while_leaderless(|| self.api.propose_with_origin(&command))
+            self.retry_while_leaderless(|| self.api.propose_with_origin(self.source, &command))
                 .await
         };
 

@@ -35,7 +35,10 @@ use std::{
 use axum::response::Response;
 use http::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE};
 use hyper::body::Incoming;
-use kv_serve::internals::{FileBudget, bind_host, bind_ipv6_only};
+use kv_serve::internals::{
+    FileBudget, RejectionCallback, bind_host, bind_ipv6_only, on_rejected_connection,
+    on_rejected_request, on_rejected_reservation,
+};
 use kv_serve::{Clients, Listener, LocalListener, Place, Port, Room, Sender, Timing, client_of};
 use kv_tls::ServerTls;
 use tokio_util::sync::CancellationToken;
@@ -47,7 +50,11 @@ use crate::{
     consensus::peer::network::caller_id,
     runtime::urls::Listen,
     security::auth::ConnectionInfo,
-    telemetry::metrics::TrafficCounters,
+    telemetry::{
+        client_id::ClientId,
+        instruments::{Instruments, Limit},
+        metrics::TrafficCounters,
+    },
 };
 pub use kv_serve::Security;
 pub(crate) use request_body::{PREFIX_BYTES, RequestBody};
@@ -115,6 +122,22 @@ impl Bounds {
     /// The connections within these limits.
     pub(crate) fn clients(&self) -> &Clients {
         &self.clients
+    }
+
+    /// Records what these limits reject from now on.
+    pub(crate) fn report_rejections(&self, instruments: &Instruments) {
+        let recorder = |limit: Limit| -> RejectionCallback {
+            let instruments = instruments.clone();
+            Box::new(move |address| {
+                instruments
+                    .rejections()
+                    .record(limit, ClientId::Address(address))
+            })
+        };
+
+        on_rejected_connection(&self.clients, recorder(Limit::Connections));
+        on_rejected_request(&self.clients, recorder(Limit::Requests));
+        on_rejected_reservation(&self.memory, recorder(Limit::MessageMemory));
     }
 
     /// Limits for ports that only serve probes and metrics. Clients of other ports do not use them

@@ -2,12 +2,13 @@
 //! each stage, which keys are written most, who sends most requests, and what has happened.
 //!
 //! Measuring costs time in every request, so it is off unless somebody watches. Only the timeline,
-//! the ages of revisions and the number of requests are always kept.
+//! the ages of revisions, rejections and the number of requests are always kept.
 
 mod ages;
 mod clients;
 mod keys;
 mod meter;
+mod rejections;
 mod stages;
 mod timeline;
 
@@ -28,6 +29,7 @@ pub(crate) use ages::RevisionAges;
 pub(crate) use clients::BusyClients;
 pub(crate) use keys::BusyKeys;
 pub(crate) use meter::{BucketCounts, LatencyHistogram, quantile_us};
+pub(crate) use rejections::{Limit, Rejections};
 pub(crate) use stages::{Stage, StageAges, StageTracker};
 pub(crate) use timeline::{Timeline, TimelineEventKind, outage_since};
 
@@ -47,6 +49,7 @@ struct InstrumentsInner {
     stages: StageTracker,
     keys: BusyKeys,
     clients: BusyClients,
+    rejections: Rejections,
     timeline: Timeline,
     ages: RevisionAges,
     last_vote: Mutex<Option<LastVote>>,
@@ -129,6 +132,11 @@ impl Instruments {
     /// The clients that send most requests to this node.
     pub(crate) fn busy_clients(&self) -> &BusyClients {
         &self.0.clients
+    }
+
+    /// What the shared limits of this node have rejected.
+    pub(crate) fn rejections(&self) -> &Rejections {
+        &self.0.rejections
     }
 
     /// The recent cluster events.

@@ -1,0 +1,206 @@
+//! Keeps one client's writes from filling the leader's queues.
+//!
+//! The leader rejects whatever arrives while its queues are full, whoever has filled them. So each
+//! node proposes only part of what they hold, and further writes wait in a [`FairQueue`]. A write
+//! takes slots in proportion to its size, which limits both the number of writes and their bytes.
+
+use std::collections::HashMap;
+
+use kv_core::{Command, CompareTarget, Op, Txn};
+use parking_lot::Mutex;
+use tokio::{
+    sync::SemaphorePermit,
+    time::{Instant, timeout_at},
+};
+
+use super::fair_queue::FairQueue;
+use crate::security::auth::Source;
+
+/// Slots for proposed writes. Those of five nodes fit into the leader's limits for pending
+/// proposals and for bytes that wait for the log.
+const WRITE_SLOTS: u32 = 1536;
+/// A write takes one slot, and another for each multiple of this size.
+const WRITE_SLOT_BYTES: usize = 8 << 10;
+/// Maximum size of the writes that wait for slots.
+const WRITE_BACKLOG_BYTES_MAX: usize = 256 << 20;
+
+/// The writes of a node's clients.
+pub(super) struct WriteQueue {
+    slots: FairQueue,
+    backlog: Mutex<Backlog>,
+}
+
+/// The sizes of the writes that wait.
+#[derive(Default)]
+struct Backlog {
+    total_bytes: usize,
+    bytes_by_owner: HashMap<Source, usize>,
+}
+
+/// Counts a write in the backlog until it is dropped.
+struct BacklogGuard<'a> {
+    backlog: &'a Mutex<Backlog>,
+    source: Source,
+    bytes: usize,
+}
+
+impl WriteQueue {
+    pub(super) fn new() -> WriteQueue {
+        WriteQueue {
+            slots: FairQueue::new(WRITE_SLOTS),
+            backlog: Mutex::default(),
+        }
+    }
+
+    /// Takes the slots for a command if they are free.
+    pub(super) fn try_admit(&self, command: &Command) -> Option<SemaphorePermit<'_>> {
+        self.slots.try_acquire(slot_count(command))
+    }
+
+    /// Waits for the slots for a command. `None` at the deadline, or if too many writes of its
+    /// client wait already.
+    pub(super) async fn admit(
+        &self,
+        source: Source,
+        command: &Command,
+        deadline: Instant,
+    ) -> Option<SemaphorePermit<'_>> {
+        let slots = slot_count(command);
+        let _waiting = self.join_backlog(source, slots as usize * WRITE_SLOT_BYTES)?;
+        timeout_at(deadline, self.slots.acquire(source, slots))
+            .await
+            .ok()
+    }
+
+    /// A peer must leave as much free as it holds. A client behind a proxy must leave its own part
+    /// free once more, so it is rejected before the proxy's other clients.
+    fn join_backlog(&self, source: Source, bytes: usize) -> Option<BacklogGuard<'_>> {
+        let mut backlog = self.backlog.lock();
+        let held_bytes: usize = owners(source)
+            .filter_map(|owner| backlog.bytes_by_owner.get(&owner))
+            .sum();
+        if backlog.total_bytes + held_bytes + bytes > WRITE_BACKLOG_BYTES_MAX {
+            return None;
+        }
+
+        backlog.total_bytes += bytes;
+        for owner in owners(source) {
+            *backlog.bytes_by_owner.entry(owner).or_default() += bytes;
+        }
+        Some(BacklogGuard {
+            backlog: &self.backlog,
+            source,
+            bytes,
+        })
+    }
+}
+
+impl Drop for BacklogGuard<'_> {
+    fn drop(&mut self) {
+        let mut backlog = self.backlog.lock();
+        backlog.total_bytes -= self.bytes;
+
+        for owner in owners(self.source) {
+            let held_bytes = backlog.bytes_by_owner.entry(owner).or_default();
+            *held_bytes -= self.bytes;
+            if *held_bytes == 0 {
+                backlog.bytes_by_owner.remove(&owner);
+            }
+        }
+    }
+}
+
+/// The peer of a request, and the client behind it if there is one.
+fn owners(source: Source) -> impl Iterator<Item = Source> {
+    let client = source.normalized();
+    let peer = Source {
+        client: None,
+        ..client
+    };
+    std::iter::once(peer).chain((client != peer).then_some(client))
+}
+
+fn slot_count(command: &Command) -> u32 {
+    let bytes = match command.bare() {
+        Command::Put(put) => put.key.len() + put.value.len(),
+        Command::DeleteRange(range) => range.key.len() + range.range_end.len(),
+        Command::Txn(txn) => txn_bytes(txn),
+        _ => 0,
+    };
+    u32::try_from(bytes / WRITE_SLOT_BYTES + 1).unwrap_or(u32::MAX)
+}
+
+fn txn_bytes(txn: &Txn) -> usize {
+    let mut bytes = 0;
+    for compare in &txn.compare {
+        bytes += compare.key.len() + compare.range_end.len();
+        if let CompareTarget::Value(value) = &compare.target {
+            bytes += value.len();
+        }
+    }
+
+    for op in txn.success.iter().chain(&txn.failure) {
+        bytes += match op {
+            Op::Put(put) => put.key.len() + put.value.len(),
+            Op::Range(range) => range.key.len() + range.range_end.len(),
+            Op::DeleteRange(range) => range.key.len() + range.range_end.len(),
+            Op::Txn(nested) => txn_bytes(nested),
+        };
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use kv_core::Put;
+
+    use super::*;
+    use crate::api::request::fair_queue::tests::source;
+
+    const MIB: usize = 1 << 20;
+
+    /// How many MiB of a flood may wait. Checks that the other client may still wait too.
+    fn accepted_mib(other: Source, flood: fn(u8) -> Source) -> usize {
+        let queue = WriteQueue::new();
+        let waiting: Vec<_> = (0..=u8::MAX)
+            .filter_map(|number| queue.join_backlog(flood(number), MIB))
+            .collect();
+        assert!(queue.join_backlog(other, MIB).is_some());
+        waiting.len()
+    }
+
+    #[test]
+    fn flood_leaves_part_of_the_backlog_to_others() {
+        assert_eq!(accepted_mib(source(2, None), |_| source(1, None)), 128);
+        assert_eq!(
+            accepted_mib(source(2, None), |forged| source(1, Some(forged))),
+            128
+        );
+        assert_eq!(accepted_mib(source(1, Some(2)), |_| source(1, Some(1))), 86);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_write_waits_until_its_deadline_and_leaves_nothing_behind() {
+        let queue = WriteQueue::new();
+        let put = Command::Put(Put {
+            value: vec![0; 7 * MIB].into(),
+            ..Put::default()
+        });
+        let first = queue.try_admit(&put).unwrap();
+
+        let deadline = Instant::now() + Duration::from_secs(1);
+        assert!(
+            queue
+                .admit(source(1, Some(1)), &put, deadline)
+                .await
+                .is_none()
+        );
+        assert_eq!(queue.backlog.lock().total_bytes, 0);
+        assert!(queue.backlog.lock().bytes_by_owner.is_empty());
+
+        drop(first);
+        assert!(queue.try_admit(&put).is_some());
+    }
+}
