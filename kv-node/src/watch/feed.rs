@@ -17,7 +17,7 @@ use super::{
     index::Index,
     recent::EventBatch,
 };
-use crate::runtime::blocking::block_in_place;
+use crate::{runtime::blocking::block_in_place, telemetry::client_id::ClientId};
 
 /// How many watches are moved per lock of the registry, because writers wait for that lock.
 const WATCHES_PER_LOCK: usize = 1024;
@@ -50,7 +50,7 @@ pub struct WatchSpec {
 /// Why a watch is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddError {
-    /// The feed or the node has reached its maximum number of watches.
+    /// The feed, the client or the node has reached its maximum number of watches.
     #[error("too many watches")]
     TooMany,
 }
@@ -99,6 +99,7 @@ pub struct Feed {
 
 struct Watch {
     spec: WatchSpec,
+    client: ClientId,
     /// The ID of the watch's entry in the hub's registry, or in `lagging`.
     entry_id: u64,
     is_live: bool,
@@ -126,7 +127,16 @@ impl Feed {
     /// # Errors
     /// [`AddError`].
     pub fn add(&mut self, spec: WatchSpec) -> Result<(WatchKey, i64), AddError> {
-        if self.watches.len() >= FEED_WATCHES_MAX || !self.hub.admit_watch() {
+        self.add_for_client(spec, ClientId::Unknown)
+    }
+
+    /// Like [`Feed::add`], and counts the watch towards a client's share.
+    pub(crate) fn add_for_client(
+        &mut self,
+        spec: WatchSpec,
+        client: ClientId,
+    ) -> Result<(WatchKey, i64), AddError> {
+        if self.watches.len() >= FEED_WATCHES_MAX || !self.hub.admit_watch(&client) {
             return Err(AddError::TooMany);
         }
 
@@ -153,6 +163,7 @@ impl Feed {
         }
         let watch = Watch {
             spec,
+            client,
             entry_id,
             is_live,
             next_revision,
@@ -178,7 +189,7 @@ impl Feed {
 
         self.pending
             .retain(|notification| notification.watch() != key);
-        self.hub.release_watch();
+        self.hub.release_watch(&watch.client);
     }
 
     /// The latest published revision, if one watch, or all watches, have received everything up to
@@ -515,6 +526,14 @@ impl Notification {
     pub fn watch(&self) -> WatchKey {
         match self {
             Notification::Events { watch, .. } | Notification::Compacted { watch, .. } => *watch,
+        }
+    }
+
+    /// The revision of its last event.
+    pub(crate) fn last_revision(&self) -> Option<i64> {
+        match self {
+            Notification::Events { events, .. } => events.last().map(|event| event.at.main),
+            Notification::Compacted { .. } => None,
         }
     }
 

@@ -20,12 +20,15 @@ use tokio::sync::Semaphore;
 
 use super::{
     AddError, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest, READS_MAX, Subscription,
-    WATCHES_MAX, WatchPriority, WatchSpec,
+    WatchPriority, WatchSpec,
+    accounts::Accounts,
+    holders::Holders,
     inbox::Inbox,
     index::Index,
     interned::EventInterner,
     recent::{EventBatch, RecentEvents},
 };
+use crate::telemetry::client_id::ClientId;
 
 /// The hub of a node. Clones share it.
 #[derive(Clone)]
@@ -43,10 +46,13 @@ struct HubInner {
     priority: Arc<WatchPriority>,
     inboxes_bytes: Arc<AtomicUsize>,
     counters: Counters,
+    holders: Mutex<Holders>,
+    accounts: Accounts,
 }
 
 #[derive(Default)]
 struct Counters {
+    /// The total of `holders`, which can be read without the lock.
     watches: AtomicUsize,
     behind: AtomicUsize,
     events: AtomicU64,
@@ -107,6 +113,7 @@ impl Hub {
 
         Hub {
             shared: Arc::new(HubInner {
+                accounts: Accounts::new(store.clone()),
                 store,
                 registry: Mutex::new(registry),
                 published: AtomicI64::new(published),
@@ -115,6 +122,7 @@ impl Hub {
                 priority: Arc::default(),
                 inboxes_bytes: Arc::default(),
                 counters: Counters::default(),
+                holders: Mutex::default(),
             }),
         }
     }
@@ -154,6 +162,8 @@ impl Hub {
     /// Called by the applier if the store has reached `revision` without all events, such as by a
     /// snapshot.
     pub fn replaced(&self, revision: i64) {
+        self.accounts().record_replaced();
+
         let mut registry = self.shared.registry.lock();
         let from = registry.published + 1;
         registry.feeds.values().for_each(|inbox| inbox.close(from));
@@ -195,14 +205,25 @@ impl Hub {
         interest: Interest,
         start_revision: i64,
     ) -> Result<Subscription, AddError> {
+        self.subscribe_for_client(interest, start_revision, ClientId::Unknown)
+    }
+
+    /// Like [`Hub::subscribe`], and counts the watch towards a client's share.
+    pub(crate) fn subscribe_for_client(
+        &self,
+        interest: Interest,
+        start_revision: i64,
+        client: ClientId,
+    ) -> Result<Subscription, AddError> {
         let mut feed = self.feed().ok_or(AddError::TooMany)?;
-        feed.add(WatchSpec {
+        let spec = WatchSpec {
             interest,
             start_revision,
             filter: Filter::default(),
             previous: false,
             tag: 0,
-        })?;
+        };
+        feed.add_for_client(spec, client)?;
         Ok(Subscription::new(feed))
     }
 
@@ -217,6 +238,16 @@ impl Hub {
             events: counters.events.load(Ordering::Relaxed),
             fell_behind: counters.fell_behind.load(Ordering::Relaxed),
         }
+    }
+
+    /// How many watches each client has on this node, the largest number first.
+    pub(crate) fn watch_holders(&self) -> Vec<(ClientId, u64)> {
+        self.shared.holders.lock().largest_first()
+    }
+
+    /// Tells watches about changes of users and roles.
+    pub(crate) fn accounts(&self) -> &Accounts {
+        &self.shared.accounts
     }
 
     /// Whether any watch is open.
@@ -274,17 +305,17 @@ impl Hub {
         self.lock_registry().feeds.remove(&id);
     }
 
-    /// Counts a new watch. Returns `false` if there are too many.
-    pub(super) fn admit_watch(&self) -> bool {
-        let watches = &self.shared.counters.watches;
-        let admitted = watches.fetch_add(1, Ordering::Relaxed) < WATCHES_MAX;
-        if !admitted {
-            watches.fetch_sub(1, Ordering::Relaxed);
+    /// Counts a new watch. Returns `false` if the client has too many.
+    pub(super) fn admit_watch(&self, client: &ClientId) -> bool {
+        let is_admitted = self.shared.holders.lock().admit(client);
+        if is_admitted {
+            self.shared.counters.watches.fetch_add(1, Ordering::Relaxed);
         }
-        admitted
+        is_admitted
     }
 
-    pub(super) fn release_watch(&self) {
+    pub(super) fn release_watch(&self, client: &ClientId) {
+        self.shared.holders.lock().release(client);
         self.shared.counters.watches.fetch_sub(1, Ordering::Relaxed);
     }
 

@@ -19,11 +19,13 @@
 //! client is too slow, its inbox is closed at a limit, and it continues from the history at its own
 //! pace. Only if this node is too slow do new writes yield (`priority`).
 //!
-//! The protocol and permissions are in `api::etcd::watch`; which revisions are available is up to
-//! `kv_store`.
+//! The protocol is in `api::etcd::watch`, and permissions are in `api::request::watch_permit`.
+//! Which revisions are available is up to `kv_store`.
 
+mod accounts;
 mod event;
 mod feed;
+mod holders;
 mod hub;
 mod inbox;
 mod index;
@@ -32,6 +34,7 @@ mod priority;
 mod recent;
 mod subscription;
 
+pub(crate) use accounts::{Account, AccountEnd};
 pub use event::{Event, Filter};
 pub use feed::{AddError, Feed, Notification, WatchKey, WatchSpec};
 pub use hub::{Hub, HubStats};
@@ -41,7 +44,7 @@ pub use subscription::{Subscription, SubscriptionError};
 
 /// Maximum number of watches in one feed. Further ones are refused.
 pub const FEED_WATCHES_MAX: usize = 1 << 16;
-/// Maximum number of watches on a node. Further ones are refused.
+/// Maximum number of watches on a node. `holders` shares them among the clients.
 pub(crate) const WATCHES_MAX: usize = 1 << 18;
 /// Maximum number of feeds on a node. Further ones are refused. A watch stream has one, and a call
 /// that waits for a lock has two.
@@ -65,9 +68,12 @@ const READS_MAX: usize = 4;
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use kv_core::{Command, Put};
     use kv_store::{Options, Store};
 
     use super::*;
+    use crate::telemetry::client_id::ClientId;
 
     fn hub() -> Hub {
         Hub::new(Store::in_memory(Options::default()).unwrap())
@@ -84,40 +90,88 @@ mod tests {
         assert!(hub.feed().is_some());
     }
 
-    #[test]
-    fn watches_beyond_the_limit_are_rejected() {
-        let hub = hub();
-        let watch = || WatchSpec {
+    fn watch(key: impl Into<Bytes>) -> WatchSpec {
+        WatchSpec {
             interest: Interest {
-                key: "a".into(),
+                key: key.into(),
                 range_end: "".into(),
             },
             start_revision: 0,
             filter: Filter::default(),
             previous: false,
             tag: 0,
-        };
-        let full_feed = || {
+        }
+    }
+
+    #[test]
+    fn watches_beyond_the_limit_are_rejected_for_the_largest_holder_first() {
+        let hub = hub();
+        let user = |number: usize| ClientId::User(number.to_string().into());
+        let fill_feed = |number| {
+            let client = user(number);
             let mut feed = hub.feed().unwrap();
-            for _ in 0..FEED_WATCHES_MAX {
-                feed.add(watch()).unwrap();
-            }
-            assert!(feed.add(watch()).is_err(), "a feed has its own limit");
+            while feed.add_for_client(watch("a"), client.clone()).is_ok() {}
             feed
         };
 
-        let mut feeds: Vec<Feed> = (0..WATCHES_MAX / FEED_WATCHES_MAX)
-            .map(|_| full_feed())
-            .collect();
+        let mut feeds = vec![fill_feed(9)];
+        assert_eq!(
+            hub.stats().watches,
+            FEED_WATCHES_MAX,
+            "a feed has its own limit"
+        );
+        feeds.extend([9, 9, 9, 9, 8].map(fill_feed));
+        let share = WATCHES_MAX as u64 / 8 * 7;
+        assert_eq!(
+            hub.watch_holders(),
+            [(user(9), share), (user(8), share / 8)]
+        );
+
+        feeds.extend((0..8).map(fill_feed));
         assert_eq!(hub.stats().watches, WATCHES_MAX);
-
         let mut extra_feed = hub.feed().unwrap();
-        assert!(extra_feed.add(watch()).is_err());
+        assert!(extra_feed.add(watch("a")).is_err());
         let from_now = 0;
-        assert!(hub.subscribe(watch().interest, from_now).is_err());
+        assert!(hub.subscribe(watch("a").interest, from_now).is_err());
 
-        feeds.pop();
-        extra_feed.add(watch()).unwrap();
-        assert_eq!(hub.stats().watches, WATCHES_MAX - FEED_WATCHES_MAX + 1);
+        feeds.clear();
+        extra_feed.add(watch("a")).unwrap();
+        assert_eq!(hub.stats().watches, 1);
+        assert_eq!(hub.watch_holders(), [(ClientId::Unknown, 1)]);
+    }
+
+    #[tokio::test]
+    async fn shared_queue_limit_empties_the_fullest_inboxes_first() {
+        let hub = hub();
+        let large = Bytes::from(vec![0; INBOX_BYTES_MAX / 2]);
+        let put = Command::Put(Put {
+            key: "a".into(),
+            ..Put::default()
+        });
+        let applied = hub.store().apply(&[(1, Some(put))], Bytes::new());
+        let (mut at, mut record) = applied.unwrap().records.remove(0);
+
+        let mut light_feed = hub.feed().unwrap();
+        light_feed.add(watch("a")).unwrap();
+        hub.publish(&[(at, record.clone())]);
+
+        let mut heavy_feeds = Vec::new();
+        for number in 0..=INBOXES_BYTES_MAX / large.len() {
+            let mut feed = hub.feed().unwrap();
+            feed.add(watch(number.to_string())).unwrap();
+            heavy_feeds.push(feed);
+
+            at.main += 1;
+            if let kv_core::Record::Put(kv) = &mut record {
+                kv.key = number.to_string().into();
+                kv.value = large.clone();
+            }
+            hub.publish(&[(at, record.clone())]);
+        }
+
+        assert!(hub.stats().fell_behind > 0);
+        assert!(hub.stats().waiting_bytes <= INBOXES_BYTES_MAX);
+        assert_eq!(light_feed.next().await.unwrap().len(), 1);
+        assert!(!light_feed.is_late());
     }
 }

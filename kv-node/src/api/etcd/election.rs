@@ -7,7 +7,7 @@
 use std::pin::Pin;
 
 use futures::{Stream, stream};
-use kv_core::{Op, Put, Txn};
+use kv_core::{Caller, KeyValue, Op, Put, Txn};
 use kv_proto::{
     Method,
     v3electionpb::{self as pb, election_server::Election},
@@ -24,14 +24,16 @@ use super::{
 use crate::{
     api::{
         errors::ApiError,
+        large_responses::admission::MemoryClaim,
         metrics::count_stream,
         request::{
             calls::{Api, Consistency},
             session::Session,
+            watch_permit::{AuthChanges, WatchPermit},
         },
     },
     format::types::ProposeError,
-    watch::Subscription,
+    watch::{Interest, Subscription},
 };
 
 /// The service.
@@ -154,6 +156,9 @@ async fn put_if_created_at(
 struct LeaderObserver {
     session: Session,
     queue: LockQueue,
+    /// `None` before the first read.
+    permit: Option<WatchPermit>,
+    auth_changes: AuthChanges,
     /// `None` at first, and after a compaction.
     subscription: Option<Subscription>,
     /// The revision of the last leader or value that was sent.
@@ -161,18 +166,49 @@ struct LeaderObserver {
 }
 
 impl LeaderObserver {
+    /// The revision of the store and the current leader, if the caller may still see it.
+    async fn read_leader(&mut self) -> Result<(i64, Option<KeyValue>), ApiError> {
+        let session = &self.session;
+        let range = self.queue.oldest_entry_range();
+        let Some(permit) = &mut self.permit else {
+            let first = self
+                .queue
+                .oldest_entry(session, Consistency::Linearizable)
+                .await?;
+            let interest = Interest {
+                key: range.key,
+                range_end: range.range_end,
+            };
+            self.permit = Some(WatchPermit::authorize(session, &interest).await?);
+            return Ok(first);
+        };
+
+        // This node has applied the changes that it is notified of, so it needs no quorum. The
+        // permit replaces the check of the token, which a new password would invalidate.
+        let (revision, mut result) = session
+            .range_as_caller(&mut MemoryClaim::exempt(), &Caller::Node, &range)
+            .await?;
+        if self.auth_changes.take(Some(revision)).await {
+            permit.recheck(session).await?;
+        }
+        // Extends the token, which the client needs when it reconnects.
+        session.caller().await?;
+        Ok((revision, result.kvs.pop()))
+    }
+
     async fn next(&mut self) -> Result<pb::LeaderResponse, ApiError> {
         loop {
-            // This node has already applied the changes that it is notified of. Only the first read
-            // needs a quorum.
-            if let Some(subscription) = &mut self.subscription
-                && !is_still_subscribed(subscription.next().await)?
-            {
-                self.subscription = None;
+            if let Some(subscription) = &mut self.subscription {
+                let is_subscribed = tokio::select! {
+                    change = subscription.next() => is_still_subscribed(change)?,
+                    () = self.auth_changes.wait() => true,
+                };
+                if !is_subscribed {
+                    self.subscription = None;
+                }
             }
 
-            let consistency = Consistency::from_serializable(self.subscription.is_some());
-            let (revision, leader) = self.queue.oldest_entry(&self.session, consistency).await?;
+            let (revision, leader) = self.read_leader().await?;
             if self.subscription.is_none() {
                 self.subscription = Some(self.queue.subscribe(&self.session, revision)?);
             }
@@ -198,6 +234,8 @@ fn observe_leaders(
 ) -> impl Stream<Item = Result<pb::LeaderResponse, Status>> {
     let node = session.node().clone();
     let observer = LeaderObserver {
+        permit: None,
+        auth_changes: AuthChanges::new(&session),
         session,
         queue,
         subscription: None,

@@ -18,7 +18,7 @@ use axum::response::{
 use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, StatusCode, request::Parts};
-use kv_core::{Error, Record, Request, Revision, prefix_end};
+use kv_core::{Error, Record, Revision, prefix_end};
 use serde_json::json;
 
 use super::{
@@ -28,10 +28,13 @@ use super::{
 use crate::{
     api::{
         errors::ApiError,
-        request::{calls::Consistency, session::Session},
+        request::{
+            calls::Consistency,
+            session::Session,
+            watch_permit::{AuthChanges, WatchPermit, reject_watch},
+        },
         web::{event_source::NO_BUFFERING_HEADERS, problem::Problem},
     },
-    consensus::read_index::ReadBarrierError,
     watch::{Event, Feed, Filter, Interest, Notification, WatchSpec},
 };
 
@@ -67,7 +70,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     let consistency = query.consistency(&head.headers)?;
     session.wait_until_readable(consistency).await?;
     session.require_cluster_not_replaced()?;
-    session.authorize(Request::Read(interest.range())).await?;
+    let auth_changes = AuthChanges::new(session);
+    let permit = WatchPermit::authorize(session, &interest).await?;
 
     // A watch that waits for a future revision has been given such an ID.
     if let Some(next) = resume_from.filter(|next| Some(next.main) != query.rev) {
@@ -77,16 +81,18 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         return Err(ApiError::from(Error::Compacted).into());
     }
 
-    let too_many = || ApiError::from(ReadBarrierError::TooManyRequests);
+    let too_many = || reject_watch(session);
     let mut feed = session.node().hub().feed().ok_or_else(too_many)?;
     let spec = WatchSpec {
-        interest: interest.clone(),
+        interest,
         start_revision: from.map_or(0, |from| from.main),
         filter: Filter::default(),
         previous: query.prev,
         tag: 0,
     };
-    let (_, added_at) = feed.add(spec).map_err(|_| too_many())?;
+    let (_, added_at) = feed
+        .add_for_client(spec, session.client_id())
+        .map_err(|_| too_many())?;
     let from = from.unwrap_or(Revision {
         main: added_at + 1,
         sub: 0,
@@ -96,7 +102,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     let watch = WatchStream {
         session: session.clone(),
         feed,
-        interest,
+        permit,
+        auth_changes,
         from,
         with_prev: query.prev,
         disconnect_signal: match consistency {
@@ -203,7 +210,8 @@ fn parse_resume_position(headers: &HeaderMap) -> Result<Option<Revision>, Proble
 struct WatchStream {
     session: Session,
     feed: Feed,
-    interest: Interest,
+    permit: WatchPermit,
+    auth_changes: AuthChanges,
     /// The first write that the client wants.
     from: Revision,
     with_prev: bool,
@@ -231,13 +239,16 @@ impl WatchStream {
             biased;
             () = ending => None,
             notifications = self.feed.next() => notifications.ok()?.pop(),
+            () = self.auth_changes.wait() => None,
             () = tokio::time::sleep(IDLE_INTERVAL) => None,
         };
 
-        self.session
-            .check_permission(Request::Read(self.interest.range()))
-            .await
-            .ok()?;
+        let revision = notification.as_ref().and_then(Notification::last_revision);
+        if self.auth_changes.take(revision).await {
+            self.permit.recheck(&self.session).await.ok()?;
+        }
+        // Extends the token, which the client needs when it reconnects.
+        self.session.caller().await.ok()?;
 
         let all_watches = None;
         let message = match notification {

@@ -35,7 +35,7 @@ use tower::Service;
 use crate::{
     api::{
         errors::ApiError,
-        request::{calls::Api, session::Session},
+        request::{calls::Api, session::Session, watch_permit::reject_watch},
         server::NextMessageSize,
     },
     consensus::read_index::ReadBarrierError,
@@ -120,7 +120,7 @@ async fn serve_stream(
     session.require_cluster_not_replaced()?;
 
     let feed = session.node().hub().feed();
-    let feed = feed.ok_or(ReadBarrierError::TooManyRequests)?;
+    let feed = feed.ok_or_else(|| reject_watch(&session))?;
     let watch_stream = WatchStream::new(session, requests, feed);
     let batches = futures::stream::unfold(Box::new(watch_stream), async |mut watch_stream| {
         let batch = watch_stream.next().await?;

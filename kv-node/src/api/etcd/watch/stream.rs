@@ -16,7 +16,7 @@ use std::{
 };
 
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
-use kv_core::KeyRange;
+use kv_core::{AuthError, Error, KeyRange};
 use kv_proto::{
     Method,
     etcdserverpb::{
@@ -39,7 +39,10 @@ use crate::{
     api::{
         errors::ApiError,
         metrics::{StreamCall, code_name},
-        request::session::Session,
+        request::{
+            session::Session,
+            watch_permit::{AuthChanges, WatchPermit, reject_watch},
+        },
     },
     consensus::read_index::ReadBarrierError,
     telemetry::durations::WATCHES as WATCH_DURATIONS,
@@ -80,6 +83,7 @@ fn format_like_grpc_go(error: &ApiError) -> String {
 /// A watch as its client knows it.
 struct ActiveWatch {
     key: WatchKey,
+    permit: WatchPermit,
     start_revision: i64,
     /// The revision in the response that confirmed the watch.
     created_revision: i64,
@@ -127,6 +131,8 @@ pub(super) struct WatchStream<R> {
     termination: BoxFuture<'static, ApiError>,
     /// Whether the node had already fallen behind when the stream was opened.
     was_lagging_at_open: bool,
+    was_auth_enabled_at_open: bool,
+    auth_changes: AuthChanges,
     /// Counts the stream in the gRPC metrics.
     call: StreamCall,
     has_ended: bool,
@@ -139,6 +145,7 @@ enum StreamEvent {
     Request(Option<Result<WatchRequest, Status>>),
     Notifications(Result<Vec<Notification>, StoreFault>),
     ProgressDue,
+    AuthChanged,
     Terminated(ApiError),
 }
 
@@ -164,6 +171,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             stop: Box::pin(session.node().shutdown_token().cancelled_owned()),
             termination: session.watch_termination(),
             was_lagging_at_open,
+            was_auth_enabled_at_open: session.node().store().auth(|auth| auth.is_enabled()),
+            auth_changes: AuthChanges::new(&session),
             call: StreamCall::new(&session, Method::Watch),
             session,
             has_ended: false,
@@ -183,9 +192,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     WATCH_DURATIONS.control.record(started_at.elapsed());
                 }
                 StreamEvent::Notifications(Ok(notifications)) => {
-                    for notification in notifications {
-                        self.queue_notification(notification);
-                    }
+                    self.queue_if_permitted(notifications).await;
                     is_lagging = self.feed.is_late();
                     self.answer_progress_request();
                     let event_counts = self.responses.iter().map(|response| response.events.len());
@@ -199,7 +206,11 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     self.report_final_progress(|_| true);
                     self.end(ApiError::from(fault).into());
                 }
-                StreamEvent::Terminated(reason) => self.close(reason),
+                StreamEvent::AuthChanged => {
+                    self.queue_if_permitted(Vec::new()).await;
+                    self.answer_progress_request();
+                }
+                StreamEvent::Terminated(reason) => self.close(reason).await,
             }
         }
 
@@ -220,15 +231,48 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// A member that has fallen behind may not know the latest compaction. Such a member notifies
     /// only its existing streams, because a client with a single endpoint reconnects again and
     /// again.
-    fn close(&mut self, reason: ApiError) {
+    async fn close(&mut self, reason: ApiError) {
         let fell_behind = matches!(reason, ApiError::CatchingUp) && !self.was_lagging_at_open;
         let compacted = self.session.node().store().compacted();
 
-        self.queue_waiting_notifications();
+        let notifications = self.take_waiting_notifications();
+        self.queue_if_permitted(notifications).await;
+        if self.has_ended {
+            return;
+        }
+
         self.report_final_progress(|watch| {
             watch.progress_notify || fell_behind || watch.resume_revision() < compacted
         });
         self.end(reason.into());
+    }
+
+    /// Ends the stream with a temporary error, because only a new stream can carry a new token.
+    /// etcd's Go client and ours then log in and resume, which they would not do after a canceled
+    /// watch. Without credentials, they get a final error when they create the watch again.
+    ///
+    /// As in `close`, watches learn where to resume, but here that is before any withheld event.
+    fn close_for_login(&mut self, mut withheld: Vec<Notification>) {
+        let compacted = self.session.node().store().compacted();
+        let needs_progress =
+            |watch: &ActiveWatch| watch.progress_notify || watch.resume_revision() < compacted;
+
+        withheld.extend(self.take_waiting_notifications());
+        for notification in withheld {
+            if let Notification::Events { tag, events, .. } = notification
+                && let Some(watch) = self.watches.remove(&tag)
+                && let Some(first) = events.first()
+                && needs_progress(&watch)
+                && watch.resume_revision() < first.at.main
+            {
+                let progress = self.empty_response(tag, first.at.main - 1);
+                self.responses.push_back(progress.into());
+            }
+        }
+
+        self.is_progress_requested = false;
+        self.report_final_progress(needs_progress);
+        self.end(ApiError::LoginRequired.into());
     }
 
     fn end(&mut self, status: Status) {
@@ -273,6 +317,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             request = self.requests.next(), if !self.requests_ended => StreamEvent::Request(request),
             notification = self.feed.next() => StreamEvent::Notifications(notification),
             _ = progress_tick => StreamEvent::ProgressDue,
+            () = self.auth_changes.wait() => StreamEvent::AuthChanged,
             reason = &mut self.termination => StreamEvent::Terminated(reason),
             () = &mut self.stop => StreamEvent::Terminated(ReadBarrierError::Stopped.into()),
         }
@@ -300,6 +345,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 }
                 None => return,
             }
+            if self.has_ended {
+                return;
+            }
             self.answer_progress_request();
         }
     }
@@ -307,7 +355,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     async fn handle_request(&mut self, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create_watch(create).await,
-            Some(RequestUnion::CancelRequest(cancel)) => self.cancel_watch(cancel.watch_id),
+            Some(RequestUnion::CancelRequest(cancel)) => {
+                self.cancel_watch(cancel.watch_id, String::new())
+            }
             Some(RequestUnion::ProgressRequest(_)) => self.is_progress_requested = true,
             // As in etcd, unknown requests are ignored.
             None => {}
@@ -323,6 +373,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             )) => {
                 return self.end(error.into());
             }
+            Err(CreateWatchError::NotAllowed(ApiError::Refused(Error::Auth(
+                AuthError::UserEmpty | AuthError::InvalidToken,
+            )))) if !self.was_auth_enabled_at_open => return self.close_for_login(Vec::new()),
             Err(error) => WatchResponse {
                 canceled: true,
                 cancel_reason: error.to_string(),
@@ -347,9 +400,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
 
         let interest = watched_keys(&create);
-        self.session
-            .authorize(kv_core::Request::Read(interest.range()))
-            .await?;
+        let permit = WatchPermit::authorize(&self.session, &interest).await?;
         if interest.range() == KeyRange::Nothing {
             return Err(CreateWatchError::EmptyRange);
         }
@@ -369,11 +420,15 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             tag: id,
         };
         let view = WatchView::from_spec(&spec);
-        let (key, revision) = self.feed.add(spec).map_err(|_| CreateWatchError::TooMany)?;
+        let Ok((key, revision)) = self.feed.add_for_client(spec, self.session.client_id()) else {
+            reject_watch(&self.session);
+            return Err(CreateWatchError::TooMany);
+        };
 
         let fragment_bytes = create.fragment.then(|| self.session.message_bytes_max());
         let watch = ActiveWatch {
             key,
+            permit,
             start_revision: create.start_revision,
             created_revision: revision,
             splitter: ResponseSplitter {
@@ -405,15 +460,43 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         self.next_id - 1
     }
 
-    fn cancel_watch(&mut self, id: i64) {
+    fn cancel_watch(&mut self, id: i64, cancel_reason: String) {
         // As in etcd, there is no response if the watch does not exist.
         if let Some(watch) = self.watches.remove(&id) {
             self.feed.remove(watch.key);
             self.responses
                 .push_back(PendingResponse::from(WatchResponse {
                     canceled: true,
+                    cancel_reason,
                     ..self.empty_response(id, self.feed.published())
                 }));
+        }
+    }
+
+    /// Cancels the watches that have lost their permission, and queues the others' notifications.
+    async fn queue_if_permitted(&mut self, notifications: Vec<Notification>) {
+        let revision = notifications
+            .iter()
+            .filter_map(Notification::last_revision)
+            .max();
+        if self.auth_changes.take(revision).await {
+            let mut denied = Vec::new();
+            for (id, watch) in &mut self.watches {
+                // A stream can have very many watches.
+                tokio::task::coop::consume_budget().await;
+                match watch.permit.recheck(&self.session).await {
+                    Ok(()) => {}
+                    Err(ApiError::LoginRequired) => return self.close_for_login(notifications),
+                    Err(error) => denied.push((*id, format_like_grpc_go(&error))),
+                }
+            }
+            for (id, reason) in denied {
+                self.cancel_watch(id, reason);
+            }
+        }
+
+        for notification in notifications {
+            self.queue_notification(notification);
         }
     }
 
@@ -442,7 +525,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             Notification::Compacted {
                 tag: id, compacted, ..
             } => {
-                self.watches.remove(&id);
+                if self.watches.remove(&id).is_none() {
+                    return;
+                }
                 self.responses
                     .push_back(PendingResponse::from(WatchResponse {
                         canceled: true,
@@ -456,12 +541,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     }
 
     /// Takes the events that wait in the feed, because no watch has progress to report until then.
-    fn queue_waiting_notifications(&mut self) {
-        if let Some(Ok(notifications)) = self.feed.next().now_or_never() {
-            for notification in notifications {
-                self.queue_notification(notification);
-            }
-        }
+    fn take_waiting_notifications(&mut self) -> Vec<Notification> {
+        let waiting = self.feed.next().now_or_never();
+        waiting.and_then(Result::ok).unwrap_or_default()
     }
 
     /// Reports progress to the watches that need it before the server ends the stream. etcd's

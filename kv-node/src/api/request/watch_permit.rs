@@ -1,0 +1,129 @@
+//! Checks the permission of a watch for as long as it is open.
+//!
+//! Credentials are checked only at its creation, so it survives token expiry and a new password.
+//! After that, it needs its user to exist and to have read permission.
+
+use std::{sync::Arc, time::Duration};
+
+use kv_core::{AuthError, Caller, Request};
+use tokio::sync::watch;
+
+use super::session::Session;
+use crate::{
+    api::errors::ApiError,
+    consensus::read_index::ReadBarrierError,
+    telemetry::instruments::Limit,
+    watch::{Account, AccountEnd, Hub, Interest},
+};
+
+/// Pause while the applier is between storing a batch and publishing it.
+const PUBLICATION_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The permission to watch a range of keys.
+pub(in crate::api) struct WatchPermit {
+    interest: Interest,
+    /// `None` if the watch has not needed a user yet.
+    account: Option<Arc<Account>>,
+}
+
+impl WatchPermit {
+    /// Checks a new watch, and records it in the audit log.
+    pub(in crate::api) async fn authorize(
+        session: &Session,
+        interest: &Interest,
+    ) -> Result<WatchPermit, ApiError> {
+        let result = WatchPermit::acquire(session, interest).await;
+        session
+            .audit_context()
+            .record_read("watch", interest.range(), result.as_ref().err());
+        result
+    }
+
+    async fn acquire(session: &Session, interest: &Interest) -> Result<WatchPermit, ApiError> {
+        // The account is found first, so that the check rejects the token of an earlier namesake.
+        let caller = session.caller().await?;
+        let account = match &caller {
+            Caller::User { name, .. } => session.node().hub().accounts().find(name),
+            Caller::Node | Caller::Anonymous => None,
+        };
+
+        let store = session.node().store();
+        store.authorize(&caller, Request::Read(interest.range()))?;
+        Ok(WatchPermit {
+            interest: interest.clone(),
+            account,
+        })
+    }
+
+    /// Checks the watch against the current users and roles.
+    ///
+    /// # Errors
+    /// [`ApiError::LoginRequired`] if the client may be able to resume on a new stream. Any other
+    /// error is final.
+    pub(in crate::api) async fn recheck(&mut self, session: &Session) -> Result<(), ApiError> {
+        let store = session.node().store();
+        if !store.auth(|auth| auth.is_enabled()) {
+            return Ok(());
+        }
+
+        let Some(account) = &self.account else {
+            // The stream may have a certificate, or a token that this node has ignored so far.
+            let permit = Box::pin(WatchPermit::acquire(session, &self.interest)).await;
+            *self = permit.map_err(|_| ApiError::LoginRequired)?;
+            return Ok(());
+        };
+
+        store.authorize(&account.caller, Request::Read(self.interest.range()))?;
+        match account.end.get() {
+            None => Ok(()),
+            Some(AccountEnd::Deleted) => Err(AuthError::PermissionDenied.into()),
+            Some(AccountEnd::Replaced) => Err(ApiError::LoginRequired),
+        }
+    }
+}
+
+/// Tells a stream when to recheck its permits. It must be created before them.
+pub(in crate::api) struct AuthChanges {
+    /// Also keeps the sender of `changes` alive.
+    hub: Hub,
+    changes: watch::Receiver<()>,
+}
+
+impl AuthChanges {
+    pub(in crate::api) fn new(session: &Session) -> AuthChanges {
+        let hub = session.node().hub().clone();
+        let changes = hub.accounts().subscribe();
+        AuthChanges { hub, changes }
+    }
+
+    /// Waits until there is a change for [`AuthChanges::take`].
+    pub(in crate::api) async fn wait(&mut self) {
+        if self.changes.changed().await.is_ok() {
+            self.changes.mark_changed();
+        }
+    }
+
+    /// Whether anything has changed since the last call. `revision` is that of the latest write
+    /// that is about to be sent, and no change before it is missed.
+    pub(in crate::api) async fn take(&mut self, revision: Option<i64>) -> bool {
+        // A write can be read from the store shortly before the applier reports its batch.
+        while revision.is_some_and(|revision| revision > self.hub.published()) {
+            Box::pin(tokio::time::sleep(PUBLICATION_POLL_INTERVAL)).await;
+        }
+
+        let has_changed = self.changes.has_changed().unwrap_or(true);
+        if has_changed {
+            self.changes.mark_unchanged();
+        }
+        has_changed
+    }
+}
+
+/// Records that a limit on watches has rejected the caller, and returns the error for that.
+pub(in crate::api) fn reject_watch(session: &Session) -> ApiError {
+    let instruments = session.node().instruments();
+    instruments
+        .rejections()
+        .record(Limit::Watches, session.client_id());
+    ReadBarrierError::TooManyRequests.into()
+}

@@ -1,0 +1,226 @@
+//! Open watches follow changes of users and roles.
+//!
+//! Alice may read the keys that begin with `a` or `r`.
+
+use futures::{SinkExt, StreamExt};
+use kv_proto::v3electionpb::{LeaderRequest, election_client::ElectionClient};
+use serde_json::{Value, json};
+use tokio::{net::TcpStream, time::timeout};
+use tokio_tungstenite::{client_async, tungstenite::client::IntoClientRequest};
+use tonic::Streaming;
+
+use super::*;
+use crate::common::TEST_TIMEOUT;
+
+const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+const LOGIN_REQUIRED: &str = "quorate: authentication has changed, log in and watch again";
+
+async fn next<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
+    let message = timeout(TEST_TIMEOUT, stream.message()).await;
+    Ok(message.expect("in time")?.expect("not the end"))
+}
+
+fn create(key: &'static str) -> pb::WatchRequest {
+    pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: key.into(),
+            ..Default::default()
+        })),
+    }
+}
+
+/// Opens a stream with a watch for each key.
+async fn watch(
+    server: &TestServer,
+    token: &str,
+    keys: &[&'static str],
+) -> Streaming<pb::WatchResponse> {
+    let requests: Vec<_> = keys.iter().copied().map(create).collect();
+    let request = with_token(token, tokio_stream::iter(requests));
+    let mut stream = server
+        .watch()
+        .watch(request)
+        .await
+        .expect("a stream")
+        .into_inner();
+    for _ in keys {
+        assert!(!next(&mut stream).await.expect("a response").canceled);
+    }
+    stream
+}
+
+async fn post(server: &TestServer, token: &str, path: &str, body: Value) {
+    let headers = [("authorization", token)];
+    let response = server
+        .request("POST", &format!("/v3/{path}"), &headers, body.to_string())
+        .await;
+    assert_eq!(response.status, 200, "{}", response.text());
+}
+
+/// Reads a body until it contains a text. Returns `false` if it ends first.
+async fn receives(response: &mut reqwest::Response, text: &str) -> bool {
+    let read = async {
+        let mut body = String::new();
+        while let Some(chunk) = response.chunk().await.expect("a body") {
+            body.push_str(&String::from_utf8_lossy(&chunk));
+            if body.contains(text) {
+                return true;
+            }
+        }
+        false
+    };
+    timeout(TEST_TIMEOUT, read).await.expect("in time")
+}
+
+#[tokio::test]
+async fn revocation_cancels_only_affected_watches_in_every_protocol() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
+    let mut grpc = watch(&server, &alice, &["a", "r"]).await;
+
+    // "cg==" is r, and "cw==" is s.
+    let watch_r = r#"{"create_request": {"key": "cg=="}}"#;
+    let request = server.http.post(server.url("/v3/watch")).body(watch_r);
+    let mut gateway = request.bearer_auth(&alice).send().await.unwrap();
+    assert!(receives(&mut gateway, "created").await);
+
+    let mut request = format!("ws://{}/v3/watch", server.address)
+        .into_client_request()
+        .unwrap();
+    request
+        .headers_mut()
+        .insert("authorization", alice.parse().unwrap());
+    let connection = TcpStream::connect(&server.address).await.unwrap();
+    let (mut socket, _) = client_async(request, connection).await.unwrap();
+    socket.send(watch_r.into()).await.unwrap();
+    socket.next().await.unwrap().unwrap();
+
+    let permission = json!({"role": "app", "key": "cg==", "range_end": "cw=="});
+    post(&server, &root, "auth/role/revoke", permission).await;
+    let canceled = next(&mut grpc).await.unwrap();
+    assert!(canceled.canceled);
+    assert_eq!((canceled.watch_id, &*canceled.cancel_reason), (1, DENIED));
+    assert!(receives(&mut gateway, DENIED).await);
+    let message = timeout(TEST_TIMEOUT, socket.next()).await.unwrap();
+    assert!(
+        message
+            .unwrap()
+            .unwrap()
+            .to_text()
+            .unwrap()
+            .contains(DENIED)
+    );
+
+    for key in ["r", "a"] {
+        server.kv().put(with_token(&root, put(key))).await.unwrap();
+    }
+    let response = next(&mut grpc).await.unwrap();
+    assert_eq!((response.watch_id, response.events.len()), (0, 1));
+    drop((gateway, socket));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn watches_survive_token_expiry_and_a_new_password_but_not_deletion() {
+    let now_s = Arc::new(AtomicU64::new(1_000_000));
+    let clock = now_s.clone();
+    let env = Env {
+        unix_time: Arc::new(move || Duration::from_secs(clock.load(Ordering::Relaxed))),
+        ..Env::real()
+    };
+    let server = TestServer::start_with_env(env).await;
+    let (root, alice) = enable_auth(&server).await;
+    server
+        .kv()
+        .put(with_token(&root, put("a/1")))
+        .await
+        .unwrap();
+
+    let mut grpc = watch(&server, &alice, &["a/1"]).await;
+    let request = server.http.get(server.url("/v1/kv/a/1?watch"));
+    let mut rest = request.bearer_auth(&alice).send().await.unwrap();
+    let request = with_token(&alice, LeaderRequest { name: "a".into() });
+    let mut elections = ElectionClient::new(server.channel());
+    let mut leaders = elections.observe(request).await.unwrap().into_inner();
+    next(&mut leaders).await.unwrap();
+
+    now_s.fetch_add(1000, Ordering::Relaxed);
+    let root = login(&server, "root", "root's").await.unwrap();
+    let password = json!({"name": "alice", "password": "new"});
+    post(&server, &root, "auth/user/changepw", password).await;
+    server
+        .kv()
+        .put(with_token(&root, put("a/1")))
+        .await
+        .unwrap();
+    assert_eq!(next(&mut grpc).await.unwrap().events.len(), 1);
+    assert!(receives(&mut rest, "mod_revision").await);
+    next(&mut leaders).await.unwrap();
+
+    post(&server, &root, "auth/user/delete", json!({"name": "alice"})).await;
+    assert_eq!(next(&mut grpc).await.unwrap().cancel_reason, DENIED);
+    assert!(!receives(&mut rest, "mod_revision").await);
+    assert_eq!(
+        grpc_error(next(&mut leaders).await).1,
+        permission_denied().1
+    );
+    server.stop().await;
+}
+
+/// The stream is blocked by flow control, so it never sees the state without the user.
+#[tokio::test]
+async fn slow_watch_does_not_pass_to_a_new_user_of_the_same_name() {
+    let server = TestServer::start().await;
+    let (root, alice) = enable_auth(&server).await;
+    let endpoint = tonic::transport::Endpoint::from_shared(server.url("")).unwrap();
+    let channel = endpoint.initial_stream_window_size(1024_u32).connect_lazy();
+    let mut client = pb::watch_client::WatchClient::new(channel);
+    let request = with_token(&alice, tokio_stream::once(create("a")));
+    let mut stream = client.watch(request).await.unwrap().into_inner();
+    assert!(next(&mut stream).await.unwrap().created);
+
+    for _ in 0..8 {
+        let large = PutRequest {
+            value: vec![0; 20_000].into(),
+            ..put("a")
+        };
+        server.kv().put(with_token(&root, large)).await.unwrap();
+    }
+    for (path, body) in [
+        ("auth/user/delete", json!({"name": "alice"})),
+        ("auth/user/add", json!({"name": "alice", "password": "new"})),
+        ("auth/user/grant", json!({"user": "alice", "role": "app"})),
+    ] {
+        post(&server, &root, path, body).await;
+    }
+    server.kv().put(with_token(&root, put("a"))).await.unwrap();
+
+    let mut response = next(&mut stream).await.unwrap();
+    while !response.canceled {
+        for event in response.events {
+            assert_ne!(event.kv.unwrap().value, "v");
+        }
+        response = next(&mut stream).await.unwrap();
+    }
+    assert_eq!(response.cancel_reason, DENIED);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn enabling_authentication_asks_open_streams_to_log_in() {
+    let server = TestServer::start().await;
+    let mut with_watch = watch(&server, "ignored", &["a"]).await;
+    let (requests, queue) = tokio::sync::mpsc::channel(1);
+    let queue = tokio_stream::wrappers::ReceiverStream::new(queue);
+    let mut without_watch = server.watch().watch(queue).await.unwrap().into_inner();
+
+    enable_auth(&server).await;
+    requests.send(create("a")).await.unwrap();
+    for stream in [&mut with_watch, &mut without_watch] {
+        assert_eq!(
+            grpc_error(next(stream).await),
+            (Code::Unavailable, LOGIN_REQUIRED.to_owned())
+        );
+    }
+    server.stop().await;
+}

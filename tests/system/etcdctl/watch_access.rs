@@ -1,0 +1,23 @@
+//! Real clients resume their watches after `auth enable`, and lose them with their permission.
+//! etcd keeps delivering instead, so there is no transcript to compare with.
+
+use super::{run_script, target::Target};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watches_resume_after_auth_enable_and_end_after_revocation() {
+    if !quorate_oracle::is_installed() {
+        return;
+    }
+
+    let target = Target::start_with_balancer(1).await;
+    let run = tokio::task::spawn_blocking(move || (run_script("watch-access", &target), target));
+    let (transcript, _target) = run.await.unwrap();
+
+    assert_eq!(
+        transcript,
+        "etcdctl: value-1 value-2\n\
+         quorate: value-1 value-2\n\
+         anonymous-etcdctl: value-1 user name is empty\n\
+         anonymous-quorate: value-1 user name is empty\n"
+    );
+}
