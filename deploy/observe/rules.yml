@@ -162,6 +162,20 @@ groups:
           description: >-
             When it is full, the cluster rejects writes. Compact the history, delete keys, or raise --quota-backend-bytes.
 
+      # A limit of 0 closes a prefix on purpose.
+      - alert: QuoratePrefixQuotaNearlyFull
+        expr: >-
+          max by (cluster, prefix, resource)
+          (quorate_prefix_quota_used{job="quorate"} / (quorate_prefix_quota_limit{job="quorate"} > 0)) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operating/runbooks.md#quorateprefixquotanearlyfull
+          summary: The prefix {{ $labels.prefix }} has used {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.
+          description: >-
+            At the limit, writes under this prefix are rejected. Delete keys and compact the history, or raise the limit
+            with `quorate quota set`.
+
       - alert: QuorateOutOfSpace
         expr: max by (cluster) (quorate_alarms{job="quorate", alarm="NOSPACE"}) > 0
         labels: {severity: critical}

@@ -4,6 +4,7 @@ mod error_code;
 mod error_metadata;
 pub mod hold;
 pub mod messages;
+pub mod quotas;
 pub mod retry;
 
 pub use error_code::ErrorCode;

@@ -23,6 +23,7 @@ use super::lock::{ElectArgs, LOCK_HELP, LockArgs};
 use super::member_ref::MemberRef;
 use super::members::{AlarmCommand, DEFRAG_HELP, MemberAction};
 use super::migrate::{MIGRATE_HELP, MigrateArgs};
+use super::quota::QuotaCommand;
 use super::recover::RecoverArgs;
 use super::rewrite::RewriteCommand;
 use super::snapshot::SnapshotAction;
@@ -150,6 +151,9 @@ pub(crate) enum Action {
     /// List and disarm alarms
     #[command(subcommand)]
     Alarm(AlarmCommand),
+    /// Limit the bytes and keys under a prefix
+    #[command(subcommand)]
+    Quota(QuotaCommand),
     /// Add, change and delete users
     #[command(subcommand)]
     User(UserCommand),

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Leases and locks", "lease lock elect"),
     (
         "Cluster",
-        "status top health endpoint member cluster move-leader alarm defrag",
+        "status top health endpoint member cluster move-leader alarm defrag quota",
     ),
     (
         "Backups and migration",

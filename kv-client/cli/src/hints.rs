@@ -156,6 +156,9 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
         ErrorCode::Corrupt => {
             "the alarm CORRUPT is raised: a member has different data, or `migrate --cutover` has moved this cluster; see `alarm list`"
         }
+        ErrorCode::PrefixQuotaExceeded => {
+            "this write was not executed; `quota list` shows the usage, and `compact` and `quota set` need the root role"
+        }
         ErrorCode::DiskFull => "free space on that node's disk, and try again",
         ErrorCode::NoSpace => {
             "the disk or the quota of a node is full: `status` shows NOSPACE for that node; free disk space there, or delete keys and compact"

@@ -319,6 +319,7 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
         }
         Action::Defrag(args) => session.defrag(*args).await,
         Action::Alarm(command) => session.alarm(*command).await,
+        Action::Quota(command) => Box::pin(session.run_quota_command(command)).await,
         Action::User(command) => session.run_user_command(command).await,
         Action::Role(command) => session.run_role_command(command).await,
         Action::Auth(command) => session.run_auth_command(*command).await,

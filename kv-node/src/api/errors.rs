@@ -8,7 +8,7 @@
 //! A standby is a cluster that replicates another one until a cutover promotes it.
 
 use http::{HeaderMap, HeaderValue, StatusCode};
-use kv_core::{AuthError, StandbyError};
+use kv_core::{AuthError, StandbyError, internals::QuotaViolation};
 use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME, messages};
 use kv_store::{EngineError, ReadError, StoreFault};
 use tonic::{Code, Status, metadata::MetadataMap};
@@ -21,6 +21,7 @@ use crate::{
 };
 
 mod cluster;
+mod quota;
 pub(crate) mod transport;
 
 pub(crate) use cluster::MaintenanceError;
@@ -46,6 +47,12 @@ pub enum ApiError {
     /// A write exceeds the size limit for requests.
     #[error("request too large")]
     RequestTooLarge,
+    /// A write would exceed the quota of a prefix.
+    #[error("prefix quota exceeded")]
+    PrefixQuotaExceeded(Box<QuotaViolation>),
+    /// A call of the Auth service names the role that stores prefix quotas.
+    #[error("reserved role")]
+    ReservedRole,
     /// A compare of a transaction has an unknown result or target.
     #[error("unknown compare")]
     UnknownCompare,
@@ -213,6 +220,20 @@ impl ApiError {
             ApiError::Membership(error) => cluster::change_error_row(error),
             ApiError::Maintenance(error) => cluster::maintenance_error_row(*error),
             ApiError::RequestTooLarge => REQUEST_TOO_LARGE,
+            // Not `ResourceExhausted` or 507: clients and proxies retry the gateway's 429, and
+            // count a 5xx against the node.
+            ApiError::PrefixQuotaExceeded(_) => row(
+                Code::FailedPrecondition,
+                Http::CONFLICT,
+                "prefix_quota_exceeded",
+                messages::PREFIX_QUOTA_EXCEEDED,
+            ),
+            ApiError::ReservedRole => row(
+                Code::InvalidArgument,
+                Http::BAD_REQUEST,
+                "reserved_role",
+                "quorate: this role name is reserved for prefix quotas",
+            ),
             ApiError::UnknownCompare => row(
                 Code::InvalidArgument,
                 Http::BAD_REQUEST,
@@ -318,6 +339,15 @@ impl ApiError {
                 executed: Executed::Unknown,
                 ..error.row()
             },
+        }
+    }
+
+    /// The text for clients: that of the row, followed by any details.
+    pub(super) fn message(&self) -> String {
+        match self {
+            ApiError::PrefixQuotaExceeded(violation) => quota::violation_message(violation),
+            ApiError::AfterWrite(error) => error.message(),
+            _ => self.row().message.to_owned(),
         }
     }
 
@@ -583,6 +613,12 @@ const TOO_MANY_REQUESTS: Row = row(
 );
 
 impl Row {
+    fn to_status(self, message: String) -> Status {
+        let mut metadata = HeaderMap::new();
+        self.add_metadata(&mut metadata);
+        Status::with_metadata(self.code, message, MetadataMap::from_headers(metadata))
+    }
+
     /// Adds the identifier and the outcome to the metadata of a gRPC error.
     fn add_metadata(&self, metadata: &mut HeaderMap) {
         let outcome = match self.executed {
@@ -596,15 +632,13 @@ impl Row {
 
 impl From<Row> for Status {
     fn from(row: Row) -> Status {
-        let mut metadata = HeaderMap::new();
-        row.add_metadata(&mut metadata);
-        Status::with_metadata(row.code, row.message, MetadataMap::from_headers(metadata))
+        row.to_status(row.message.to_owned())
     }
 }
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Status {
-        error.row().into()
+        error.row().to_status(error.message())
     }
 }
 

@@ -21,6 +21,7 @@ pub enum ErrorCode {
     Corrupt,
     NoSpace,
     DiskFull,
+    PrefixQuotaExceeded,
     // A snapshot that is being read holds up maintenance.
     SnapshotRead,
     // The cluster is a standby: a replica of another cluster.
@@ -67,6 +68,12 @@ pub enum ErrorCode {
 
 /// Each error with its identifier and its message.
 const ERRORS: &[(ErrorCode, &str, &str)] = &[
+    // First, because it quotes a prefix, which can contain another message.
+    (
+        ErrorCode::PrefixQuotaExceeded,
+        "prefix_quota_exceeded",
+        messages::PREFIX_QUOTA_EXCEEDED,
+    ),
     (
         ErrorCode::MessageTooLarge,
         "message_too_large",

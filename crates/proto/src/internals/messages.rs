@@ -43,6 +43,7 @@ pub const NO_WEB_APP: &str = "no web app could take the request: nothing was cha
 pub const GRPC_OVER_HTTP1: &str = "gRPC needs HTTP/2";
 
 // The fixed parts of messages that also contain a key, a size or a time.
+pub const PREFIX_QUOTA_EXCEEDED: &str = "quorate: prefix quota exceeded";
 pub const MESSAGE_TOO_LARGE: &str = "received message larger than max";
 pub const RESPONSE_TOO_LARGE: &str = "trying to send message larger than max";
 pub const HISTORY_COMPACTED: &str = "the history that this needs has been compacted";

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_core::{
     AuthCommand, AuthError, Command, PasswordHash, Permission, PermissionKind, PermissionRange,
     Request as AccessRequest, Secret,
+    internals::{QUOTA_ROLE, names_quota_role},
 };
 use kv_proto::{
     Method, authpb,
@@ -43,6 +44,15 @@ impl AuthService {
         command: AuthCommand,
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
         let description = command.to_string();
+        if names_quota_role(&command) {
+            session.authorize(AccessRequest::Admin).await?;
+            let error = ApiError::ReservedRole;
+            session
+                .audit_context()
+                .log("auth", Some(&error), |line| line.detail = Some(description));
+            return Err(error);
+        }
+
         // Resolve the user first, because the change may affect the caller itself.
         let user = session.user_for_log().await;
         let source = session.source();
@@ -345,6 +355,9 @@ impl AuthService {
         let header = self
             .authorize(session, AccessRequest::RoleGet(&request.role))
             .await?;
+        if request.role == QUOTA_ROLE {
+            return Err(AuthError::RoleNotFound.into());
+        }
 
         let permissions = self
             .0
@@ -364,7 +377,12 @@ impl AuthService {
     ) -> Result<pb::AuthRoleListResponse, ApiError> {
         let header = self.authorize(session, AccessRequest::Admin).await?;
         let store = self.0.node().store();
-        let roles = store.auth(|auth| auth.role_names().map(str::to_owned).collect());
+        let roles = store.auth(|auth| {
+            auth.role_names()
+                .filter(|name| *name != QUOTA_ROLE)
+                .map(str::to_owned)
+                .collect()
+        });
         Ok(pb::AuthRoleListResponse { header, roles })
     }
 

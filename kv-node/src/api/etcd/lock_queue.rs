@@ -10,8 +10,8 @@
 
 use bytes::Bytes;
 use kv_core::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, Op, Put, Range,
-    RangeResult, Response, SortOrder, SortTarget, Txn,
+    Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, LeaseRevoke, Op, Put,
+    Range, RangeResult, Response, SortOrder, SortTarget, Txn,
 };
 use tokio::runtime::Handle;
 use tonic::Code;
@@ -111,10 +111,19 @@ impl LockQueue {
         let any_id = 0;
         let (_revision, lease, _ttl_s) =
             lease::grant_lease(session, any_id, IMPLICIT_LEASE_TTL_S).await?;
-        let mut joined = self
-            .add_entry(session, lease, value)
-            .await
-            .map_err(ApiError::after_write)?;
+        let mut joined = match self.add_entry(session, lease, value).await {
+            Ok(joined) => joined,
+            Err(error @ ApiError::PrefixQuotaExceeded(_)) => {
+                // Once its lease is revoked, the call has had no effect.
+                let revoke = Command::LeaseRevoke(LeaseRevoke { id: lease });
+                return Err(match Box::pin(session.propose(revoke)).await {
+                    Ok(_) => error,
+                    Err(_) => error.after_write(),
+                });
+            }
+            Err(error) => return Err(error.after_write()),
+        };
+
         joined.entry.has_implicit_lease = true;
         Ok(joined)
     }

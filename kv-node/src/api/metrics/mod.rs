@@ -19,6 +19,7 @@ mod alarms;
 mod gauges;
 mod methods;
 mod process;
+mod quotas;
 mod watch;
 
 use super::admin::version::EtcdProfile;
@@ -114,6 +115,7 @@ impl Metrics {
         self.gauges.update(node);
         metrics::with_local_recorder(&*self.recorder, || self.alarms.update(&node.alarms()));
         let mut page = self.recorder.handle().render();
+        page.push_str(&quotas::render(node));
         page.push_str(&process_metrics::render());
         page
     }

@@ -158,6 +158,7 @@ paths:
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
         "408": {$ref: "#/components/responses/BodyTimedOut"}
+        "409": {$ref: "#/components/responses/QuotaExceeded"}
         "412": {$ref: "#/components/responses/PreconditionFailed"}
         "413": {$ref: "#/components/responses/TooLarge"}
         "429": {$ref: "#/components/responses/TooManyRequests"}
@@ -491,6 +492,83 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         "504": {$ref: "#/components/responses/TimedOut"}
         "507": {$ref: "#/components/responses/NoSpace"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/quotas:
+    get:
+      operationId: listQuotas
+      tags: [Keys]
+      summary: List prefix quotas and their usage
+      description: A user sees a quota only if it can read the whole prefix. The read is linearizable.
+      x-access: user
+      responses:
+        "200":
+          description: The quotas, ordered by prefix.
+          content: {application/json: {schema: {$ref: "#/components/schemas/QuotaList"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+    put:
+      operationId: setQuota
+      tags: [Keys]
+      summary: Add a prefix quota, or replace both of its limits
+      description: >-
+        A write that would exceed a limit fails with `prefix_quota_exceeded`. Deletions always work, and lowering a limit deletes nothing.
+      x-access: root
+      parameters:
+        - name: prefix
+          in: query
+          required: true
+          description: The prefix, as 1 to 256 bytes of UTF-8.
+          schema: {type: string, minLength: 1, maxLength: 256}
+          example: jobs/
+      requestBody:
+        required: true
+        description: At least one limit, in at most 1 KiB. A limit that is omitted or null is removed.
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/QuotaLimits"}
+            example: {bytes_max: 104857600, keys_max: 50000}
+      responses:
+        "200":
+          description: The quota and its usage, which may already exceed it.
+          content: {application/json: {schema: {$ref: "#/components/schemas/QuotaEntry"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "408": {$ref: "#/components/responses/BodyTimedOut"}
+        "409": {$ref: "#/components/responses/QuotaConflict"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+    delete:
+      operationId: removeQuota
+      tags: [Keys]
+      summary: Remove a prefix quota
+      x-access: root
+      parameters:
+        - name: prefix
+          in: query
+          required: true
+          description: The prefix, as 1 to 256 bytes of UTF-8.
+          schema: {type: string, minLength: 1, maxLength: 256}
+          example: jobs/
+      responses:
+        "200":
+          description: The quota is removed, and its keys remain.
+          content: {application/json: {schema: {$ref: "#/components/schemas/RemovedQuota"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409": {$ref: "#/components/responses/QuotaConflict"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
         default: {$ref: "#/components/responses/OtherProblem"}
 
   /v1/cluster:
@@ -1016,7 +1094,7 @@ components:
       description: "`compacted`: the revision no longer exists; start a list again from its first page. `time_unknown`: the revision of that time is not known. `future_event_id`: this store has not reached that event."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     Changed:
-      description: "`changed`: the message names a key that has changed since. `not_upgraded`: a member may run an older release."
+      description: "`changed`: the message names a key that has changed since. `not_upgraded`: a member may run an older release. `prefix_quota_exceeded`: the message names the prefix and its limit."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     HistoryCompacted:
       description: "`history_compacted`: the message names the oldest revision left. `time_unknown`: the revision of that time is not known."
@@ -1043,6 +1121,12 @@ components:
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     TimedOut:
       description: "`timed_out`, `leader_lost`, `connection_lost`: the outcome of a write is unknown."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    QuotaExceeded:
+      description: "`prefix_quota_exceeded`: the message names the prefix and its limit."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    QuotaConflict:
+      description: "`nested_quota`, `too_many_quotas`, `quota_not_found`. `not_upgraded`: a member may run an older release."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     NoSpace:
       description: "`no_space`: the disk or the quota is full."
@@ -1106,6 +1190,41 @@ components:
         http_code: {type: integer, format: int64}
         http_status: {type: string}
         message: {type: string}
+
+    QuotaLimits:
+      description: The limits of a prefix.
+      type: object
+      additionalProperties: false
+      properties:
+        bytes_max: {type: [integer, "null"], minimum: 0, description: "The maximum size, including history."}
+        keys_max: {type: [integer, "null"], minimum: 0, description: The maximum number of keys.}
+
+    QuotaEntry:
+      description: A prefix quota and its usage.
+      type: object
+      required: [prefix, bytes, keys, bytes_max, keys_max, rejected_writes]
+      properties:
+        prefix: {type: string}
+        bytes: {type: integer, format: int64, description: "Each write counts its key, its value and 120 bytes until it is compacted."}
+        keys: {type: integer, format: int64}
+        bytes_max: {type: [integer, "null"], description: Null if there is no limit.}
+        keys_max: {type: [integer, "null"], description: Null if there is no limit.}
+        rejected_writes: {type: integer, format: int64, description: "In the whole cluster, since this node loaded its state."}
+
+    QuotaList:
+      description: Prefix quotas.
+      type: object
+      required: [quotas, enforced]
+      properties:
+        quotas: {type: array, items: {$ref: "#/components/schemas/QuotaEntry"}}
+        enforced: {type: boolean, description: False while a member does not support quotas.}
+
+    RemovedQuota:
+      description: A quota that was removed.
+      type: object
+      required: [prefix]
+      properties:
+        prefix: {type: string}
 
     Written:
       description: The result of a write.

@@ -1,7 +1,9 @@
 //! Records requests in the audit log and in the per-client request counts. If both are disabled,
 //! the cost is two checks.
 
-use kv_core::{Caller, Command, Error, KeyRange, Op, Response, Txn};
+use kv_core::{
+    Caller, Command, Error, KeyRange, Op, Response, Txn, internals::QuotaChange, prefix_end,
+};
 
 use crate::{
     api::errors::{ApiError, Executed},
@@ -255,7 +257,9 @@ fn action_name(command: &Command) -> &'static str {
         Command::DeleteRange(_) => "delete",
         Command::Txn(_) => "txn",
         Command::Compact(_) => "compact",
-        Command::Auth(_) => "auth",
+        Command::Auth(_) => QuotaChange::from_command(command)
+            .as_ref()
+            .map_or("auth", quota_action_name),
         Command::LeaseGrant(_) => "lease_grant",
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) => "lease_revoke",
         Command::LeaseRenew(_) => "lease_renew",
@@ -272,7 +276,10 @@ fn describe_command(command: &Command, response: Option<&Response>, line: &mut A
         }
         Command::Txn(txn) => list_operations(txn, response, line),
         Command::Compact(compact) => line.detail = Some(format!("revision {}", compact.revision)),
-        Command::Auth(change) => line.detail = Some(change.to_string()),
+        Command::Auth(change) => match QuotaChange::from_command(command) {
+            Some(change) => describe_quota_change(&change, line),
+            None => line.detail = Some(change.to_string()),
+        },
         Command::LeaseGrant(grant) => {
             line.detail = Some(format!("lease {:016x} for {} s", grant.id, grant.ttl_s))
         }
@@ -293,6 +300,25 @@ fn describe_command(command: &Command, response: Option<&Response>, line: &mut A
 
     if let Some(Response::DeleteRange { deleted, .. }) = response {
         line.deleted = Some(*deleted);
+    }
+}
+
+/// The action in the audit log for a change of a prefix quota.
+pub(in crate::api) fn quota_action_name(change: &QuotaChange) -> &'static str {
+    match change {
+        QuotaChange::Set(_) => "quota_set",
+        QuotaChange::Remove(_) => "quota_remove",
+    }
+}
+
+fn describe_quota_change(change: &QuotaChange, line: &mut AuditRecord<'_>) {
+    let prefix = change.prefix();
+    line.keys = Some(AuditKeys::new(prefix, &prefix_end(prefix)));
+
+    if let QuotaChange::Set(quota) = change {
+        let [bytes, keys] = [quota.bytes_max, quota.keys_max]
+            .map(|limit| limit.map_or("none".to_owned(), |limit| limit.to_string()));
+        line.detail = Some(format!("bytes={bytes} keys={keys}"));
     }
 }
 

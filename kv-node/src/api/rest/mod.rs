@@ -16,6 +16,7 @@ mod level;
 mod list;
 mod precondition;
 mod query;
+mod quotas;
 mod rewrite;
 mod single;
 mod text;
@@ -51,6 +52,10 @@ pub(super) fn router() -> Router<Api> {
         .route("/v1/undo", post(rewrite::serve))
         .route("/v1/revert", post(rewrite::serve))
         .route("/v1/import", post(rewrite::serve))
+        .route(
+            "/v1/quotas",
+            get(quotas::serve).put(quotas::serve).delete(quotas::serve),
+        )
 }
 
 async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {

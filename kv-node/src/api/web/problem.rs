@@ -122,13 +122,12 @@ impl From<ApiError> for Problem {
         let Row {
             http,
             name,
-            message,
             executed,
             ..
         } = error.row();
         let problem = Problem {
             executed,
-            ..Problem::new(http, name, message)
+            ..Problem::new(http, name, error.message())
         };
 
         let is_transient = matches!(

@@ -6,7 +6,7 @@ const SAFE_COMMANDS: &str = "\
     version, demo, node, balancer, web, announce, certs, alarm list, archive list, archive verify, \
     auth status, cluster autopilot, endpoint hashkv, endpoint health, endpoint status, lease grant, \
     lease keep-alive, lease list, lease timetolive, member list, role add, role get, role list, \
-    snapshot save, snapshot status, user add, user get, user list";
+    quota list, snapshot save, snapshot status, user add, user get, user list";
 
 /// Words that mark a flag as one that overrides a safeguard.
 const OVERRIDE_WORDS: [&str; 7] = [

@@ -1,0 +1,145 @@
+//! `quota`: limits on the bytes and keys under a prefix.
+
+mod size;
+
+use clap::{ArgGroup, Subcommand};
+use kv_client::internals::{list_quotas, remove_quota, set_quota};
+use kv_process::{
+    errln,
+    plain::{self, plain},
+};
+use kv_proto::internals::quotas::{QuotaEntry, QuotaLimits};
+use serde_json::{Value, json};
+
+use super::{
+    commands::{CommandResult, Session},
+    exit::Exit,
+    global::WriteOut,
+    output::{new_table, print},
+    text::format_binary_size,
+    values::parse_non_negative,
+};
+
+/// The subcommands of `quota`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum QuotaCommand {
+    /// Add a quota, or replace both of its limits
+    #[command(after_help = SET_HELP)]
+    #[command(group = ArgGroup::new("limits").required(true).multiple(true))]
+    Set {
+        /// The prefix of the keys, such as jobs/
+        prefix: String,
+        /// Maximum size including history, such as 100MiB or 1.5GB; unlimited if omitted
+        #[arg(long, group = "limits", value_name = "SIZE", value_parser = size::parse)]
+        bytes: Option<u64>,
+        /// Maximum number of keys; unlimited if omitted
+        #[arg(long, group = "limits", value_name = "COUNT", value_parser = parse_count)]
+        keys: Option<u64>,
+    },
+    /// List the quotas of the prefixes that you can read, with their usage
+    List,
+    /// Remove a quota; its keys remain
+    Remove {
+        /// The prefix of the quota
+        prefix: String,
+    },
+}
+
+const SET_HELP: &str = "\
+A limit that you omit is removed, and a limit of 0 allows nothing. Lowering a limit deletes no keys. \
+Overwritten and deleted values count until the cluster's history is compacted. Quotas cannot be \
+nested. Their prefixes and usage appear in /metrics, which needs no login.";
+
+const NO_LIMIT: &str = "none";
+
+fn parse_count(text: &str) -> Result<u64, String> {
+    parse_non_negative(text).map(i64::unsigned_abs)
+}
+
+impl Session {
+    pub(super) async fn run_quota_command(&self, command: &QuotaCommand) -> CommandResult {
+        match command {
+            QuotaCommand::Set {
+                prefix,
+                bytes,
+                keys,
+            } => {
+                let limits = QuotaLimits {
+                    bytes_max: *bytes,
+                    keys_max: *keys,
+                };
+                let quota = set_quota(&self.client, prefix, limits).await?;
+                warn_if_full(&quota);
+                self.show_quotas(&json!(quota), &[quota])
+            }
+            QuotaCommand::List => {
+                let list = list_quotas(&self.client).await?;
+                if !list.enforced && !list.quotas.is_empty() {
+                    errln!("warning: quotas are not enforced until all members are upgraded");
+                }
+                self.show_quotas(&json!(list), &list.quotas)
+            }
+            QuotaCommand::Remove { prefix } => {
+                remove_quota(&self.client, prefix).await?;
+                print(match self.write_out {
+                    Some(WriteOut::Json) => format_json(&json!({"prefix": prefix})),
+                    _ => format!("Quota of {} removed\n", plain(prefix)),
+                })?;
+                Ok(Exit::Ok)
+            }
+        }
+    }
+
+    fn show_quotas(&self, json: &Value, quotas: &[QuotaEntry]) -> CommandResult {
+        print(match self.write_out.unwrap_or(WriteOut::Table) {
+            WriteOut::Json => format_json(json),
+            WriteOut::Table => format_table(quotas),
+            WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => format_lines(quotas),
+        })?;
+        Ok(Exit::Ok)
+    }
+}
+
+fn warn_if_full(quota: &QuotaEntry) {
+    if quota.bytes_max.is_some_and(|max| quota.bytes >= max) {
+        errln!(
+            "warning: the prefix already uses {} with its history, so all puts are rejected",
+            format_binary_size(quota.bytes)
+        );
+    } else if quota.keys_max.is_some_and(|max| quota.keys >= max) {
+        errln!("warning: the prefix has already reached its key limit, so new keys are rejected");
+    }
+}
+
+fn format_json(json: &Value) -> String {
+    plain::json(&json.to_string()) + "\n"
+}
+
+fn format_table(quotas: &[QuotaEntry]) -> String {
+    let mut table = new_table(["PREFIX", "SIZE", "MAX SIZE", "KEYS", "MAX KEYS", "REJECTED"]);
+    for quota in quotas {
+        table.add_row(quota_cells(quota, format_binary_size));
+    }
+    format!("{table}\n")
+}
+
+/// One line per quota, with exact sizes, for scripts.
+fn format_lines(quotas: &[QuotaEntry]) -> String {
+    quotas
+        .iter()
+        .map(|quota| quota_cells(quota, |bytes| bytes.to_string()).join(", ") + "\n")
+        .collect()
+}
+
+fn quota_cells(quota: &QuotaEntry, format_size: fn(u64) -> String) -> [String; 6] {
+    [
+        plain(&quota.prefix),
+        format_size(quota.bytes),
+        quota.bytes_max.map_or(NO_LIMIT.to_owned(), format_size),
+        quota.keys.to_string(),
+        quota
+            .keys_max
+            .map_or(NO_LIMIT.to_owned(), |max| max.to_string()),
+        quota.rejected_writes.to_string(),
+    ]
+}

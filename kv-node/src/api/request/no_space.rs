@@ -1,0 +1,34 @@
+//! Tells an exceeded prefix quota from a full store. The state machine returns
+//! [`Error::NoSpace`] for both, because its errors are a released format.
+
+use std::time::Duration;
+
+use kv_core::{AlarmKind, Command, Error, internals::quota_violation};
+use tokio::time::Instant;
+
+use crate::{api::errors::ApiError, node::Node};
+
+/// Well below the usual timeout of clients, which would not learn that their write was rejected.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The error for a command that was rejected with [`Error::NoSpace`] at `revision`.
+pub(super) async fn identify_cause(node: &Node, command: &Command, revision: i64) -> ApiError {
+    let is_store_full = node
+        .store()
+        .with_state(|state| state.alarms().any(|alarm| alarm.kind == AlarmKind::NoSpace));
+    if is_store_full || !matches!(command.bare(), Command::Put(_) | Command::Txn(_)) {
+        return Error::NoSpace.into();
+    }
+
+    // A follower receives a rejection before it has applied the entry. If it cannot catch up, the
+    // write is still rejected, only with the less precise error.
+    let _ = node.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
+
+    let violation = node
+        .store()
+        .with_state(|state| quota_violation(state, command, revision));
+    match violation {
+        Some(violation) => ApiError::PrefixQuotaExceeded(Box::new(violation)),
+        None => Error::NoSpace.into(),
+    }
+}

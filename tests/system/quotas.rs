@@ -1,0 +1,80 @@
+//! The `quota` commands with real nodes, a balancer and web apps.
+
+use quorate_harness::{Execute, Launcher, System, client_command, eventually, put_eventually};
+use serde_json::{Value, json};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quota_commands_and_rejections_pass_through_the_balancer() {
+    let system = System::start(1).await;
+    let run = |line: &str| client_command(&system.kv_address(), line).run();
+    run("put jobs/1 v").assert_success();
+
+    let lowered = run("quota set jobs/ --bytes 100");
+    assert!(lowered.stderr_text().contains("already uses 127 B"));
+    lowered.assert_success();
+    run("put jobs/2 v").assert_failure(1, "a limit of 100 bytes");
+    run("quota set jobs/a --keys 1").assert_failure(1, "cannot be nested");
+    assert_eq!(run("quota set jobs/").status.code(), Some(2));
+
+    // The new quota has no limit on bytes, and the rejected put was sent only once.
+    run("quota set jobs/ --keys 50,000").assert_success();
+    let listed = run("quota list -w simple").assert_success();
+    assert_eq!(listed, "jobs/, 127, none, 1, 50000, 1\n");
+
+    run("quota remove jobs/").assert_success();
+    run("quota remove jobs/").assert_failure(1, "no quota has");
+
+    run("quota set names/ --keys 0").assert_success();
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let request = http.post(format!("{}/api/names", system.site()));
+    let response = request.json(&json!({"name": "Ada"})).send().await.unwrap();
+    let body = response.text().await.unwrap();
+    for expected in ["prefix quota exceeded", "nothing was stored"] {
+        assert!(body.contains(expected), "{body}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_are_changed_and_audited_while_a_member_is_down() {
+    let mut cluster = Launcher::new(3).start().await;
+    let endpoint = cluster.members[0].client_url.clone();
+    let run = |line: &str| client_command(&endpoint, line).run();
+    run("quota set jobs/ --keys 1").assert_success();
+
+    // After a restart, no member knows the release of the one that stays down.
+    cluster.kill_all();
+    let audit_log = cluster.dir().join("audit.jsonl");
+    cluster.nodes[0].add_flags([format!("--audit-log={}", audit_log.display())]);
+    cluster.nodes[0].start_again();
+    cluster.nodes[1].start_again();
+    put_eventually(&cluster.client_of([0]), "jobs/1", "v").await;
+
+    run("put jobs/2 v").assert_failure(1, "prefix quota exceeded");
+    run("quota set jobs/ --keys 2").assert_success();
+    run("quota remove jobs/").assert_success();
+
+    let log = eventually("the removal is audited", || async {
+        let log = std::fs::read_to_string(&audit_log).unwrap_or_default();
+        let is_complete = log.contains("quota_remove") && log.ends_with('\n');
+        is_complete.then(|| log.clone()).ok_or(log)
+    })
+    .await;
+    let changes: Value = log
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap())
+        .filter(|line| line["key"] == "jobs/" && line["outcome"] == "ok")
+        .map(|line| json!([line["action"], line["detail"]]))
+        .collect();
+    let expected = json!([["quota_set", "bytes=none keys=2"], ["quota_remove", null]]);
+    assert_eq!(changes, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compatible_with_0_1_4_rejects_quota_set() {
+    let launcher = Launcher::new(1).flags(["--compatible-with=0.1.4"]);
+    let cluster = launcher.start().await;
+    let run = |line: &str| client_command(&cluster.endpoints(), line).run();
+
+    run("quota set jobs/ --keys 1").assert_failure(1, "uses --compatible-with");
+    assert_eq!(run("quota list -w simple").assert_success(), "");
+}
