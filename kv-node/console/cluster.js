@@ -2,12 +2,13 @@
 
 import { link } from "./address.js";
 import { etcd, request } from "./api.js";
-import { ago, bytes, clockTime, command, grouped, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
+import { ago, bytes, clockTime, command, grouped, h, keep, number, put, s, say, setCommand, span } from "./dom.js";
 import { charts } from "./charts.js";
 import { undo } from "./lesson.js";
 import { HEALTH, picture, word } from "./picture.js";
 import { visible } from "./text.js";
 import * as trace from "./trace.js";
+import { describeLeases, holderEntry, quotaEntry, sizeEntry } from "./usage.js";
 
 /** A figure that is older than this is greyed. */
 const OLD_MS = 3000;
@@ -68,7 +69,7 @@ export function open(root, app) {
       say(parts.archive, aboutArchive(report.archive));
       say(parts.standby, aboutStandby(report.standby));
       for (const line of [parts.learners, parts.archive, parts.standby]) line.hidden = !line.textContent;
-      problems(parts.problems, report.problems.map((problem) => inDemo(problem, app, report)));
+      problems(parts.problems, (report.detailed_problems ?? report.problems).map((problem) => inDemo(problem, app, report)));
       parts.alarms.hidden = !report.alarms.length;
       picture(parts.picture, app, report);
       parts.caption.hidden = report.leader === null;
@@ -286,9 +287,10 @@ const plain = (nameless) => (name) => h("span", { class: name ? "" : "soft" }, v
 function ranking(list, found, label) {
   const top = Math.max(1, ...found.map(({ weight }) => weight));
   const create = ({ name }) => h("li", {}, label(name), h("span", {}), h("i", {}));
-  keep(list, found, ({ name }) => name, create, (element, { weight, figure }) => {
+  keep(list, found, ({ name }) => name, create, (element, { weight, figure, percent }) => {
     say(element.children[1], figure);
-    element.lastChild.style.width = `${(weight / top) * 100}%`;
+    element.lastChild.style.width = `${percent ?? (weight / top) * 100}%`;
+    element.classList.toggle("gauge", percent !== undefined);
   });
 }
 
@@ -299,21 +301,24 @@ function rate({ name, reads_per_s, writes_per_s }) {
   return { name, weight: reads_per_s + writes_per_s, figure: parts.map(([what, value]) => `${number(value)} ${what}/s`).join(" · ") };
 }
 
-const size = (one) => ({ name: one.prefix, weight: one.bytes, figure: `${keyCount(one.keys)} · ${bytes(one.bytes)}` });
-
 const IDLE = "No requests at the moment.";
 /** Each with its title, its field, how to read an entry and show its name, and the text for an empty list. */
 const USAGE = [
   ["Top users", "users", rate, plain("anonymous"), IDLE],
   ["Top addresses", "addresses", rate, plain("unknown"), IDLE],
   ["Top prefixes", "prefixes", rate, keyLink, IDLE],
-  ["Largest prefixes", "largest", size, keyLink, "There are no keys yet."],
+  ["Largest prefixes", "largest", sizeEntry, keyLink, "There are no keys yet."],
+  ["Watches by client", "watch_holders", holderEntry, plain("unknown"), "There are no watches."],
+  ["Leases by client", "lease_holders", holderEntry, plain("unknown"), "There are no leases."],
+  ["Fullest prefix quotas", "quotas", quotaEntry, keyLink, "No prefix has a quota."],
 ];
 
 /** The card for administrators. It has no timer of its own, so it asks only while the page is open and gets reports. */
 function usage() {
   const lists = USAGE.map(([title, , , , none]) => h("ul", { class: "busiest", "aria-label": title, "data-empty": none }));
   const columns = USAGE.map(([title], at) => h("div", {}, h("h3", {}, title), lists[at]));
+  const leases = h("p", { class: "soft" });
+  columns[USAGE.findIndex(([, field]) => field === "largest")].append(leases);
   const element = h("section", { class: "card usage", hidden: true }, h("h2", {}, "Top clients"), h("div", {}, columns));
   let isKnown = false;
   let due = 0;
@@ -322,7 +327,8 @@ function usage() {
     due = Infinity;
     try {
       const found = await (await request("GET", "/v1/cluster/usage", { signal: AbortSignal.timeout(USAGE_WITHIN_MS) })).json();
-      USAGE.forEach(([, field, read, label], at) => ranking(lists[at], found[field].map(read), label));
+      USAGE.forEach(([, field, read, label], at) => ranking(lists[at], (found[field] ?? []).map(read), label));
+      say(leases, describeLeases(found.leases));
       [isKnown, due] = [true, performance.now() + USAGE_MS];
       element.classList.remove("stale");
     } catch (error) {

@@ -205,7 +205,11 @@ fn normalize_address(endpoint: &str) -> String {
 /// The exit code of `--check` for a cluster with a leader. A member can be unhealthy for some
 /// seconds before there is a finding.
 fn check_exit_code<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) -> Exit {
-    let severities: Vec<&str> = findings.map(|finding| &*finding.problem.severity).collect();
+    // An application at its own quota does not affect the others.
+    let severities: Vec<&str> = findings
+        .filter(|finding| finding.code != "prefix-quota")
+        .map(|finding| &*finding.problem.severity)
+        .collect();
     if severities.contains(&"error")
         || cluster
             .failure_tolerance

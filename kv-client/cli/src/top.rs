@@ -106,7 +106,8 @@ impl Session {
         print(format!("{}\n", lines.join("\n").trim_end()))?;
 
         if let Some(usage) = usage.map(Ok) {
-            let lists = render_to_text(Size::new(ONCE_SIZE.width, usage::HEIGHT), |frame| {
+            let height = usage::height(Some(&usage));
+            let lists = render_to_text(Size::new(ONCE_SIZE.width, height), |frame| {
                 usage::draw(frame, Some(&usage), frame.area())
             });
             print(format!("\n{}\n", lists.trim_end()))?;

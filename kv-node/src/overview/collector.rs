@@ -11,14 +11,18 @@ use kv_process::panics;
 use kv_proto::{cluster::Busy, usage::Usage};
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
 use super::{
     Overview,
+    attribution::top_holders,
     merge::{MergedReport, PollResults, merge},
     messages::Requester,
     poll::PollState,
-    problems::Finding,
+    problems::{Finding, needs_key_sizes},
     recorder::await_quorum,
     units::millis,
 };
@@ -35,11 +39,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const COUNTING_WINDOW_MIN: Duration = Duration::from_millis(500);
 /// Number of key prefixes in a report.
 const BUSIEST_PREFIXES: usize = 8;
+/// How long a report waits for a scan of the keys.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A report as JSON. The same bytes go to every watcher.
 #[derive(Clone, Default)]
 pub(crate) struct ReportJson {
-    /// The report without the names of keys.
+    /// The report without the names of keys and clients.
     pub(crate) public: Bytes,
     /// The full report, for administrators.
     pub(crate) full: Bytes,
@@ -79,6 +85,7 @@ impl ReportJson {
         let MergedReport {
             cluster,
             findings,
+            detailed_findings,
             copies,
         } = merge(results);
 
@@ -97,6 +104,13 @@ impl ReportJson {
 
         report["hides_busiest"] = json!(false);
         report["busiest"] = json!(busiest);
+
+        // Clients of all releases copy `problems` into bug reports, so names need another field.
+        let detailed: Vec<_> = detailed_findings.iter().map(Finding::to_public).collect();
+        let detailed = json!(detailed);
+        if detailed != report["problems"] {
+            report["detailed_problems"] = detailed;
+        }
 
         let evidence_by_member = results.members.iter().filter_map(|member| {
             let observed = member.latest.as_ref()?.evidence.as_ref()?;
@@ -196,8 +210,10 @@ impl Overview {
                 let window = std::mem::replace(&mut window_start, Instant::now()).elapsed();
                 busiest = self.take_busiest_prefixes(window);
             }
-            let results = self.poll_results_with_report(&poll_state).await;
-            let usage = (started_at.elapsed() >= INTERVAL).then(|| poll_state.usage());
+            let mut results = self.poll_results_with_report(&poll_state).await;
+            self.complete_attribution(&mut results).await;
+            let usage =
+                (started_at.elapsed() >= INTERVAL).then(|| poll_state.usage(&results.attribution));
             let report = ReportJson::new(&results, &busiest, usage);
             self.0.collector.latest.send_replace(Some(report));
 
@@ -209,6 +225,26 @@ impl Overview {
             if !self.should_keep_collecting() {
                 return;
             }
+        }
+    }
+
+    /// Adds the figures that are too expensive for the periodic diagnosis.
+    async fn complete_attribution(&self, results: &mut PollResults) {
+        results.attribution.lease_holders = top_holders(self.0.node.lease_holders());
+        if !needs_key_sizes(&merge(results).findings, &results.attribution) {
+            return;
+        }
+
+        // In its own task, a slow scan continues and fills the cache for a later report.
+        let (sender, sizes) = oneshot::channel();
+        let overview = self.clone();
+        kv_process::spawn(async move {
+            let stopping = overview.0.node.shutdown_token();
+            let _ = sender.send(stopping.run_until_cancelled(overview.key_sizes()).await);
+        });
+
+        if let Ok(Ok(sizes)) = tokio::time::timeout(SCAN_TIMEOUT, sizes).await {
+            results.attribution.sizes = sizes;
         }
     }
 

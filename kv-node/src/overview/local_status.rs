@@ -15,6 +15,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{
     Overview,
+    attribution::{reached_limits, top_holders},
     evidence::{Certificate, Evidence, StorageFaults, TrendSample},
     messages::{Requester, StateResponse},
     problems::{DAMAGE_CHECK, DISK_CHECK},
@@ -35,12 +36,15 @@ impl Overview {
 
         let instruments = self.0.node.instruments();
         instruments.enable_temporarily();
+        let mut usage = instruments
+            .busy_clients()
+            .usage(tokio::time::Instant::now());
+        usage.watch_holders = top_holders(self.0.node.hub().watch_holders());
+
         StateResponse {
             writes: instruments.writes().bucket_counts(),
             reads: instruments.reads().bucket_counts(),
-            usage: instruments
-                .busy_clients()
-                .usage(tokio::time::Instant::now()),
+            usage,
             events: instruments.timeline().events(),
             ..state
         }
@@ -122,6 +126,7 @@ impl Overview {
             // The status of the archive and of standby replication.
             copies: Some(node.copies()),
             compatible_with: node.inner.compatible_with.clone(),
+            reached_limits: reached_limits(node),
             ballot: instruments.last_vote(),
             report: node.membership().autopilot_report(),
             round_trips_us: if status.leader == Some(node.identity().member_id) {

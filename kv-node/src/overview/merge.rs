@@ -14,8 +14,9 @@ use kv_proto::{
 };
 
 use super::{
+    attribution::Attribution,
     messages::StateResponse,
-    problems::{self, Code, DiagnosisInput, Finding},
+    problems::{self, Audience, Code, DiagnosisInput, Finding, SharingInput},
     units::millis,
 };
 use crate::{
@@ -43,6 +44,7 @@ pub(super) struct PollResults {
     pub(super) alarms: Vec<Alarm>,
     /// The report of a leader that runs an older release.
     pub(super) report: Option<AutopilotReport>,
+    pub(super) attribution: Attribution,
 }
 
 impl PollResults {
@@ -84,6 +86,8 @@ pub(super) struct MergedReport {
     pub(super) cluster: Cluster,
     /// The problems of `cluster`, with all their fields.
     pub(super) findings: Vec<Finding>,
+    /// The same findings with the names of keys and clients, for administrators.
+    pub(super) detailed_findings: Vec<Finding>,
     /// The state of the archive and of standby replication.
     pub(super) copies: Copies,
 }
@@ -119,7 +123,12 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
         leader_view: report.map_or(&[], |report| &report.members),
         evidence: evidence.collect(),
     };
-    let findings = problems::diagnose(&input, &copies, &compatible_with);
+    let mut findings = problems::diagnose(&input, &copies, &compatible_with);
+
+    let mut detailed_findings = findings.clone();
+    let sharing = sharing_input(results, problems::is_standby(&cluster, &copies));
+    sharing.extend_findings(&mut findings, Audience::Public);
+    sharing.extend_findings(&mut detailed_findings, Audience::Admin);
 
     cluster.failure_tolerance = cluster
         .failure_tolerance
@@ -142,7 +151,18 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
     MergedReport {
         cluster,
         findings,
+        detailed_findings,
         copies,
+    }
+}
+
+fn sharing_input(results: &PollResults, is_standby: bool) -> SharingInput<'_> {
+    let members = results.members.iter();
+    let responses = members.filter_map(|polled| Some((&*polled.name, polled.fresh_response()?)));
+    SharingInput {
+        attribution: &results.attribution,
+        responses: responses.collect(),
+        is_standby,
     }
 }
 

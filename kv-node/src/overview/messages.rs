@@ -11,7 +11,7 @@ use kv_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::evidence::Evidence;
+use super::{attribution::ReachedLimit, evidence::Evidence};
 use crate::{
     cluster::membership::report::AutopilotReport,
     telemetry::instruments::{BucketCounts, LastVote},
@@ -39,8 +39,11 @@ pub(super) struct StateResponse {
     /// Durations of requests from clients since the node began to measure.
     pub(super) writes: BucketCounts,
     pub(super) reads: BucketCounts,
-    /// The clients that have recently sent requests.
+    /// The clients that have recently sent requests, or hold watches.
     pub(super) usage: Usage,
+    /// Empty before release 0.1.5.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) reached_limits: Vec<ReachedLimit>,
     /// The status of the cluster's archive and standby replication.
     /// Empty unless the member leads; `None` before release 0.1.2.
     pub(super) copies: Option<kv_proto::copies::Copies>,

@@ -22,8 +22,10 @@
 //! | `event_exchange` | passes on the events that only one member notices |
 //! | `trace`, `causal_order` | follow one write through the cluster |
 //! | `usage` | the busiest clients and the largest prefixes |
+//! | `attribution` | who uses prefix quotas, leases and limits |
 //! | `transfer` | transfers leadership, from any member |
 
+mod attribution;
 mod causal_order;
 mod collector;
 mod event_exchange;
@@ -107,7 +109,8 @@ struct OverviewInner {
     /// This node's samples of the last hour.
     trend: Mutex<Trend>,
     collector: ReportCollector,
-    largest_prefixes: usage::PrefixSizeCache,
+    key_sizes: usage::PrefixSizeCache,
+    quota_tracker: Mutex<attribution::QuotaTracker>,
 }
 
 impl Overview {
@@ -132,16 +135,18 @@ impl Overview {
             environment,
             trend: Mutex::default(),
             collector: ReportCollector::default(),
-            largest_prefixes: usage::PrefixSizeCache::default(),
+            key_sizes: usage::PrefixSizeCache::default(),
+            quota_tracker: Mutex::default(),
         }))
     }
 
-    /// The prefixes with the most data.
+    /// The prefixes with the most data, including history.
     pub(crate) async fn largest_prefixes(&self) -> Vec<Size> {
-        self.0
-            .largest_prefixes
-            .get_or_scan(self.0.node.store())
-            .await
+        self.key_sizes().await.largest.clone()
+    }
+
+    async fn key_sizes(&self) -> Arc<usage::KeySizes> {
+        self.0.key_sizes.get_or_scan(self.0.node.store()).await
     }
 
     /// Adds the calls that other members send.

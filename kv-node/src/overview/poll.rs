@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     Overview, STATE_RPC,
+    attribution::{Attribution, QuotaReport},
     evidence::LinkReport,
     merge::{PollResults, PolledMember},
     messages::{Requester, StateResponse},
@@ -68,12 +69,18 @@ impl PollState {
         self.unresponsive.extend(id);
     }
 
-    pub(super) fn usage(&self) -> Usage {
+    pub(super) fn usage(&self, attribution: &Attribution) -> Usage {
         let responding = self
             .responses
             .iter()
             .filter(|(id, _)| !self.unresponsive.contains(id));
-        usage::combine(responding.map(|(_, recent)| &recent.latest.usage))
+        let mut combined = usage::combine(responding.map(|(_, recent)| &recent.latest.usage));
+
+        let fullest = attribution.quotas.iter().take(usage::SHOWN);
+        combined.quotas = fullest.map(QuotaReport::to_public).collect();
+        combined.leases = attribution.leases.clone();
+        combined.lease_holders = attribution.lease_holders.clone();
+        combined
     }
 
     /// How long to wait for the response of a member.
@@ -235,6 +242,7 @@ impl Overview {
             .to_owned(),
         });
 
+        let attribution = Attribution::collect(node, &mut self.0.quota_tracker.lock());
         PollResults {
             cluster_id: node.identity().cluster_id,
             local_id: node.identity().member_id,
@@ -242,6 +250,7 @@ impl Overview {
             members: members.collect(),
             alarms: alarms.collect(),
             report: None,
+            attribution,
         }
     }
 }

@@ -17,3 +17,8 @@ pub(super) fn format_size(bytes: u64) -> String {
         mib => format!("{mib} MiB"),
     }
 }
+
+/// A limit of zero counts as used up.
+pub(super) fn percent(used: u64, limit: u64) -> u64 {
+    used.saturating_mul(100).checked_div(limit).unwrap_or(100)
+}

@@ -1,14 +1,15 @@
 //! Finds the busiest clients and the largest key prefixes.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_proto::usage::{Rate, Size, Usage};
+use kv_core::internals::{KeySize, WRITE_OVERHEAD_BYTES, quota_statuses, visit_key_sizes};
+use kv_proto::usage::{Holder, Rate, Size, Usage};
 use kv_store::Store;
 use tokio::{sync::Mutex, time::Instant};
 
 /// Number of entries that are shown in each list.
-const SHOWN: usize = 10;
+pub(super) const SHOWN: usize = 10;
 /// Sizes are added up for prefixes with up to this many parts, as in `/registry/pods/`.
 const PREFIX_DEPTH: usize = 2;
 /// A prefix is at most this long.
@@ -26,8 +27,23 @@ pub(super) fn combine<'a>(members: impl Iterator<Item = &'a Usage> + Clone) -> U
     let mut combined = Usage::default();
     combined.users = top_rates(members.clone().flat_map(|usage| &usage.users));
     combined.addresses = top_rates(members.clone().flat_map(|usage| &usage.addresses));
-    combined.prefixes = top_rates(members.flat_map(|usage| &usage.prefixes));
+    combined.prefixes = top_rates(members.clone().flat_map(|usage| &usage.prefixes));
+    combined.watch_holders = sum_holders(members.flat_map(|usage| &usage.watch_holders));
     combined
+}
+
+fn sum_holders<'a>(holders: impl Iterator<Item = &'a Holder>) -> Vec<Holder> {
+    let mut sums: BTreeMap<_, Holder> = BTreeMap::new();
+    for holder in holders {
+        sums.entry((&holder.kind, &holder.name))
+            .and_modify(|sum| sum.count += holder.count)
+            .or_insert_with(|| holder.clone());
+    }
+
+    let mut sums: Vec<Holder> = sums.into_values().collect();
+    sums.sort_by_key(|holder| Reverse(holder.count));
+    sums.truncate(SHOWN);
+    sums
 }
 
 fn top_rates<'a>(rates: impl Iterator<Item = &'a Rate>) -> Vec<Rate> {
@@ -46,46 +62,115 @@ fn top_rates<'a>(rates: impl Iterator<Item = &'a Rate>) -> Vec<Rate> {
     sums
 }
 
-/// A cache of the largest prefixes.
+/// The result of a scan of all keys.
+#[derive(Debug)]
+pub(super) struct KeySizes {
+    pub(super) largest: Vec<Size>,
+    pub(super) all: Totals,
+    /// The totals of each prefix that has a quota.
+    pub(super) by_quota: BTreeMap<Bytes, Totals>,
+}
+
+/// The figures of a [`Size`], for any set of keys.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Totals {
+    keys: u64,
+    bytes: u64,
+    pub(super) total_bytes: u64,
+    pub(super) history_bytes: u64,
+}
+
+impl Totals {
+    fn include(&mut self, size: KeySize) {
+        let kept_bytes = size
+            .current_bytes
+            .map_or(0, |bytes| bytes + WRITE_OVERHEAD_BYTES);
+        self.keys += u64::from(size.current_bytes.is_some());
+        self.bytes += size.current_bytes.unwrap_or(0);
+        self.total_bytes += size.total_bytes;
+        self.history_bytes += size.total_bytes.saturating_sub(kept_bytes);
+    }
+
+    /// What would remain after a compaction.
+    pub(super) fn current_bytes(&self) -> u64 {
+        self.total_bytes - self.history_bytes
+    }
+
+    pub(super) fn is_mostly_history(&self) -> bool {
+        self.history_bytes > 0 && self.history_bytes >= self.current_bytes()
+    }
+}
+
+/// A cache of the latest scan.
 #[derive(Default)]
 pub(super) struct PrefixSizeCache(Mutex<Option<CachedSizes>>);
 
 struct CachedSizes {
-    sizes: Vec<Size>,
+    sizes: Arc<KeySizes>,
     revision: i64,
+    compacted: i64,
     fresh_until: Instant,
 }
 
 impl PrefixSizeCache {
-    /// Returns the largest prefixes. Scans all keys unless the cached result is recent.
-    pub(super) async fn get_or_scan(&self, store: &Store) -> Vec<Size> {
+    /// Scans all keys unless the cached result is recent.
+    pub(super) async fn get_or_scan(&self, store: &Store) -> Arc<KeySizes> {
         let mut cached = self.0.lock().await;
         let revision = store.revision();
+        let compacted = store.compacted();
+        let quotas = store.with_state(quota_statuses).into_iter();
+        let quota_prefixes: Vec<Bytes> = quotas.map(|status| status.quota.prefix).collect();
+
+        // Neither a compaction nor a new quota changes the revision.
         let started_at = Instant::now();
-        if let Some(cached) = cached
-            .as_ref()
-            .filter(|cached| cached.revision == revision || started_at < cached.fresh_until)
+        if let Some(cached) = cached.as_ref()
+            && cached.compacted == compacted
+            && cached.sizes.by_quota.keys().eq(&quota_prefixes)
+            && (cached.revision == revision || started_at < cached.fresh_until)
         {
             return cached.sizes.clone();
         }
 
-        let mut sums = PrefixAccumulator::default();
-        let mut next_key = Some(Bytes::new());
-        while let Some(from) = next_key {
-            next_key = store.with_state(|state| {
-                state.visit_sizes(&from, KEYS_PER_SLICE, |key, bytes| sums.add(key, bytes))
-            });
-            tokio::task::yield_now().await;
-        }
-
-        let sizes = sums.finish();
+        let sizes = Arc::new(scan(store, quota_prefixes).await);
         *cached = Some(CachedSizes {
             sizes: sizes.clone(),
             revision,
+            compacted,
             fresh_until: Instant::now()
                 + CACHE_TTL_MIN.max(started_at.elapsed() * CACHE_TTL_FACTOR),
         });
         sizes
+    }
+}
+
+/// `quota_prefixes` are sorted, and none starts with another.
+async fn scan(store: &Store, quota_prefixes: Vec<Bytes>) -> KeySizes {
+    let mut sums = PrefixAccumulator::default();
+    let mut all = Totals::default();
+    let mut quota_totals = vec![Totals::default(); quota_prefixes.len()];
+    let mut count_key = |key: &[u8], size: KeySize| {
+        sums.add(key, size);
+        all.include(size);
+
+        let next_quota = quota_prefixes.partition_point(|prefix| prefix[..] <= *key);
+        if let Some(index) = next_quota.checked_sub(1)
+            && key.starts_with(&quota_prefixes[index])
+        {
+            quota_totals[index].include(size);
+        }
+    };
+
+    let mut next_key = Some(Bytes::new());
+    while let Some(from) = next_key {
+        next_key =
+            store.with_state(|state| visit_key_sizes(state, &from, KEYS_PER_SLICE, &mut count_key));
+        tokio::task::yield_now().await;
+    }
+
+    KeySizes {
+        largest: sums.finish(),
+        all,
+        by_quota: quota_prefixes.into_iter().zip(quota_totals).collect(),
     }
 }
 
@@ -101,12 +186,11 @@ struct PrefixAccumulator {
 /// The running totals of a prefix that later keys may still have.
 struct OpenPrefix {
     prefix: Vec<u8>,
-    keys: u64,
-    bytes: u64,
+    totals: Totals,
 }
 
 impl PrefixAccumulator {
-    fn add(&mut self, key: &[u8], bytes: u64) {
+    fn add(&mut self, key: &[u8], size: KeySize) {
         let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
         let slashes = key
             .iter()
@@ -129,38 +213,33 @@ impl PrefixAccumulator {
                 self.close_prefixes(depth);
                 self.open.push(OpenPrefix {
                     prefix: key[..end].to_vec(),
-                    keys: 0,
-                    bytes: 0,
+                    totals: Totals::default(),
                 });
             }
-            self.open[depth].keys += 1;
-            self.open[depth].bytes += bytes;
+            self.open[depth].totals.include(size);
         }
     }
 
     /// Closes the open prefixes from `depth` on, and keeps those that are among the largest.
     fn close_prefixes(&mut self, depth: usize) {
-        for OpenPrefix {
-            prefix,
-            keys,
-            bytes,
-        } in self.open.drain(depth..)
-        {
+        for OpenPrefix { prefix, totals } in self.open.drain(depth..) {
             if self
                 .largest
                 .get(SHOWN - 1)
-                .is_some_and(|last| last.bytes >= bytes)
+                .is_some_and(|last| last.total_bytes >= totals.total_bytes)
             {
                 continue;
             }
 
             let mut size = Size::default();
             size.prefix = String::from_utf8_lossy(&prefix).into_owned();
-            size.keys = keys;
-            size.bytes = bytes;
+            size.keys = totals.keys;
+            size.bytes = totals.bytes;
+            size.total_bytes = totals.total_bytes;
+            size.history_bytes = totals.history_bytes;
             self.largest.push(size);
             self.largest
-                .sort_by_key(|size| (Reverse(size.bytes), size.prefix.len()));
+                .sort_by_key(|size| (Reverse(size.total_bytes), size.prefix.len()));
             self.largest.truncate(SHOWN);
         }
     }
@@ -179,28 +258,32 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_largest_prefixes_are_found_and_exact(keys in prop::collection::btree_map("[ab/]{1,6}", 1..1000_u64, 0..60)) {
+        fn the_largest_prefixes_are_found_and_exact(keys in prop::collection::btree_map("[ab/]{1,6}", (prop::option::of(1..1000_u64), 1..1000_u64), 0..60)) {
             let mut sums = PrefixAccumulator::default();
-            let mut all = BTreeMap::<&str, (u64, u64)>::new();
-            for (key, bytes) in &keys {
-                sums.add(key.as_bytes(), *bytes);
+            let mut all = BTreeMap::<&str, [u64; 4]>::new();
+            for (key, &(current_bytes, history_bytes)) in &keys {
+                let live_keys = u64::from(current_bytes.is_some());
+                let bytes = current_bytes.unwrap_or(0);
+                let total_bytes = bytes + live_keys * WRITE_OVERHEAD_BYTES + history_bytes;
+                sums.add(key.as_bytes(), KeySize { current_bytes, total_bytes });
+
                 let ends = key.match_indices('/').filter(|(at, _)| *at > 0).take(PREFIX_DEPTH);
                 let prefixes: Vec<&str> = ends.map(|(at, _)| &key[..=at]).collect();
                 for prefix in if prefixes.is_empty() { vec![key.as_str()] } else { prefixes } {
                     let sum = all.entry(prefix).or_default();
-                    *sum = (sum.0 + 1, sum.1 + bytes);
+                    *sum = [sum[0] + live_keys, sum[1] + bytes, sum[2] + history_bytes, sum[3] + total_bytes];
                 }
             }
 
             let found = sums.finish();
             for size in &found {
-                prop_assert_eq!(all[size.prefix.as_str()], (size.keys, size.bytes));
+                prop_assert_eq!(all[size.prefix.as_str()], [size.keys, size.bytes, size.history_bytes, size.total_bytes]);
             }
 
-            let mut expected: Vec<u64> = all.values().map(|sum| sum.1).collect();
+            let mut expected: Vec<u64> = all.values().map(|sum| sum[3]).collect();
             expected.sort_by_key(|bytes| Reverse(*bytes));
             expected.truncate(SHOWN);
-            prop_assert_eq!(found.iter().map(|size| size.bytes).collect::<Vec<_>>(), expected);
+            prop_assert_eq!(found.iter().map(|size| size.total_bytes).collect::<Vec<_>>(), expected);
         }
     }
 }

@@ -95,10 +95,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
         details_area,
     );
 
+    let usage_height = usage::height(screen.usage.as_ref());
     if screen.shows_usage {
         usage::draw(frame, screen.usage.as_ref(), events_area);
-    } else if events_area.height >= 2 * usage::HEIGHT {
-        let parts = [Constraint::Min(0), Constraint::Length(usage::HEIGHT + 1)];
+    } else if events_area.height >= 2 * usage_height {
+        let parts = [Constraint::Min(0), Constraint::Length(usage_height + 1)];
         let [upper_area, usage_area] = Layout::vertical(parts).spacing(1).areas(events_area);
         draw_events(frame, cluster, now, upper_area);
         usage::draw(frame, screen.usage.as_ref(), usage_area);

@@ -2,8 +2,10 @@
 //!
 //! Clients choose names and prefixes, so `plain` escapes their control characters.
 
+use std::{cmp::Reverse, collections::BTreeMap};
+
 use kv_process::plain::plain;
-use kv_proto::usage::{Rate, Usage};
+use kv_proto::usage::{PrefixQuota, Rate, Usage};
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
@@ -14,10 +16,23 @@ use ratatui::{
 
 use crate::text::format_binary_size;
 
-/// The height at which each list shows four entries.
-pub(super) const HEIGHT: u16 = 11;
+/// A title, four entries and a blank line.
+const ROW_HEIGHT: u16 = 6;
 
-/// Draws four lists in two rows, or why there are none.
+/// The height at which each list shows four entries.
+pub(super) fn height(usage: Option<&Result<Usage, String>>) -> u16 {
+    let rows = match usage {
+        Some(Ok(usage)) if has_holders_or_quotas(usage) => 3,
+        _ => 2,
+    };
+    rows * ROW_HEIGHT - 1
+}
+
+fn has_holders_or_quotas(usage: &Usage) -> bool {
+    !(usage.watch_holders.is_empty() && usage.lease_holders.is_empty() && usage.quotas.is_empty())
+}
+
+/// Draws the lists in two columns, or why there are none.
 pub(super) fn draw(frame: &mut Frame<'_>, usage: Option<&Result<Usage, String>>, area: Rect) {
     let usage = match usage {
         Some(Ok(usage)) => usage,
@@ -27,29 +42,92 @@ pub(super) fn draw(frame: &mut Frame<'_>, usage: Option<&Result<Usage, String>>,
         None => return frame.render_widget("Top clients: counting …".dim(), area),
     };
 
-    let sizes = usage.largest.iter().map(|size| {
-        let bytes = format_binary_size(size.bytes);
-        let prefix = plain(&size.prefix);
-        Line::from(format!("{bytes:>8} {:>8}  {prefix}", size.keys))
-    });
-    let lists = [
+    let mut lists = vec![
         rate_lines("USER", "anonymous", &usage.users),
         rate_lines("ADDRESS", "unknown", &usage.addresses),
         rate_lines("PREFIX", "", &usage.prefixes),
-        [Line::from("    SIZE     KEYS  LARGEST").bold()]
-            .into_iter()
-            .chain(sizes)
-            .collect(),
+        size_lines(usage),
     ];
+    if has_holders_or_quotas(usage) {
+        lists.extend([holder_lines(usage), quota_lines(&usage.quotas)]);
+    }
 
-    let halves = [Constraint::Fill(1); 2];
-    let rows: [Rect; 2] = Layout::vertical(halves).spacing(1).areas(area);
-    let cells = rows
-        .into_iter()
-        .flat_map(|row| Layout::horizontal(halves).spacing(2).areas::<2>(row));
+    let rows = Layout::vertical(vec![Constraint::Fill(1); lists.len() / 2])
+        .spacing(1)
+        .split(area);
+    let columns = Layout::horizontal([Constraint::Fill(6), Constraint::Fill(7)]).spacing(2);
+    let cells = rows.iter().flat_map(|row| columns.areas::<2>(*row));
     for (list, cell) in lists.into_iter().zip(cells) {
         frame.render_widget(Paragraph::new(list), cell);
     }
+}
+
+/// The largest prefixes, with the leases ranked among them.
+fn size_lines(usage: &Usage) -> Vec<Line<'static>> {
+    let mut entries = Vec::new();
+    for size in &usage.largest {
+        // Releases before 0.1.5 report neither the total nor the history.
+        let history = size
+            .history_bytes
+            .saturating_mul(100)
+            .checked_div(size.total_bytes);
+        let history = history.map_or_else(String::new, |percent| format!("{percent}%"));
+        let text = format!("{history:>4} {:>7}  {}", size.keys, plain(&size.prefix));
+        entries.push((size.total_bytes.max(size.bytes), text));
+    }
+    if usage.leases.count > 0 {
+        entries.push((
+            usage.leases.bytes,
+            format!("{:>12}  (leases)", usage.leases.count),
+        ));
+    }
+    entries.sort_by_key(|(bytes, _)| Reverse(*bytes));
+
+    let mut lines = vec![Line::from("    SIZE HIST    KEYS  LARGEST").bold()];
+    for (bytes, text) in entries {
+        lines.push(Line::from(format!(
+            "{:>8} {text}",
+            format_binary_size(bytes)
+        )));
+    }
+    lines
+}
+
+fn holder_lines(usage: &Usage) -> Vec<Line<'static>> {
+    let mut counts: BTreeMap<_, [Option<u64>; 2]> = BTreeMap::new();
+    for (column, holders) in [&usage.watch_holders, &usage.lease_holders]
+        .into_iter()
+        .enumerate()
+    {
+        for holder in holders {
+            counts.entry((&holder.kind, &holder.name)).or_default()[column] = Some(holder.count);
+        }
+    }
+    let mut clients = Vec::from_iter(counts);
+    clients.sort_by_key(|&(_, [watches, leases])| Reverse(watches.max(leases)));
+
+    let mut lines = vec![Line::from(" WATCHES  LEASES  CLIENT").bold()];
+    for ((kind, name), held) in clients {
+        let [watches, leases] =
+            held.map(|count| count.map_or_else(String::new, |count| count.to_string()));
+        let name = plain(if name.is_empty() { kind } else { name });
+        lines.push(Line::from(format!("{watches:>8} {leases:>7}  {name}")));
+    }
+    lines
+}
+
+fn quota_lines(quotas: &[PrefixQuota]) -> Vec<Line<'static>> {
+    let mut lines = vec![Line::from("    SIZE USED    KEYS  PREFIX QUOTA").bold()];
+    for quota in quotas {
+        lines.push(Line::from(format!(
+            "{:>8} {:>3}% {:>7}  {}",
+            format_binary_size(quota.bytes),
+            quota.percent,
+            quota.keys,
+            plain(&quota.prefix)
+        )));
+    }
+    lines
 }
 
 fn rate_lines(title: &str, default_name: &str, rates: &[Rate]) -> Vec<Line<'static>> {

@@ -13,6 +13,7 @@
 //! | `network`, `dns`, `machines`, `space`, `certificates`, `settings`, `archive_status` | findings from the evidence |
 //! | `forks` | findings from the summaries of the logs |
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |
+//! | `sharing` | findings about applications, and the cause of a full store |
 //! | `replicas` | the advice to scale a service back up |
 //! | `tolerance`, `summary` | what the cluster can lose |
 //!
@@ -31,6 +32,7 @@ mod members;
 mod network;
 mod replicas;
 mod settings;
+mod sharing;
 mod space;
 mod summary;
 #[cfg(test)]
@@ -44,7 +46,10 @@ use kv_proto::copies::Copies;
 pub(super) use finding::{Code, Finding};
 pub(super) use input::DiagnosisInput;
 pub(super) use members::{DAMAGE_CHECK, DISK_CHECK};
-pub(super) use summary::{describe_availability, describe_tolerance, responding_voters};
+pub(super) use sharing::{Audience, SharingInput, needs_key_sizes};
+pub(super) use summary::{
+    describe_availability, describe_tolerance, is_standby, responding_voters,
+};
 pub(super) use tolerance::failure_tolerance;
 
 /// Everything that needs attention, the most urgent first. `compatible_with` has the members for
@@ -67,7 +72,7 @@ pub(super) fn diagnose(
     findings.extend(archive_status::diagnose(input, copies));
 
     replicas::advise_scaling_up(input, &mut findings);
-    if summary::is_standby(input.cluster, copies) {
+    if is_standby(input.cluster, copies) {
         space::adapt_advice_for_standby(&mut findings);
     }
 

@@ -50,7 +50,7 @@ pub(in crate::overview) fn describe_availability(
 
 /// The leader reports nothing about a copy that `quorate migrate` makes, so the members' checks
 /// count as well.
-pub(super) fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
+pub(in crate::overview) fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
     let state = copies.standby.as_ref().and_then(Standby::state);
     let mut responding = cluster
         .members

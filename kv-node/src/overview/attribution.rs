@@ -1,0 +1,198 @@
+//! Collects what applications use of the shared resources: prefix quotas, leases and limits.
+//!
+//! These figures name keys and users, so they are separate from the evidence for bug reports.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kv_core::{
+    Command, Put, State,
+    internals::{ExceededLimit, QuotaStatus, lease_usage, quota_statuses, quota_violation},
+};
+use kv_proto::usage::{Holder, Leases, PrefixQuota};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{
+    units::percent,
+    usage::{KeySizes, SHOWN},
+};
+use crate::{
+    data_dir::allowance::memory_charge_bytes,
+    node::Node,
+    telemetry::{client_id::ClientId, instruments::Limit},
+};
+
+/// How long a prefix quota is reported after it has rejected a write.
+const REJECTION_WINDOW: Duration = Duration::from_secs(60);
+
+/// The usage of the replicated state, as the reporting member sees it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Attribution {
+    pub(super) revision: i64,
+    /// The quotas that reject writes come first, and then the fullest.
+    pub(super) quotas: Vec<QuotaReport>,
+    pub(super) are_quotas_suspended: bool,
+    pub(super) leases: Leases,
+    pub(super) keyless_leases_max: u64,
+    /// Empty in the periodic diagnosis, which names no clients.
+    pub(super) lease_holders: Vec<Holder>,
+    /// Needs a scan of all keys, so it is only set to explain a finding to a client.
+    pub(super) sizes: Option<Arc<KeySizes>>,
+}
+
+impl Attribution {
+    /// Reads the figures that need no scan.
+    pub(super) fn collect(node: &Node, tracker: &mut QuotaTracker) -> Attribution {
+        let mut quotas = node.store().with_state(|state| tracker.update(state));
+        quotas.sort_by_key(|quota| Reverse((quota.rejection.is_some(), quota.percent())));
+
+        let counted = node.store().with_state(lease_usage);
+        let mut leases = Leases::default();
+        leases.count = counted.count;
+        leases.without_keys = counted.without_keys;
+        leases.bytes = memory_charge_bytes(counted.memory_bytes);
+
+        Attribution {
+            revision: node.store().revision(),
+            quotas,
+            are_quotas_suspended: node.inner.space.are_prefix_quotas_suspended(),
+            leases,
+            keyless_leases_max: node.keyless_leases_max(),
+            lease_holders: Vec::new(),
+            sizes: None,
+        }
+    }
+}
+
+/// A prefix quota with its usage.
+#[derive(Debug, Clone)]
+pub(super) struct QuotaReport {
+    pub(super) status: QuotaStatus,
+    /// When this node noticed a recent rejection, and the limit that caused it.
+    rejection: Option<(Instant, ExceededLimit)>,
+}
+
+impl QuotaReport {
+    pub(super) fn is_rejecting(&self) -> bool {
+        self.rejection.is_some()
+    }
+
+    /// How much is used of the limit that is nearest.
+    pub(super) fn percent(&self) -> u64 {
+        self.bytes_percent().max(self.keys_percent()).unwrap_or(0)
+    }
+
+    /// Whether the number of keys is the obstacle, rather than their size.
+    pub(super) fn is_limited_by_keys(&self) -> bool {
+        match self.rejection {
+            Some((_, limit)) => matches!(limit, ExceededLimit::Keys(_)),
+            None => self.keys_percent() > self.bytes_percent(),
+        }
+    }
+
+    fn bytes_percent(&self) -> Option<u64> {
+        Some(percent(
+            self.status.usage.bytes,
+            self.status.quota.bytes_max?,
+        ))
+    }
+
+    fn keys_percent(&self) -> Option<u64> {
+        Some(percent(self.status.usage.keys, self.status.quota.keys_max?))
+    }
+
+    pub(super) fn to_public(&self) -> PrefixQuota {
+        let QuotaStatus { quota, usage, .. } = &self.status;
+        let mut public = PrefixQuota::default();
+        public.prefix = String::from_utf8_lossy(&quota.prefix).into_owned();
+        public.bytes = usage.bytes;
+        public.keys = usage.keys;
+        public.bytes_max = quota.bytes_max;
+        public.keys_max = quota.keys_max;
+        public.percent = self.percent();
+        public
+    }
+
+    /// The rejection, unless it is old or somebody has since made room.
+    fn unresolved_rejection(&self, current: &QuotaStatus) -> Option<(Instant, ExceededLimit)> {
+        let has_more_room = current.quota != self.status.quota
+            || current.usage.bytes < self.status.usage.bytes
+            || current.usage.keys < self.status.usage.keys;
+        self.rejection
+            .filter(|(at, _)| !has_more_room && at.elapsed() < REJECTION_WINDOW)
+    }
+}
+
+/// Finds recent rejections by comparing counters, because the state machine has no clock.
+#[derive(Default)]
+pub(super) struct QuotaTracker(BTreeMap<Bytes, QuotaReport>);
+
+impl QuotaTracker {
+    fn update(&mut self, state: &State) -> Vec<QuotaReport> {
+        let previous_reports = std::mem::take(&mut self.0);
+
+        for status in quota_statuses(state) {
+            let prefix = status.quota.prefix.clone();
+            let previous = previous_reports.get(&prefix);
+            let known_count = previous.map_or(0, |report| report.status.rejected_writes);
+            let rejection = if status.rejected_writes > known_count {
+                last_exceeded_limit(state, &prefix).map(|limit| (Instant::now(), limit))
+            } else {
+                previous.and_then(|report| report.unresolved_rejection(&status))
+            };
+            self.0.insert(prefix, QuotaReport { status, rejection });
+        }
+        self.0.values().cloned().collect()
+    }
+}
+
+fn last_exceeded_limit(state: &State, prefix: &Bytes) -> Option<ExceededLimit> {
+    let put = Command::Put(Put {
+        key: prefix.clone(),
+        ..Put::default()
+    });
+    let since_revision = 0;
+    quota_violation(state, &put, since_revision).map(|violation| violation.limit)
+}
+
+/// A limit at which a member has rejected requests in about the last minute.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ReachedLimit {
+    /// What is limited. It is a text, so that later releases can add limits.
+    pub(super) description: String,
+    pub(super) is_watch_limit: bool,
+    pub(super) rejected_requests: u64,
+    /// The client with the most rejections, such as `user "ada"`.
+    pub(super) client: String,
+}
+
+pub(super) fn reached_limits(node: &Node) -> Vec<ReachedLimit> {
+    let recent = node.instruments().rejections().recent();
+    let limits = recent.into_iter().map(|rejections| ReachedLimit {
+        description: rejections.limit.description().to_owned(),
+        is_watch_limit: matches!(rejections.limit, Limit::Watches),
+        rejected_requests: rejections.count,
+        client: rejections.client.to_string(),
+    });
+    limits.collect()
+}
+
+/// The first entries of a list that is sorted by count.
+pub(super) fn top_holders(counts: Vec<(ClientId, u64)>) -> Vec<Holder> {
+    let holders = counts.into_iter().take(SHOWN).map(|(client, count)| {
+        let (kind, name) = match client {
+            ClientId::User(name) => ("user", name.to_string()),
+            ClientId::Address(address) => ("address", address.to_string()),
+            ClientId::Unknown => ("unknown", String::new()),
+        };
+
+        let mut holder = Holder::default();
+        holder.kind = kind.to_owned();
+        holder.name = name;
+        holder.count = count;
+        holder
+    });
+    holders.collect()
+}

@@ -1,0 +1,115 @@
+//! Explains what fills the store: current data, history or leases.
+
+use kv_proto::usage::Size;
+
+use super::{audience::Audience, leases};
+use crate::overview::{
+    attribution::Attribution,
+    problems::finding::Finding,
+    units::{format_size, percent},
+    usage::KeySizes,
+};
+
+/// A prefix with a smaller share is not named as the cause.
+const CAUSE_PERCENT_MIN: u64 = 20;
+/// A longer prefix is named instead of its parent if it has this share of the parent.
+const CHILD_PERCENT_MIN: u64 = 80;
+
+struct Cause {
+    text: String,
+    fix: &'static str,
+    command: String,
+}
+
+/// Adds the cause to a finding, and replaces its general remedy.
+pub(super) fn explain(finding: &mut Finding, attribution: &Attribution, audience: Audience) {
+    let Some(sizes) = &attribution.sizes else {
+        return;
+    };
+    finding.evidence.push(format!(
+        "current data: {}, history: {}, leases: {}",
+        format_size(sizes.all.current_bytes()),
+        format_size(sizes.all.history_bytes),
+        format_size(attribution.leases.bytes)
+    ));
+
+    let cause = if attribution.leases.bytes > sizes.all.total_bytes {
+        let holders = audience.holder_lines("leases", &attribution.lease_holders);
+        finding.evidence.extend(holders);
+        lease_cause(attribution, audience)
+    } else if sizes.all.is_mostly_history() {
+        history_cause(sizes, attribution.revision, audience)
+    } else {
+        data_cause(sizes, audience)
+    };
+    finding.problem.text += &format!(" Most space is used by {}.", cause.text);
+
+    // Without a command, the remedy is a larger quota, as on a standby.
+    if finding.problem.command.is_some() {
+        cause.fix.clone_into(&mut finding.problem.fix);
+        finding.problem.command = Some(cause.command);
+    }
+}
+
+fn lease_cause(attribution: &Attribution, audience: Audience) -> Cause {
+    let are_mostly_keyless = attribution.leases.without_keys * 2 > attribution.leases.count;
+    let remedy = if are_mostly_keyless {
+        leases::prune_keyless(attribution, audience)
+    } else {
+        leases::prune_with_keys(attribution, audience)
+    };
+
+    Cause {
+        text: format!("leases{}", remedy.granted_by),
+        fix: remedy.fix,
+        command: remedy.command,
+    }
+}
+
+fn history_cause(sizes: &KeySizes, revision: i64, audience: Audience) -> Cause {
+    let main = main_prefix(sizes, sizes.all.history_bytes, |size| size.history_bytes);
+    Cause {
+        text: format!("history{}", describe_share(main, audience)),
+        fix: "Set or shorten --auto-compaction-retention. To free the space now, discard old revisions:",
+        command: format!("quorate compact {revision}"),
+    }
+}
+
+/// Only the operator knows which keys can go, so the command deletes nothing.
+fn data_cause(sizes: &KeySizes, audience: Audience) -> Cause {
+    let main = main_prefix(sizes, sizes.all.current_bytes(), |size| {
+        size.total_bytes - size.history_bytes
+    });
+    let argument = main.and_then(|(prefix, _)| audience.argument(prefix.as_bytes()));
+
+    Cause {
+        text: format!("current data{}", describe_share(main, audience)),
+        fix: "Raise --quota-backend-bytes on all members, or delete keys and then compact. To find the keys, run as root:",
+        command: match argument {
+            Some(prefix) => format!("quorate get {prefix} --prefix --keys-only --limit 100"),
+            None => "quorate top --once".to_owned(),
+        },
+    }
+}
+
+/// The prefix with the most bytes by a measure, and its percentage of `all_bytes`.
+fn main_prefix(sizes: &KeySizes, all_bytes: u64, measure: fn(&Size) -> u64) -> Option<(&str, u64)> {
+    let parent = sizes.largest.iter().max_by_key(|size| measure(size))?;
+    let candidates = sizes.largest.iter().filter(|size| {
+        size.prefix.starts_with(&parent.prefix)
+            && percent(measure(size), measure(parent)) >= CHILD_PERCENT_MIN
+    });
+    let longest = candidates.max_by_key(|size| size.prefix.len())?;
+
+    let share = percent(measure(longest), all_bytes);
+    (share >= CAUSE_PERCENT_MIN).then_some((longest.prefix.as_str(), share))
+}
+
+fn describe_share(main_prefix: Option<(&str, u64)>, audience: Audience) -> String {
+    main_prefix.map_or_else(String::new, |(prefix, share)| {
+        format!(
+            ", {share} % of it under {}",
+            audience.prefix(prefix.as_bytes())
+        )
+    })
+}

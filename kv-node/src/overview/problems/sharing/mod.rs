@@ -1,0 +1,54 @@
+//! Findings about applications that use up a shared resource.
+//!
+//! They are warnings and blame no member, because the cluster still serves other applications.
+
+mod audience;
+mod full_store;
+mod leases;
+mod quotas;
+mod rejections;
+
+use super::finding::{Code, Finding};
+use crate::overview::{attribution::Attribution, messages::StateResponse};
+
+pub(in crate::overview) use audience::Audience;
+
+pub(in crate::overview) struct SharingInput<'a> {
+    pub attribution: &'a Attribution,
+    /// The name and the response of each member that has just responded.
+    pub responses: Vec<(&'a str, &'a StateResponse)>,
+    pub is_standby: bool,
+}
+
+impl SharingInput<'_> {
+    /// Adds the cause to the findings about a full store, and appends those about applications.
+    pub(in crate::overview) fn extend_findings(
+        &self,
+        findings: &mut Vec<Finding>,
+        audience: Audience,
+    ) {
+        for finding in findings.iter_mut().filter(|finding| is_full_store(finding)) {
+            full_store::explain(finding, self.attribution, audience);
+        }
+
+        // A standby would reject the remedies, and its source has the same findings.
+        if !self.is_standby {
+            findings.extend(quotas::diagnose(self.attribution, audience));
+            findings.extend(leases::diagnose(self.attribution, audience));
+        }
+        findings.extend(rejections::diagnose(&self.responses, audience));
+    }
+}
+
+/// Whether it takes a scan of the keys to find the cause of a finding.
+pub(in crate::overview) fn needs_key_sizes(
+    findings: &[Finding],
+    attribution: &Attribution,
+) -> bool {
+    findings.iter().any(is_full_store)
+        || quotas::nearly_full(attribution).any(|quota| !quota.is_limited_by_keys())
+}
+
+fn is_full_store(finding: &Finding) -> bool {
+    matches!(finding.code, Code::QuotaFull | Code::QuotaFillsUp)
+}

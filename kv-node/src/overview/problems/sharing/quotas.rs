@@ -1,0 +1,144 @@
+//! Findings about prefix quotas that are nearly used up, reject writes or are not enforced.
+
+use kv_core::internals::QuotaStatus;
+
+use super::audience::Audience;
+use crate::{
+    consensus::health::limits,
+    overview::{
+        attribution::{Attribution, QuotaReport},
+        problems::finding::{Code, Finding},
+        units::format_size,
+    },
+};
+
+/// Number of quotas that get a finding of their own.
+const FINDINGS_MAX: usize = 5;
+const LIST_COMMAND: &str = "quorate quota list";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Keys,
+    Values,
+    History,
+    /// Values or history: the keys have not been scanned.
+    Size,
+    /// There is room, so the write was large, or the usage has fallen since.
+    RejectedWrite,
+}
+
+pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Vec<Finding> {
+    if attribution.are_quotas_suspended && !attribution.quotas.is_empty() {
+        return vec![Finding::warning(
+            Code::PrefixQuota,
+            "Prefix quotas are not enforced yet, because not all members support them",
+            "Upgrade all members, and start them without --compatible-with.",
+        )];
+    }
+
+    let mut findings: Vec<Finding> = nearly_full(attribution)
+        .take(FINDINGS_MAX)
+        .map(|report| quota_finding(report, attribution, audience))
+        .collect();
+
+    let count = nearly_full(attribution).count();
+    if count > FINDINGS_MAX {
+        let text = format!("In all, {count} prefixes are at or near their quotas");
+        let finding = Finding::warning(Code::PrefixQuota, text, "List the quotas:");
+        findings.push(finding.with_command(LIST_COMMAND));
+    }
+    findings
+}
+
+pub(super) fn nearly_full(attribution: &Attribution) -> impl Iterator<Item = &QuotaReport> {
+    let quotas = attribution.quotas.iter();
+    quotas.filter(|report| report.is_rejecting() || report.percent() >= limits::QUOTA_PERCENT_MAX)
+}
+
+fn quota_finding(report: &QuotaReport, attribution: &Attribution, audience: Audience) -> Finding {
+    let cause = find_cause(report, attribution);
+    let (reason, advice) = match cause {
+        Cause::Keys => (" by the number of keys", "Delete keys, or"),
+        Cause::Values => (", mostly by current values", "Delete keys and compact, or"),
+        Cause::History => (
+            ", mostly by history",
+            "Shorten --auto-compaction-retention, or",
+        ),
+        Cause::Size => (" by values and history", "Delete keys and compact, or"),
+        Cause::RejectedWrite => ("", "If writes still do not fit,"),
+    };
+
+    let prefix = audience.prefix(&report.status.quota.prefix);
+    let mut text = format!(
+        "The quota of {prefix} is {} % used{reason}",
+        report.percent()
+    );
+    if report.is_rejecting() {
+        text += ". It has rejected writes in the last minute";
+    }
+
+    let (action, command) = if cause == Cause::History {
+        let command = format!("quorate compact {}", attribution.revision);
+        (
+            "discard the old revisions of all prefixes as root:",
+            command,
+        )
+    } else if let Some(command) = raise_command(report, audience) {
+        ("raise the quota:", command)
+    } else {
+        (
+            "raise the quota as root. To see the quotas:",
+            LIST_COMMAND.to_owned(),
+        )
+    };
+
+    Finding::warning(Code::PrefixQuota, text, format!("{advice} {action}"))
+        .with_command(command)
+        .with_evidence(describe_usage(&report.status))
+}
+
+fn find_cause(report: &QuotaReport, attribution: &Attribution) -> Cause {
+    let sizes = attribution.sizes.as_ref();
+    let totals = sizes.and_then(|sizes| sizes.by_quota.get(&report.status.quota.prefix));
+
+    match totals {
+        _ if report.is_limited_by_keys() => Cause::Keys,
+        Some(totals) if totals.is_mostly_history() => Cause::History,
+        _ if report.percent() < limits::QUOTA_PERCENT_MAX => Cause::RejectedWrite,
+        Some(_) => Cause::Values,
+        None => Cause::Size,
+    }
+}
+
+/// Doubles the limit that is in the way, and repeats the other one so that it is kept.
+fn raise_command(report: &QuotaReport, audience: Audience) -> Option<String> {
+    let QuotaStatus { quota, usage, .. } = &report.status;
+    let mut command = format!("quorate quota set {}", audience.argument(&quota.prefix)?);
+
+    let raises_keys = report.is_limited_by_keys();
+    for (flag, limit, used, is_raised) in [
+        ("bytes", quota.bytes_max, usage.bytes, !raises_keys),
+        ("keys", quota.keys_max, usage.keys, raises_keys),
+    ] {
+        let Some(mut limit) = limit else { continue };
+        if is_raised {
+            limit = limit.max(used).max(1).saturating_mul(2);
+        }
+        command += &format!(" --{flag} {limit}");
+    }
+    Some(command)
+}
+
+fn describe_usage(QuotaStatus { quota, usage, .. }: &QuotaStatus) -> Vec<String> {
+    let size = quota.bytes_max.map(|limit| {
+        format!(
+            "size with history: {} of {}",
+            format_size(usage.bytes),
+            format_size(limit)
+        )
+    });
+    let keys = quota
+        .keys_max
+        .map(|limit| format!("keys: {} of {limit}", usage.keys));
+    size.into_iter().chain(keys).collect()
+}

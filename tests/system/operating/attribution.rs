@@ -1,0 +1,131 @@
+//! `status` and `top` name the application that uses up a quota, and their commands work.
+
+use std::process::Command;
+
+use quorate_harness::{Execute, Launcher, eventually, put, put_eventually, quorate_path};
+
+use super::status::{enable_auth, run_client};
+
+/// Waits until `status` contains a text, and returns its output from that text on.
+async fn wait_for_finding(url: &str, text: &str) -> String {
+    eventually(text, || async {
+        let output = run_client(url, "status").await.text();
+        let finding = output.find(text).map(|start| output[start..].to_owned());
+        finding.ok_or(output)
+    })
+    .await
+}
+
+/// Waits for a finding, and runs its command in a shell.
+async fn run_remedy(url: &str, text: &str) -> String {
+    let finding = wait_for_finding(url, text).await;
+    let start = finding.find(quorate_path()).expect(&finding);
+    let line = finding[start..].lines().next().expect(&finding);
+
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("{line} --command-timeout=90s"));
+    shell.run_async().await.assert_success()
+}
+
+#[tokio::test]
+async fn full_store_is_attributed_to_history_and_then_to_current_data() {
+    let cluster = Launcher::new(1)
+        .flags(["--quota-backend-bytes=1048576"])
+        .start()
+        .await;
+    let (url, client) = (cluster.endpoints(), cluster.client());
+    let value = "x".repeat(50_000);
+
+    put(&client, "billing/invoice", value.repeat(2))
+        .await
+        .unwrap();
+    for _ in 0..16 {
+        put(&client, "jobs/state", value.as_str()).await.unwrap();
+    }
+    run_remedy(&url, r#"history, 100 % of it under the prefix "jobs/""#).await;
+
+    // The compaction has not changed the revision.
+    let largest = client.usage().await.unwrap().largest;
+    assert_eq!(largest[0].prefix, "billing/");
+    assert_eq!((largest[1].bytes, largest[1].history_bytes), (50_010, 0));
+
+    for index in 0..15 {
+        put_eventually(&client, &format!("it's/{index}"), &value).await;
+    }
+    let keys = run_remedy(&url, r#"of it under the prefix "it's/""#).await;
+    assert!(keys.contains("it's/14"), "{keys}");
+}
+
+#[tokio::test]
+async fn commands_of_prefix_quota_findings_make_room() {
+    let cluster = Launcher::new(1).start().await;
+    let (url, client) = (cluster.endpoints(), cluster.client());
+    let value = "x".repeat(1000);
+
+    for (quota, keys, cause) in [
+        (
+            "k/ --keys 3",
+            ["k/1", "k/2", "k/3", "k/4"],
+            "number of keys",
+        ),
+        (
+            "v/ --bytes 3500",
+            ["v/1", "v/2", "v/3", "v/4"],
+            "by current values",
+        ),
+        ("h/ --bytes 3500", ["h/1"; 4], "by history"),
+    ] {
+        for key in &keys[..3] {
+            put(&client, *key, value.as_str()).await.unwrap();
+        }
+        set_quota(&url, quota).await;
+        put(&client, keys[3], value.as_str()).await.unwrap_err();
+
+        run_remedy(&url, &format!("{cause}. It has rejected writes")).await;
+        put(&client, keys[3], value.as_str()).await.unwrap();
+    }
+}
+
+/// Retries, because a new cluster needs a moment to enable quotas.
+async fn set_quota(url: &str, arguments: &str) {
+    let line = format!("quota set {arguments}");
+    eventually("a quota", || async {
+        run_client(url, &line).await.into_result()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_root_sees_the_prefix_at_its_quota() {
+    let cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).start().await;
+    let url = cluster.endpoints();
+    for line in ["put payroll/a 1", "user add bob:secret", "lease grant 600"] {
+        run_client(&url, line).await.assert_success();
+    }
+    set_quota(&url, "payroll/ --keys 1").await;
+    enable_auth(&cluster).await;
+
+    for (line, shows_name) in [
+        ("status --user root:secret", true),
+        ("status -w json --user bob:secret", false),
+        ("status --report /dev/stdout --user root:secret", false),
+    ] {
+        let output = run_client(&url, line).await.assert_success();
+        assert!(output.contains("prefix-quota"), "{line}: {output}");
+        assert_eq!(output.contains("payroll"), shows_name, "{line}: {output}");
+    }
+
+    let top = run_client(&url, "top --once --user root:secret")
+        .await
+        .assert_success();
+    for text in ["PREFIX QUOTA", "(leases)", r#"prefix "payroll/""#] {
+        assert!(top.contains(text), "{top}");
+    }
+
+    eventually("a healthy cluster", || async {
+        run_client(&url, "status --check --user root:secret")
+            .await
+            .into_result()
+    })
+    .await;
+}
