@@ -4,12 +4,13 @@
 //! one, and rejects the writes of clients.
 
 use crate::auth::ChangedPart;
+use crate::lease_grants::Grantor;
 use crate::quota::{QUOTA_ROLE, QuotaChange, QuotaTable, names_quota_role};
 use crate::txn::{self, TxnBranch};
 use crate::write::{CommandWriter, WriteError};
 use crate::{
-    AuthCommand, AuthError, Caller, Command, Compact, Effects, Error, MetadataEntry, MetadataKey,
-    Outcome, Request, Response, State, Txn, Values,
+    AuthCommand, AuthError, Caller, Command, Compact, Effects, Error, LeaseRevoke, MetadataEntry,
+    MetadataKey, Outcome, Request, Response, State, Txn, Values,
 };
 
 /// Whether prefix quotas apply to a command. Its log entry decides, so that all members agree.
@@ -44,11 +45,11 @@ impl State {
     pub(crate) fn apply_in_mode<V: Values>(
         &mut self,
         values: &V,
-        command: &Command,
+        with_caller: &Command,
         mode: QuotaMode,
         effects: &mut Effects,
     ) -> Result<Outcome, V::Error> {
-        let (caller, command) = command.split();
+        let (caller, command) = with_caller.split();
         let admission = self
             .authorize(caller, Request::Command(command))
             .and_then(|()| self.alarms.check(command))
@@ -77,9 +78,11 @@ impl State {
             Command::Put(put) => {
                 self.write_atomically(values, mode, effects, |writer| writer.put_outside_txn(put))
             }
-            Command::LeaseGrant(grant) => self
-                .grant_lease(grant, effects)
-                .map_err(WriteError::Rejected),
+            Command::LeaseGrant(grant) => {
+                let grantor = Grantor::from_command(&self.auth, with_caller);
+                self.grant_lease(grant, &grantor, effects)
+                    .map_err(WriteError::Rejected)
+            }
             Command::LeaseRevoke(revoke) => self
                 .revoke_lease(values, revoke, effects)
                 .map_err(WriteError::Rejected),
@@ -103,6 +106,29 @@ impl State {
             revision: self.revision,
             result,
         })
+    }
+
+    /// Applies a [`crate::internals::LogCommand::RevokeLeases`].
+    pub(crate) fn apply_revocation<V: Values>(
+        &mut self,
+        values: &V,
+        caller: &Caller,
+        ids: &[i64],
+        keys_until: Option<i64>,
+        effects: &mut Effects,
+    ) -> Outcome {
+        // Alarms and standbys forbid it whenever they forbid a single revocation.
+        let single = Command::LeaseRevoke(LeaseRevoke::default());
+        let result = self
+            .authorize(caller, Request::Admin)
+            .and_then(|()| self.alarms.check(&single))
+            .and_then(|()| self.check_standby(&single))
+            .map(|()| self.revoke_leases(values, ids, keys_until, effects));
+
+        Outcome {
+            revision: self.revision,
+            result,
+        }
     }
 
     /// Runs a write. If it fails, everything that it has written is rolled back.

@@ -292,7 +292,7 @@ impl Attribution<'_> {
 }
 
 /// Truncates to at most [`NAME_BYTES_MAX`] bytes, at a character boundary.
-fn truncate_name(text: &str) -> CompactString {
+pub(crate) fn truncate_name(text: &str) -> CompactString {
     let mut end = text.len().min(NAME_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;

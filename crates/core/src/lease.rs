@@ -9,6 +9,7 @@
 //! the changes that the store must make durable, and `Values` reads stored values.
 
 use crate::key::Key;
+use crate::lease_grants::Grantor;
 use crate::metadata::MetadataEntry;
 use crate::write::CommandWriter;
 use crate::{
@@ -49,6 +50,7 @@ impl State {
     pub(crate) fn grant_lease(
         &mut self,
         grant: &LeaseGrant,
+        grantor: &Grantor,
         effects: &mut Effects,
     ) -> Result<Response, Error> {
         if self.leases.exists(grant.id) {
@@ -57,7 +59,7 @@ impl State {
 
         self.leases.advance_clock(grant.now_ms, effects);
         let term = LeaseTerm::new(grant.ttl_s, self.leases.clock_ms());
-        self.leases.insert(grant.id, term);
+        self.leases.insert(grant.id, term, grantor);
         effects.set_metadata(&MetadataEntry::Lease { id: grant.id, term });
 
         Ok(Response::LeaseGrant {
@@ -108,6 +110,29 @@ impl State {
             }
         }
         Response::LeaseExpire { expired }
+    }
+
+    /// Revokes those of the leases whose keys were all written by the revision `keys_until`.
+    /// Without one, revokes those that have no keys.
+    pub(crate) fn revoke_leases<V: Values>(
+        &mut self,
+        values: &V,
+        ids: &[i64],
+        keys_until: Option<i64>,
+        effects: &mut Effects,
+    ) -> Response {
+        let mut revoked = Vec::new();
+        for &id in ids {
+            // `None` is less than any revision.
+            let is_in_use = self
+                .lease_keys(id)
+                .any(|key| self.last_write(key) > keys_until);
+            if self.leases.exists(id) && !is_in_use {
+                self.delete_lease(values, id, effects);
+                revoked.push(id);
+            }
+        }
+        Response::LeaseExpire { expired: revoked }
     }
 
     /// Deletes the lease and its keys, in key order and at one revision.

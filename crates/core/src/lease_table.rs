@@ -6,18 +6,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use crate::footprint::{self, LEASE_BYTES, LEASE_SET_BYTES};
+use crate::implicit_lease::is_implicit_lease;
 use crate::key::Key;
+use crate::lease_grants::{Grantor, LeaseGrants};
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::{Effects, LeaseTerm, Record, RestoreError};
 
 /// A lease and the keys attached to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 struct Lease {
     term: LeaseTerm,
     keys: BTreeSet<Key>,
+    grantor: Arc<Grantor>,
 }
+
+/// Ignores the grantor, which is not replicated.
+impl PartialEq for Lease {
+    fn eq(&self, other: &Lease) -> bool {
+        self.term == other.term && self.keys == other.keys
+    }
+}
+
+impl Eq for Lease {}
 
 impl Lease {
     /// Adds a key, and returns the memory that this takes.
@@ -48,6 +61,17 @@ impl Lease {
     }
 }
 
+/// A lease in a listing.
+#[derive(Clone, Debug)]
+pub struct LeaseSummary {
+    /// The lease ID.
+    pub id: i64,
+    /// The number of its keys.
+    pub keys: u64,
+    /// Who has granted it, as far as this member knows.
+    pub grantor: Arc<Grantor>,
+}
+
 /// All leases, and the cluster clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseTable {
@@ -59,12 +83,25 @@ pub(crate) struct LeaseTable {
     attached: BTreeMap<Key, i64>,
     /// The memory that attached keys take here.
     attached_bytes: u64,
+    grants: LeaseGrants,
 }
 
 impl LeaseTable {
     /// The estimated memory usage, see [`footprint`].
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.by_id.len() as u64 * LEASE_BYTES + self.attached_bytes
+    }
+
+    pub(crate) fn grants(&self) -> &LeaseGrants {
+        &self.grants
+    }
+
+    pub(crate) fn summaries_from(&self, first: i64) -> impl Iterator<Item = LeaseSummary> {
+        self.by_id.range(first..).map(|(&id, lease)| LeaseSummary {
+            id,
+            keys: lease.keys.len() as u64,
+            grantor: lease.grantor.clone(),
+        })
     }
 
     pub(crate) fn exists(&self, id: i64) -> bool {
@@ -127,10 +164,14 @@ impl LeaseTable {
         }
     }
 
-    pub(crate) fn insert(&mut self, id: i64, term: LeaseTerm) {
-        let keys = BTreeSet::new();
+    pub(crate) fn insert(&mut self, id: i64, term: LeaseTerm, grantor: &Grantor) {
+        let lease = Lease {
+            term,
+            keys: BTreeSet::new(),
+            grantor: self.grants.record_grant(grantor),
+        };
         assert!(
-            self.by_id.insert(id, Lease { term, keys }).is_none(),
+            self.by_id.insert(id, lease).is_none(),
             "lease {id} already exists"
         );
         self.by_expiry.insert((term.expires_at_ms, id));
@@ -144,6 +185,7 @@ impl LeaseTable {
         assert!(lease.keys.is_empty(), "lease {id} still has keys");
 
         self.by_expiry.remove(&(lease.term.expires_at_ms, id));
+        self.grants.record_removal(id, &lease.grantor);
         effects.remove_metadata(&MetadataKey::Lease(id));
     }
 
@@ -156,7 +198,7 @@ impl LeaseTable {
                 self.by_expiry.insert((term.expires_at_ms, id));
                 lease.term = term;
             }
-            None => self.insert(id, term),
+            None => self.insert(id, term, &Grantor::Unknown),
         }
         effects.set_metadata(&MetadataEntry::Lease { id, term });
     }
@@ -222,15 +264,31 @@ impl LeaseTable {
         if let Some((key, old_id)) = self.attached.remove_entry(key) {
             let old_lease = self.by_id.get_mut(&old_id).expect("a key's lease exists");
             self.attached_bytes -= old_lease.detach(&key);
+            if old_lease.keys.is_empty() {
+                let is_replaced = is_implicit_lease(lease, key.as_slice())
+                    && is_implicit_lease(old_id, key.as_slice());
+                self.grants
+                    .record_emptied(old_id, &old_lease.grantor, is_replaced);
+            }
             detached_key = Some(key);
         }
 
         if lease != 0 {
             let key = detached_key.unwrap_or_else(|| key.into());
             self.attached.insert(key.clone(), lease);
-            let lease = self.by_id.get_mut(&lease);
-            self.attached_bytes += lease.expect("a put names a lease that exists").attach(key);
+            self.add_key(lease, key)
+                .expect("a put names a lease that exists");
         }
+    }
+
+    /// Adds a key to the set of a lease. Returns `None` if there is no such lease.
+    fn add_key(&mut self, id: i64, key: Key) -> Option<()> {
+        let lease = self.by_id.get_mut(&id)?;
+        if lease.keys.is_empty() {
+            self.grants.record_first_key(id, &lease.grantor);
+        }
+        self.attached_bytes += lease.attach(key);
+        Some(())
     }
 
     pub(crate) fn metadata(&self) -> impl Iterator<Item = MetadataEntry> {
@@ -248,7 +306,7 @@ impl LeaseTable {
 
     /// Restores a lease. Must be called once for each.
     pub(crate) fn restore(&mut self, id: i64, term: LeaseTerm) {
-        self.insert(id, term);
+        self.insert(id, term, &Grantor::Unknown);
     }
 
     /// Restores which keys are attached to which lease, once all leases are restored.
@@ -257,9 +315,8 @@ impl LeaseTable {
         attached: BTreeMap<Key, i64>,
     ) -> Result<(), RestoreError> {
         for (key, id) in &attached {
-            let lease = self.by_id.get_mut(id);
-            let lease = lease.ok_or(RestoreError::UnknownLease { lease: *id })?;
-            self.attached_bytes += lease.attach(key.clone());
+            self.add_key(*id, key.clone())
+                .ok_or(RestoreError::UnknownLease { lease: *id })?;
         }
         self.attached = attached;
         Ok(())

@@ -63,6 +63,7 @@ mod effects;
 mod error;
 mod footprint;
 mod history;
+mod implicit_lease;
 mod index;
 mod index_scan;
 mod intervals;
@@ -72,6 +73,8 @@ mod key_range;
 mod keys_only;
 mod large_revision;
 mod lease;
+mod lease_grants;
+mod lease_queries;
 mod lease_table;
 mod level;
 mod lineage;
@@ -140,8 +143,14 @@ pub use values::Values;
 pub mod internals {
     pub use crate::changes::{adjust_times, revision_times};
     pub use crate::clock_steps::{ClockStep, ClockSteps, RevisionTime};
+    pub use crate::implicit_lease::implicit_lease_id;
     pub use crate::index_scan::{KeyWrites, ValueLocation};
     pub use crate::large_revision::LargeRevision;
+    pub use crate::lease_grants::{GRANTORS_MAX, Grantor, LeaseCounts, LeaseGrants};
+    pub use crate::lease_queries::{
+        LeaseUsage, lease_grants, lease_usage, leases_from, quota_memory_bytes,
+    };
+    pub use crate::lease_table::LeaseSummary;
     pub use crate::lineage::{Evidence, Fork, Lineage, PrimaryTerm};
     pub use crate::log_command::{Amendment, LogCommand};
     pub use crate::quota::{

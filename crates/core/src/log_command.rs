@@ -52,6 +52,13 @@ pub enum LogCommand<'a> {
         /// When it was sent, and from where, unless the command contains that.
         origin: Option<Origin<'a>>,
     },
+    /// Revokes leases, whatever time they have left, unless they have received keys meanwhile.
+    RevokeLeases {
+        /// A [`Command::LeaseExpire`] that lists them, with its caller. Its timestamp is ignored.
+        command: Command,
+        /// Keys that were written up to this revision are deleted. Any other key spares its lease.
+        keys_until: Option<i64>,
+    },
 }
 
 /// Replaces the cluster configuration and applies a command, unless another amendment came first.
@@ -72,7 +79,8 @@ impl LogCommand<'_> {
             Self::Plain(command)
             | Self::Write { command, .. }
             | Self::Copy { command, .. }
-            | Self::WithQuotas { command, .. } => Some(command),
+            | Self::WithQuotas { command, .. }
+            | Self::RevokeLeases { command, .. } => Some(command),
             Self::CopyLarge { .. } => None,
             Self::Amend(amendment) => amendment.command.as_ref(),
         }
@@ -87,7 +95,8 @@ impl LogCommand<'_> {
             Self::Plain(command)
             | Self::Write { command, .. }
             | Self::Copy { command, .. }
-            | Self::WithQuotas { command, .. } => Cow::Borrowed(command),
+            | Self::WithQuotas { command, .. }
+            | Self::RevokeLeases { command, .. } => Cow::Borrowed(command),
             Self::CopyLarge { revision, .. } => Cow::Owned(
                 Command::Standby(StandbyChange::Copy(revision.unpack(state))).by(Caller::Node),
             ),
@@ -106,6 +115,12 @@ impl LogCommand<'_> {
         command: &Command,
         effects: &mut Effects,
     ) -> Result<Outcome, V::Error> {
+        if let Self::RevokeLeases { keys_until, .. } = self
+            && let (caller, Command::LeaseExpire(leases)) = command.split()
+        {
+            return Ok(state.apply_revocation(values, caller, &leases.ids, *keys_until, effects));
+        }
+
         let mode = match self {
             Self::WithQuotas { .. } => QuotaMode::Enforce,
             _ => QuotaMode::Ignore,
@@ -119,6 +134,12 @@ impl LogCommand<'_> {
             Self::Copy { authors, .. } | Self::CopyLarge { authors, .. } => Some(authors),
             _ => None,
         }
+    }
+
+    /// Whether it contains a timestamp of the cluster clock.
+    pub fn is_stamped(&self) -> bool {
+        !matches!(self, Self::RevokeLeases { .. })
+            && self.command().is_some_and(Command::is_stamped)
     }
 
     /// Whether it changes a standby.

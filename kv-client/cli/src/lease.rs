@@ -1,4 +1,6 @@
-//! `lease grant|revoke|timetolive|list|keep-alive`.
+//! `lease grant|revoke|timetolive|list|keep-alive|prune`.
+
+mod prune;
 
 use std::time::Duration;
 
@@ -71,6 +73,20 @@ pub enum LeaseCommand {
         once: bool,
     },
 }
+
+/// The subcommands of `lease`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum LeaseAction {
+    #[command(flatten)]
+    Basic(LeaseCommand),
+    /// Revoke unused leases in bulk, after a preview
+    #[command(after_help = PRUNE_HELP)]
+    Prune(prune::LeasePruneArgs),
+}
+
+const PRUNE_HELP: &str = "\
+Needs the root role. A lease is kept if it is renewed, or one of its keys is written, after the preview. \
+A member does not know who granted the leases from before its last restart, so --granted-by can miss them.";
 
 /// Puts the fields of the header next to the others, as etcdctl does in responses about leases.
 fn json_with_header(

@@ -2,7 +2,7 @@
 
 mod value;
 
-use kv_client::{Client, Error};
+use kv_client::{Client, Error, internals::grant_implicit_lease};
 use kv_process::errln;
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::{
@@ -156,8 +156,7 @@ async fn put_with_ttl_if_unchanged(
     ttl_s: i64,
     expected: i64,
 ) -> Result<PutOutcome, Error> {
-    let server_chosen_id = 0;
-    let lease = client.lease_grant(ttl_s, server_chosen_id).await?.id;
+    let lease = grant_implicit_lease(client, &put.key, ttl_s).await?;
     let outcome = put_if_unchanged(client, PutRequest { lease, ..put }, expected).await;
 
     if matches!(

@@ -3,7 +3,7 @@
 //!
 //! The quota counts keys and values at their full size, so that what fits does not depend on how
 //! well it compresses. Where their space on disk or their memory (`allowance`) comes to more, it
-//! counts that instead.
+//! counts that instead. Leases without keys are exempt, because they have their own limit.
 //!
 //! The leader decides whether a write is refused, and transfers the leadership if only its own disk
 //! is nearly full. A follower with a full disk pauses until there is space.
@@ -23,7 +23,7 @@ use std::{
 
 use kv_core::{
     AlarmKind,
-    internals::{has_quotas, memory_bytes},
+    internals::{has_quotas, lease_usage, quota_memory_bytes},
 };
 use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
@@ -45,6 +45,8 @@ pub(crate) const FREE_BYTES_MIN: u64 = 192 << 20;
 /// fallen below [`QUOTA_WARNING_RESET_PERCENT`].
 const QUOTA_WARNING_PERCENT: u64 = 80;
 const QUOTA_WARNING_RESET_PERCENT: u64 = 70;
+/// What a lease adds to the bytes in use on disk: twice the size of its entry in the index.
+const LEASE_DISK_BYTES: u64 = 90;
 /// How often the free space is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// New proposals are rejected while more log bytes than this are waiting for the disk.
@@ -75,6 +77,9 @@ pub(crate) struct SpaceMonitor {
     /// The store uses as much disk space as the quota allows. With small values, this is more than
     /// the size of all keys and values.
     is_quota_reached: Arc<AtomicBool>,
+    /// A decaying maximum of the number of leases without keys. The size on disk still includes
+    /// revoked leases until the store's next commit.
+    recent_keyless_leases: Arc<AtomicU64>,
     /// A member is known to run a release without prefix quotas.
     are_prefix_quotas_suspended: Arc<AtomicBool>,
     allowance: Arc<Mutex<Allowance>>,
@@ -93,6 +98,7 @@ impl SpaceMonitor {
             is_disk_low: Arc::default(),
             free_bytes: Arc::new(u64::MAX.into()),
             is_quota_reached: Arc::default(),
+            recent_keyless_leases: Arc::default(),
             are_prefix_quotas_suspended: Arc::default(),
             allowance: Arc::default(),
             reserve_dir: Arc::default(),
@@ -180,16 +186,32 @@ impl SpaceMonitor {
     /// What the quota counts: the size of all keys and values with their history, their space on
     /// disk, or the charge for their memory, whichever is most.
     pub(crate) fn used_bytes(&self) -> u64 {
+        self.counted_disk_bytes().max(self.state_bytes())
+    }
+
+    /// The bytes in use on disk, except those of leases without keys.
+    fn counted_disk_bytes(&self) -> u64 {
         let on_disk = self.store.size().map_or(0, |size| size.used_bytes);
-        on_disk.max(self.state_bytes())
+        let keyless = self.store.with_state(lease_usage).without_keys;
+        let recent = self.recent_keyless_leases.load(Ordering::Relaxed);
+        on_disk.saturating_sub(keyless.max(recent) * LEASE_DISK_BYTES)
+    }
+
+    fn update_recent_keyless_leases(&self) {
+        let keyless = self.store.with_state(lease_usage).without_keys;
+        let decayed = self.recent_keyless_leases.load(Ordering::Relaxed) * 7 / 8;
+        self.recent_keyless_leases
+            .store(keyless.max(decayed), Ordering::Relaxed);
     }
 
     /// Like [`SpaceMonitor::used_bytes`], but ignores the space on disk.
     fn state_bytes(&self) -> u64 {
         let allowance = self.allowance();
         self.store.with_state(|state| {
-            let memory_charge =
-                allowance.counted_bytes(memory_charge_bytes(memory_bytes(state)), self.quota_bytes);
+            let memory_charge = allowance.counted_bytes(
+                memory_charge_bytes(quota_memory_bytes(state)),
+                self.quota_bytes,
+            );
             memory_charge.max(state.live_bytes())
         })
     }
@@ -200,7 +222,7 @@ impl SpaceMonitor {
 
     /// The allowance that the store still needs.
     pub(crate) fn needed_allowance(&self) -> Allowance {
-        let charge = memory_charge_bytes(self.store.with_state(memory_bytes));
+        let charge = memory_charge_bytes(self.store.with_state(quota_memory_bytes));
         self.allowance().shrink_to_fit(charge, self.quota_bytes)
     }
 
@@ -273,6 +295,7 @@ impl SpaceMonitor {
 
         loop {
             self.check_disk(dir.as_ref(), free_bytes(dir.as_ref()));
+            self.update_recent_keyless_leases();
 
             let used_bytes = self.used_bytes();
             let quota_bytes = self.quota_bytes;
@@ -295,7 +318,7 @@ impl SpaceMonitor {
 
     /// Compares the size of the store with the quota now, instead of at the next periodic check.
     pub(crate) fn measure_store(&self) {
-        let used_bytes = self.store.size().map_or(0, |size| size.used_bytes);
+        let used_bytes = self.counted_disk_bytes();
         self.is_quota_reached
             .store(used_bytes >= self.quota_bytes, Ordering::Relaxed);
     }

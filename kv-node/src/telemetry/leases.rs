@@ -2,7 +2,7 @@
 //! them. The exception are renewals that do not go through the log, which only the leader counts,
 //! as in etcd.
 
-use kv_core::{Outcome, Response};
+use kv_core::{Outcome, Response, internals::LogCommand};
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 
 const GRANTED: &str = "etcd_debugging_lease_granted_total";
@@ -50,11 +50,15 @@ impl LeaseMetrics {
     }
 
     /// Counts the outcomes of applied commands.
-    pub(crate) fn record_outcomes(&self, outcomes: &[Outcome]) {
-        for response in outcomes
-            .iter()
-            .filter_map(|outcome| outcome.result.as_ref().ok())
-        {
+    pub(crate) fn record_outcomes<'a, 'b: 'a>(
+        &self,
+        commands: impl Iterator<Item = &'a LogCommand<'b>>,
+        outcomes: &[Outcome],
+    ) {
+        for (command, outcome) in commands.zip(outcomes) {
+            let Ok(response) = &outcome.result else {
+                continue;
+            };
             match response {
                 Response::LeaseGrant { ttl_s, .. } => {
                     self.granted.increment(1);
@@ -67,7 +71,9 @@ impl LeaseMetrics {
                 }
                 Response::LeaseExpire { expired } => {
                     self.revoked.increment(expired.len() as u64);
-                    self.expired.increment(expired.len() as u64);
+                    if !matches!(command, LogCommand::RevokeLeases { .. }) {
+                        self.expired.increment(expired.len() as u64);
+                    }
                 }
                 _ => {}
             }

@@ -4,6 +4,7 @@
 mod auth;
 mod generate;
 mod large;
+mod lease_cleanup;
 mod memory_store;
 mod model;
 mod model_comparison;

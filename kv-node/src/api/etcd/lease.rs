@@ -9,6 +9,7 @@ use std::{pin::Pin, time::Duration};
 use futures::{Stream, StreamExt, stream};
 use kv_core::{
     Command, Error, LeaseGrant, LeaseRevoke, Request as AccessRequest, Response as CoreResponse,
+    internals::implicit_lease_id,
 };
 use kv_proto::{
     Method,
@@ -24,6 +25,7 @@ use crate::{
         request::{calls::Api, session::Session},
     },
     format::types::ProposeError,
+    telemetry::instruments::Limit,
 };
 
 /// How many more random IDs are tried if one is already in use.
@@ -42,12 +44,67 @@ pub(in crate::api) async fn grant_lease(
     id: i64,
     ttl_s: i64,
 ) -> Result<(i64, i64, i64), ApiError> {
+    let choice = if id == 0 {
+        IdChoice::Random
+    } else {
+        IdChoice::Given(id)
+    };
+    propose_grant(session, choice, ttl_s).await
+}
+
+/// Grants a lease for a single put of `key`, and returns its ID. The leader revokes it when the
+/// next such lease has replaced it.
+pub(in crate::api) async fn grant_implicit_lease(
+    session: &Session,
+    key: &[u8],
+    ttl_s: i64,
+) -> Result<i64, ApiError> {
+    let (_, id, _) = propose_grant(session, IdChoice::ForKey(key), ttl_s).await?;
+    Ok(id)
+}
+
+/// How the ID of a new lease is chosen.
+#[derive(Clone, Copy)]
+enum IdChoice<'a> {
+    Given(i64),
+    Random,
+    ForKey(&'a [u8]),
+}
+
+/// Fails if the client holds too many of the leases without keys.
+async fn check_lease_limit(session: &Session) -> Result<(), ApiError> {
+    let node = session.node();
+    let caller = session.caller().await?;
+    if node.admits_lease(&caller, &session.source().to_address()) {
+        return Ok(());
+    }
+
+    let error = ApiError::TooManyLeases;
+    node.instruments()
+        .rejections()
+        .record(Limit::Leases, session.client_id());
+    session
+        .audit_context()
+        .log("lease_grant", Some(&error), |_| {});
+    Err(error)
+}
+
+async fn propose_grant(
+    session: &Session,
+    choice: IdChoice<'_>,
+    ttl_s: i64,
+) -> Result<(i64, i64, i64), ApiError> {
+    if session.node().is_at_lease_limit() {
+        Box::pin(check_lease_limit(session)).await?;
+    }
+
+    let is_random = !matches!(choice, IdChoice::Given(_));
     let mut retries = 0;
     loop {
-        let lease_id = if id == 0 {
-            rand::random_range(1..=i64::MAX)
-        } else {
-            id
+        let lease_id = match choice {
+            IdChoice::Given(id) => id,
+            IdChoice::Random => rand::random_range(1..=i64::MAX),
+            IdChoice::ForKey(key) => implicit_lease_id(key, rand::random_range(1..=i32::MAX)),
         };
         let grant = LeaseGrant {
             id: lease_id,
@@ -61,7 +118,7 @@ pub(in crate::api) async fn grant_lease(
                 return Ok((revision, id, ttl_s));
             }
             Ok(_) => return Err(ApiError::UnexpectedResponse),
-            Err(ApiError::Refused(Error::LeaseExists)) if id == 0 && retries < ID_RETRIES_MAX => {
+            Err(ApiError::Refused(Error::LeaseExists)) if is_random && retries < ID_RETRIES_MAX => {
                 retries += 1;
             }
             Err(error) => return Err(error),

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::api::{
     errors::ApiError,
-    etcd::lease::grant_lease,
+    etcd::lease::grant_implicit_lease,
     large_responses::admission::{MemoryClaim, ResponseEncoding},
     request::session::Session,
     web::{body, problem::Problem},
@@ -31,9 +31,6 @@ const MOD_REVISION: HeaderName = HeaderName::from_static("quorate-mod-revision")
 const CREATE_REVISION: HeaderName = HeaderName::from_static("quorate-create-revision");
 const VERSION: HeaderName = HeaderName::from_static("quorate-version");
 const LEASE: HeaderName = HeaderName::from_static("quorate-lease");
-
-/// Lets the node choose the ID of a new lease.
-const RANDOM_LEASE_ID: i64 = 0;
 
 /// Reads a key.
 pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
@@ -102,10 +99,7 @@ pub(super) async fn put(
         .await?;
 
     let lease = match query.ttl_s {
-        Some(ttl_s) => {
-            let (_, lease_id, _) = Box::pin(grant_lease(session, RANDOM_LEASE_ID, ttl_s)).await?;
-            lease_id
-        }
+        Some(ttl_s) => Box::pin(grant_implicit_lease(session, &key, ttl_s)).await?,
         None => 0,
     };
 

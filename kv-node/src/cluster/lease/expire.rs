@@ -4,11 +4,16 @@
 //! no leader with a quorum, no client can renew its lease. So a new leader, or one that regained
 //! its quorum, first restarts all leases with their full TTL, as in etcd.
 //!
+//! The leader also revokes the lease of a put with a TTL, once the next such put has replaced it.
+//!
 //! The ledger is the leader's in-memory record of renewals and pending expiries in its term.
 
 use std::time::Duration;
 
-use kv_core::{Caller, Command, LeaseExpire, LeaseRenew};
+use kv_core::{
+    Caller, Command, LeaseExpire, LeaseRenew,
+    internals::{LogCommand, lease_grants},
+};
 use tokio::time::Instant;
 
 use super::{keeper::LeaseKeeper, ledger::ExpiryScan};
@@ -22,6 +27,8 @@ use crate::{
 const IDS_MAX: usize = 256;
 /// Maximum number of leases that one command renews.
 const RENEWALS_MAX: usize = 4096;
+/// Maximum number of replaced leases that one command revokes.
+const REPLACED_IDS_MAX: usize = 1024;
 /// Longest pause between two checks. It is shorter than any lease, so that new leases and a lost
 /// quorum are noticed in time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,6 +53,46 @@ pub(crate) struct LeaseExpirer {
 impl LeaseExpirer {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
+        tokio::select! {
+            biased;
+            () = Box::pin(self.run_expiry()) => {}
+            () = Box::pin(self.run_revocation()) => {}
+        }
+    }
+
+    async fn run_revocation(&self) {
+        loop {
+            if self.revoke_replaced().await != Some(REPLACED_IDS_MAX) {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Revokes a batch of replaced leases. Returns its size, or `None` if nothing was done.
+    async fn revoke_replaced(&self) -> Option<usize> {
+        let term = self.keeper.leadership.leading_term()?;
+        let ids: Vec<i64> = self.keeper.store.with_state(|state| {
+            let replaced = lease_grants(state).replaced().take(REPLACED_IDS_MAX);
+            // A standby copies the revocations of its source.
+            state.source().is_none().then(|| replaced.collect())
+        })?;
+        let count = ids.len();
+        if count == 0 || !self.keeper.releases.all_support(Feature::BulkRevocation) {
+            return None;
+        }
+
+        let revocation = LogCommand::RevokeLeases {
+            command: Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 }).by(Caller::Node),
+            keys_until: None,
+        };
+        let outcome = self
+            .proposer
+            .propose_as_leader(&revocation, term, Instant::now() + TIMEOUT)
+            .await;
+        outcome.ok()?.result.is_ok().then_some(count)
+    }
+
+    async fn run_expiry(&self) {
         let mut leadership = self.keeper.leadership.clone();
         loop {
             let pause = match leadership.leading_term() {

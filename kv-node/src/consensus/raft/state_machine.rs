@@ -12,7 +12,7 @@ use std::{io, ops::Deref, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
 use kv_core::{
-    Command, Outcome, Record, Revision, Source, State,
+    Outcome, Record, Revision, Source, State,
     internals::{LogCommand, Role, role},
 };
 use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault, internals::LogEntry};
@@ -298,11 +298,7 @@ impl StateMachine {
             };
 
             self.point.last_applied = Some(entry.log_id);
-            if command
-                .as_ref()
-                .and_then(LogCommand::command)
-                .is_some_and(Command::is_stamped)
-            {
+            if command.as_ref().is_some_and(LogCommand::is_stamped) {
                 timestamp_term = Some(self.applied_term());
             }
             entries.push((entry.log_id.index, command));
@@ -343,7 +339,8 @@ impl StateMachine {
                 .apply_timestamp(term, self.store.with_state(State::clock_ms));
         }
         self.clock.set_applied_term(self.applied_term());
-        self.lease_metrics.record_outcomes(&outcomes);
+        let commands = entries.iter().flat_map(|(_, command)| command);
+        self.lease_metrics.record_outcomes(commands, &outcomes);
         self.operation_metrics.record_outcomes(&outcomes);
 
         // Publish the events before the writers get their responses, so that a client that knows

@@ -1,0 +1,43 @@
+//! Queries about leases. They are functions, because methods of [`State`] would become part of its
+//! public interface.
+
+use crate::State;
+use crate::footprint::LEASE_BYTES;
+use crate::lease_grants::LeaseGrants;
+use crate::lease_table::LeaseSummary;
+
+/// The number and size of all leases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseUsage {
+    /// All leases.
+    pub count: u64,
+    /// Those that have no keys.
+    pub without_keys: u64,
+    /// The memory that counts towards the store's quota: that of the leases with keys.
+    pub memory_bytes: u64,
+}
+
+/// The number and size of all leases, in constant time.
+pub fn lease_usage(state: &State) -> LeaseUsage {
+    let total = state.leases.grants().total();
+    LeaseUsage {
+        count: total.count,
+        without_keys: total.without_keys,
+        memory_bytes: state.leases.memory_bytes() - total.without_keys * LEASE_BYTES,
+    }
+}
+
+/// The memory that counts towards the store's quota. Leases without keys have their own limit.
+pub fn quota_memory_bytes(state: &State) -> u64 {
+    state.index.memory_bytes() + lease_usage(state).memory_bytes
+}
+
+/// What this member has seen of the grants of the live leases.
+pub fn lease_grants(state: &State) -> &LeaseGrants {
+    state.leases.grants()
+}
+
+/// The leases from the ID `first` on, in ascending order.
+pub fn leases_from(state: &State, first: i64) -> impl Iterator<Item = LeaseSummary> {
+    state.leases.summaries_from(first)
+}

@@ -1,0 +1,117 @@
+//! The counts of leases, the detection of replaced ones, and their revocation in bulk.
+
+use std::net::Ipv4Addr;
+
+use kv_core::internals::{
+    GRANTORS_MAX, Grantor, LogCommand, implicit_lease_id, lease_grants, lease_usage,
+    quota_memory_bytes,
+};
+use kv_core::{Caller, Command, Effects, LeaseExpire, LeaseGrant, Put, State};
+
+use crate::memory_store::MemoryStore;
+
+#[derive(Default)]
+struct Fixture {
+    state: State,
+    disk: MemoryStore,
+}
+
+impl Fixture {
+    fn apply(&mut self, entry: &LogCommand<'_>) {
+        let command = entry.command().expect("the entry has a command");
+        let mut effects = Effects::default();
+        let outcome = entry.apply_resolved(&mut self.state, &self.disk, command, &mut effects);
+
+        self.disk.store(effects);
+        outcome.expect("no read fails").result.expect("it is valid");
+    }
+
+    fn grant(&mut self, id: i64, address: &str) {
+        let grant = Command::LeaseGrant(LeaseGrant {
+            id,
+            ttl_s: 60,
+            now_ms: 0,
+        });
+        self.apply(&LogCommand::Plain(grant.sent(
+            Caller::Anonymous,
+            0,
+            address.into(),
+        )));
+    }
+
+    fn put(&mut self, key: &'static str, lease: i64) {
+        self.apply(&LogCommand::Plain(Command::Put(Put {
+            key: key.into(),
+            lease,
+            ..Put::default()
+        })));
+    }
+
+    /// Tries to revoke all leases, and returns those that are left.
+    fn revoke_all(&mut self, keys_until: Option<i64>) -> Vec<i64> {
+        let ids = self.state.leases().collect();
+        let command = Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 });
+        self.apply(&LogCommand::RevokeLeases {
+            command,
+            keys_until,
+        });
+        self.state.leases().collect()
+    }
+}
+
+#[test]
+fn only_an_empty_implicit_lease_counts_as_replaced() {
+    let mut fixture = Fixture::default();
+    let explicit = 7;
+    let [shared, replaced, current, in_flight] =
+        [1, 2, 3, 4].map(|nonce| implicit_lease_id(b"k", nonce));
+    for id in [explicit, shared, replaced, current, in_flight] {
+        fixture.grant(id, "");
+    }
+
+    fixture.put("other", shared);
+    for id in [explicit, shared, replaced, current] {
+        fixture.put("k", id);
+    }
+    assert!(lease_grants(&fixture.state).replaced().eq([replaced]));
+    assert_eq!(lease_usage(&fixture.state).without_keys, 3);
+
+    fixture.put("late", replaced);
+    assert_eq!(lease_grants(&fixture.state).replaced().count(), 0);
+    assert_eq!(lease_grants(&fixture.state).total().replaced, 0);
+}
+
+#[test]
+fn bulk_revocation_spares_keys_written_after_the_preview() {
+    let mut fixture = Fixture::default();
+    for id in 1..=3 {
+        fixture.grant(id, "");
+    }
+    fixture.put("a", 2);
+    fixture.put("b", 3);
+    let previewed = fixture.state.revision();
+    fixture.put("c", 3);
+
+    assert_eq!(fixture.revoke_all(None), [2, 3]);
+    assert_eq!(fixture.revoke_all(Some(previewed)), [3]);
+    assert_eq!(fixture.state.keys(), 2);
+}
+
+#[test]
+fn grantors_are_bounded_and_forgotten_with_their_leases() {
+    let mut fixture = Fixture::default();
+    for number in 1..=GRANTORS_MAX as u32 + 5 {
+        fixture.grant(
+            number.into(),
+            &format!("{} 10.0.0.1", Ipv4Addr::from(number)),
+        );
+    }
+
+    let grants = lease_grants(&fixture.state);
+    assert_eq!(grants.by_grantor().count(), GRANTORS_MAX + 1);
+    assert_eq!(grants.counts_for(&Grantor::Unknown).count, 5);
+    assert_eq!(quota_memory_bytes(&fixture.state), 0);
+
+    assert!(fixture.revoke_all(None).is_empty());
+    assert_eq!(lease_grants(&fixture.state).by_grantor().count(), 0);
+}

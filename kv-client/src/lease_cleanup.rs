@@ -1,0 +1,82 @@
+//! Calls that keep unused leases from accumulating.
+
+use bytes::Bytes;
+use http::Method;
+use kv_proto::etcdserverpb::{PutRequest, PutResponse};
+use kv_proto::internals::lease_prune::{PruneReport, PruneRequest};
+use tonic::Code;
+
+use crate::autopilot::{decode_json, make_retryable_if_not_executed, request_text};
+use crate::connection::Channel;
+use crate::{Client, Error, failover};
+
+impl Client {
+    /// Writes one key that expires after this many seconds: it gets a new lease, instead of the one
+    /// in the request. Returns the ID of that lease as well. Quorate revokes it after the next such
+    /// write of the key, unless it has other keys.
+    ///
+    /// # Errors
+    /// Those of [`Client::put`].
+    pub async fn put_with_ttl(
+        &self,
+        request: PutRequest,
+        ttl_s: i64,
+    ) -> Result<(PutResponse, i64), Error> {
+        let lease = grant_implicit_lease(self, &request.key, ttl_s).await?;
+        let result = self.put(PutRequest { lease, ..request }).await;
+        if matches!(result, Err(Error::Rejected { .. })) {
+            // If this fails too, the lease still expires.
+            let _ = self.lease_revoke(lease).await;
+        }
+
+        Ok((result?, lease))
+    }
+}
+
+/// Grants a lease for a single put of `key`, and returns its ID. Quorate recognizes such leases by
+/// their IDs, and revokes one when the next has replaced it.
+///
+/// # Errors
+/// As [`Client::lease_grant`].
+pub async fn grant_implicit_lease(client: &Client, key: &[u8], ttl_s: i64) -> Result<i64, Error> {
+    let mut is_retry = false;
+    loop {
+        let id = implicit_lease_id(key, rand::random_range(1..=i32::MAX));
+        match client.lease_grant(ttl_s, id).await {
+            // The ID may be in use.
+            Err(Error::Rejected {
+                code: Code::FailedPrecondition,
+                ..
+            }) if !is_retry => is_retry = true,
+            result => return Ok(result?.id),
+        }
+    }
+}
+
+/// Must equal the function of this name in `kv_core`, which this published crate cannot depend on.
+fn implicit_lease_id(key: &[u8], nonce: i32) -> i64 {
+    // FNV-1a.
+    let mut hash = 0x811c_9dc5_u32;
+    for byte in nonce.to_be_bytes().iter().chain(key) {
+        hash = (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+    }
+    (i64::from(nonce) << 32) | i64::from(hash)
+}
+
+/// Previews or revokes one page of unused leases.
+///
+/// # Errors
+/// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`], [`Error::OutcomeUnknown`].
+pub async fn prune_leases(client: &Client, request: &PruneRequest) -> Result<PruneReport, Error> {
+    let body = &Bytes::from(serde_json::to_vec(request).expect("requests are valid JSON"));
+    let call = |channel: Channel| async move {
+        let response = request_text(channel, Method::POST, "v1/leases/prune", body.clone()).await;
+        decode_json(&response.map_err(make_retryable_if_not_executed)?)
+    };
+
+    if request.revoke.is_some() {
+        failover::write(client.pool(), client.timeouts(), call).await
+    } else {
+        failover::read(client.pool(), client.timeouts(), call).await
+    }
+}

@@ -1,0 +1,106 @@
+//! Who holds leases, and the limit on leases without keys.
+//!
+//! Those leases do not count towards the quota, so leaking them stops no writes. The node that
+//! receives a grant checks the limit, because members differ in what they know about grantors.
+
+use std::cmp::Reverse;
+
+use kv_core::{
+    Caller,
+    internals::{GRANTORS_MAX, Grantor, LeaseCounts, lease_grants, lease_usage},
+};
+
+use super::Node;
+use crate::{format::protocol::Feature, telemetry::client_id::ClientId};
+
+/// Each this many bytes of the quota allow one lease without keys.
+const QUOTA_BYTES_PER_KEYLESS_LEASE: u64 = 4 << 10;
+/// The limit on leases without keys is at least this, however small the quota is.
+const KEYLESS_LEASES_MIN: u64 = 1024;
+/// Each client can hold this many leases without keys, whatever the others hold.
+const GUARANTEED_LEASES_MIN: u64 = 16;
+
+impl From<&Grantor> for ClientId {
+    fn from(grantor: &Grantor) -> ClientId {
+        match grantor {
+            Grantor::User(name) => ClientId::User(name.clone()),
+            Grantor::Address(address) => ClientId::Address(*address),
+            Grantor::Unknown => ClientId::Unknown,
+        }
+    }
+}
+
+impl Node {
+    /// The numbers of the whole cluster's leases by who has granted them, largest first.
+    pub(crate) fn lease_holders(&self) -> Vec<(ClientId, u64)> {
+        let mut holders: Vec<_> = self.store().with_state(|state| {
+            lease_grants(state)
+                .by_grantor()
+                .map(|(grantor, leases)| (ClientId::from(grantor), leases.count))
+                .collect()
+        });
+        holders.sort_by_key(|(_, count)| Reverse(*count));
+        holders
+    }
+
+    /// The number of leases without keys at which their largest holders can grant no more.
+    pub(crate) fn keyless_leases_max(&self) -> u64 {
+        (self.inner.space.quota_bytes() / QUOTA_BYTES_PER_KEYLESS_LEASE).max(KEYLESS_LEASES_MIN)
+    }
+
+    /// Whether [`Node::admits_lease`] may reject anybody.
+    pub(crate) fn is_at_lease_limit(&self) -> bool {
+        self.store().with_state(lease_usage).without_keys >= self.keyless_leases_max()
+    }
+
+    /// Whether this client may grant another lease.
+    pub(crate) fn admits_lease(&self, caller: &Caller, address: &str) -> bool {
+        let (total, own) = self.store().with_state(|state| {
+            let grants = lease_grants(state);
+            let grantor = Grantor::new(state.auth(), caller, address);
+            (grants.total(), grants.counts_for(&grantor))
+        });
+
+        // Leases that the leader is about to revoke are no leak.
+        let revokes_replaced = self.may_use(Feature::BulkRevocation);
+        let lasting = |leases: LeaseCounts| {
+            leases.without_keys - if revokes_replaced { leases.replaced } else { 0 }
+        };
+        lasting(own) < client_share(lasting(total), self.keyless_leases_max())
+    }
+}
+
+/// How many leases without keys one client may hold, while all together hold `total`.
+///
+/// Beyond the limit there is a reserve, and a client may hold as many as are left in it. That stops
+/// the largest holders first. Deleting keys can leave any number of empty leases, so each client
+/// also has a small guarantee, whose sum is bounded by the number of grantors.
+fn client_share(total: u64, limit: u64) -> u64 {
+    if total < limit {
+        return limit;
+    }
+
+    let reserve_left = (limit + limit / 4).saturating_sub(total);
+    let guaranteed = (limit / GRANTORS_MAX as u64).max(GUARANTEED_LEASES_MIN);
+    reserve_left.max(guaranteed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_further_leaking_client_gets_less_but_never_nothing() {
+        let mut total = 0;
+        let held = [(); 7].map(|()| {
+            let mut own = 0;
+            while own < client_share(total, 1024) {
+                own += 1;
+                total += 1;
+            }
+            own
+        });
+
+        assert_eq!(held, [1024, 128, 64, 32, 16, 16, 16]);
+    }
+}

@@ -1,0 +1,90 @@
+//! Leases that are replaced or leaked do not fill the store, and can be revoked in bulk.
+
+use futures::future::join_all;
+use kv_client::Client;
+use quorate_harness::{Execute, Launcher, client_command, eventually, put, put_request};
+
+const TOO_MANY_LEASES: &str = "quorate: too many leases without keys: reuse or revoke yours, or run `quorate lease prune` as root";
+
+async fn lease_count(client: &Client) -> usize {
+    client.lease_leases().await.unwrap().leases.len()
+}
+
+#[tokio::test]
+async fn concurrent_refreshes_leave_one_lease() {
+    let cluster = Launcher::new(1).start().await;
+    let client = &cluster.client();
+    let http = &reqwest::Client::new();
+    let url = &format!("{}/v1/kv/alive?ttl=1h", cluster.urls()[0]);
+
+    join_all((0..20).map(|_| async move {
+        client
+            .put_with_ttl(put_request("alive", "1"), 3600)
+            .await
+            .unwrap();
+        let response = http.put(url).body("2").send().await.unwrap();
+        assert_eq!(response.status(), 200);
+    }))
+    .await;
+
+    eventually("one lease is left", || async {
+        let count = lease_count(client).await;
+        (count == 1).then_some(()).ok_or(count.to_string())
+    })
+    .await;
+    client_command(&cluster.endpoints(), "get alive")
+        .run()
+        .assert_success();
+}
+
+#[tokio::test]
+async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
+    let cluster = Launcher::new(3)
+        .flags(["--quota-backend-bytes=4194304"])
+        .start()
+        .await;
+    let follower = (cluster.leader().await + 1) % 3;
+    let client = cluster.client_of([follower]);
+    let endpoint = &cluster.members[follower].client_url;
+    let run = |line: &str| client_command(endpoint, line).run();
+
+    run("put held 1 --ttl 1h").assert_success();
+    for _ in 0..16 {
+        for result in join_all((0..64).map(|_| client.lease_grant(3600, 0))).await {
+            result.unwrap();
+        }
+    }
+    run("lease grant 3600").assert_failure(1, TOO_MANY_LEASES);
+    put(&client, "a", "1").await.unwrap();
+
+    // With authentication, the same address counts as other clients.
+    for line in [
+        "user add root:secret",
+        "user add app:secret",
+        "role add root",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        run(line).assert_success();
+    }
+    run("--user app:secret lease grant 3600").assert_success();
+    run("--user app:secret lease prune --yes").assert_failure(1, "permission denied");
+
+    let prune = |flags: &str| run(&format!("--user root:secret lease prune {flags}"));
+    let recent = prune("--idle-for 1h --yes").assert_success();
+    assert!(recent.contains("keeping 1025"), "{recent}");
+    assert_eq!(
+        prune("--idle-for 0 --granted-by app --dry-run").assert_success(),
+        "found 1 unused leases with 0 keys\n  1 granted by user \"app\"\n"
+    );
+
+    assert_eq!(
+        prune("--idle-for 0 --yes").assert_success(),
+        "revoked 1025 leases\n"
+    );
+    run("--user root:secret get held").assert_success();
+    assert_eq!(
+        prune("--idle-for 0 --with-keys --yes").assert_success(),
+        "revoked 1 leases\n"
+    );
+}
