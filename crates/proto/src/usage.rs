@@ -65,7 +65,7 @@ pub struct Leases {
     pub count: u64,
     /// Number of leases to which no key is attached.
     pub without_keys: u64,
-    /// What the store's quota charges for their memory.
+    /// What the store's quota charges for the leases with keys.
     pub bytes: u64,
 }
 

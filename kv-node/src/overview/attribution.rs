@@ -7,7 +7,9 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use kv_core::{
     Command, Put, State,
-    internals::{ExceededLimit, QuotaStatus, lease_usage, quota_statuses, quota_violation},
+    internals::{
+        ExceededLimit, QuotaStatus, lease_grants, lease_usage, quota_statuses, quota_violation,
+    },
 };
 use kv_proto::usage::{Holder, Leases, PrefixQuota};
 use serde::{Deserialize, Serialize};
@@ -36,7 +38,7 @@ pub(super) struct Attribution {
     pub(super) leases: Leases,
     pub(super) keyless_leases_max: u64,
     /// Empty in the periodic diagnosis, which names no clients.
-    pub(super) lease_holders: Vec<Holder>,
+    pub(super) lease_holders: LeaseHolders,
     /// Needs a scan of all keys, so it is only set to explain a finding to a client.
     pub(super) sizes: Option<Arc<KeySizes>>,
 }
@@ -59,8 +61,36 @@ impl Attribution {
             are_quotas_suspended: node.inner.space.are_prefix_quotas_suspended(),
             leases,
             keyless_leases_max: node.keyless_leases_max(),
-            lease_holders: Vec::new(),
+            lease_holders: LeaseHolders::default(),
             sizes: None,
+        }
+    }
+}
+
+/// The clients that have granted the most leases of each kind.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LeaseHolders {
+    pub(super) all: Vec<Holder>,
+    pub(super) with_keys: Vec<Holder>,
+    pub(super) without_keys: Vec<Holder>,
+}
+
+impl LeaseHolders {
+    pub(super) fn collect(node: &Node) -> LeaseHolders {
+        let mut with_keys = Vec::new();
+        let mut without_keys = Vec::new();
+        node.store().with_state(|state| {
+            for (grantor, leases) in lease_grants(state).by_grantor() {
+                let client = ClientId::from(grantor);
+                with_keys.push((client.clone(), leases.count - leases.without_keys));
+                without_keys.push((client, leases.without_keys));
+            }
+        });
+
+        LeaseHolders {
+            all: top_holders(node.lease_holders()),
+            with_keys: top_holders(with_keys),
+            without_keys: top_holders(without_keys),
         }
     }
 }
@@ -179,8 +209,11 @@ pub(super) fn reached_limits(node: &Node) -> Vec<ReachedLimit> {
     limits.collect()
 }
 
-/// The first entries of a list that is sorted by count.
-pub(super) fn top_holders(counts: Vec<(ClientId, u64)>) -> Vec<Holder> {
+/// The clients with the largest counts, in descending order.
+pub(super) fn top_holders(mut counts: Vec<(ClientId, u64)>) -> Vec<Holder> {
+    counts.retain(|(_, count)| *count > 0);
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+
     let holders = counts.into_iter().take(SHOWN).map(|(client, count)| {
         let (kind, name) = match client {
             ClientId::User(name) => ("user", name.to_string()),

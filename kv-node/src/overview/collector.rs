@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     Overview,
-    attribution::top_holders,
+    attribution::LeaseHolders,
     merge::{MergedReport, PollResults, merge},
     messages::Requester,
     poll::PollState,
@@ -230,7 +230,7 @@ impl Overview {
 
     /// Adds the figures that are too expensive for the periodic diagnosis.
     async fn complete_attribution(&self, results: &mut PollResults) {
-        results.attribution.lease_holders = top_holders(self.0.node.lease_holders());
+        results.attribution.lease_holders = LeaseHolders::collect(&self.0.node);
         if !needs_key_sizes(&merge(results).findings, &results.attribution) {
             return;
         }

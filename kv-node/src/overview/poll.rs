@@ -79,7 +79,7 @@ impl PollState {
         let fullest = attribution.quotas.iter().take(usage::SHOWN);
         combined.quotas = fullest.map(QuotaReport::to_public).collect();
         combined.leases = attribution.leases.clone();
-        combined.lease_holders = attribution.lease_holders.clone();
+        combined.lease_holders = attribution.lease_holders.all.clone();
         combined
     }
 

@@ -34,7 +34,7 @@ pub(super) fn explain(finding: &mut Finding, attribution: &Attribution, audience
     ));
 
     let cause = if attribution.leases.bytes > sizes.all.total_bytes {
-        let holders = audience.holder_lines("leases", &attribution.lease_holders);
+        let holders = audience.holder_lines("leases", &attribution.lease_holders.with_keys);
         finding.evidence.extend(holders);
         lease_cause(attribution, audience)
     } else if sizes.all.is_mostly_history() {
@@ -51,18 +51,17 @@ pub(super) fn explain(finding: &mut Finding, attribution: &Attribution, audience
     }
 }
 
+/// Only leases with keys count towards the quota. Revoking them deletes data, so the command is a
+/// preview.
 fn lease_cause(attribution: &Attribution, audience: Audience) -> Cause {
-    let are_mostly_keyless = attribution.leases.without_keys * 2 > attribution.leases.count;
-    let remedy = if are_mostly_keyless {
-        leases::prune_keyless(attribution, audience)
-    } else {
-        leases::prune_with_keys(attribution, audience)
-    };
+    let count = attribution.leases.count - attribution.leases.without_keys;
+    let holder = leases::majority_holder(&attribution.lease_holders.with_keys, count);
+    let flag = leases::holder_flag(holder, audience).unwrap_or_default();
 
     Cause {
-        text: format!("leases{}", remedy.granted_by),
-        fix: remedy.fix,
-        command: remedy.command,
+        text: format!("leases{}", leases::describe_holder(holder, audience)),
+        fix: "Raise --quota-backend-bytes on all members, or revoke leases, which deletes their keys. As root, preview that with:",
+        command: format!("quorate lease prune{flag} --with-keys --dry-run"),
     }
 }
 

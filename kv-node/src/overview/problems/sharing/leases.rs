@@ -1,4 +1,4 @@
-//! The finding about leaked leases, and the commands that revoke them.
+//! The finding about leaked leases, and who has granted them.
 
 use kv_proto::usage::Holder;
 
@@ -14,13 +14,6 @@ use crate::{
 
 const PREVIEW_ADVICE: &str = "Fix the application that leaks leases. As root, check what would be revoked, and then repeat the command without --dry-run:";
 
-pub(super) struct PruneRemedy {
-    /// A clause that names the responsible client; empty if there is none.
-    pub granted_by: String,
-    pub fix: &'static str,
-    pub command: String,
-}
-
 pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Option<Finding> {
     let keyless = attribution.leases.without_keys;
     let limit = attribution.keyless_leases_max;
@@ -29,62 +22,33 @@ pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Option<
         return None;
     }
 
-    let remedy = prune_keyless(attribution, audience);
-    let text = format!(
-        "Leases without keys are at {used} % of their limit{}",
-        remedy.granted_by
-    );
-    let finding = Finding::warning(Code::LeakedLeases, text, remedy.fix)
-        .with_command(remedy.command)
-        .with_evidence([format!("leases without keys: {keyless} of {limit}")])
-        .with_evidence(audience.holder_lines("leases", &attribution.lease_holders));
-    Some(finding)
-}
-
-pub(super) fn prune_keyless(attribution: &Attribution, audience: Audience) -> PruneRemedy {
-    let holder = majority_holder(attribution, attribution.leases.without_keys);
+    let holders = &attribution.lease_holders.without_keys;
+    let holder = majority_holder(holders, keyless);
+    let granted_by = describe_holder(holder, audience);
+    let text = format!("Leases without keys are at {used} % of their limit{granted_by}");
     let (fix, flags) = match holder_flag(holder, audience) {
-        Some(flag) => (
-            "Fix that application, and revoke its leases without keys:",
-            flag,
-        ),
+        Some(flag) => ("Fix that application, and revoke its idle leases:", flag),
         None => (PREVIEW_ADVICE, " --dry-run".to_owned()),
     };
 
-    PruneRemedy {
-        granted_by: describe_holder(holder, audience),
-        fix,
-        command: format!("quorate lease prune{flags}"),
-    }
+    let finding = Finding::warning(Code::LeakedLeases, text, fix)
+        .with_command(format!("quorate lease prune{flags}"))
+        .with_evidence([format!("leases without keys: {keyless} of {limit}")])
+        .with_evidence(audience.holder_lines("those", holders));
+    Some(finding)
 }
 
-/// Revoking these leases deletes their keys, so the command is only a preview.
-pub(super) fn prune_with_keys(attribution: &Attribution, audience: Audience) -> PruneRemedy {
-    let leases = &attribution.leases;
-    let holder = majority_holder(attribution, leases.count - leases.without_keys);
-    let flag = holder_flag(holder, audience).unwrap_or_default();
-
-    PruneRemedy {
-        granted_by: describe_holder(holder, audience),
-        fix: "Raise --quota-backend-bytes on all members, or revoke leases, which deletes their keys. As root, preview that with:",
-        command: format!("quorate lease prune{flag} --with-keys --dry-run"),
-    }
+/// The client that has granted more than half of `total` leases.
+pub(super) fn majority_holder(holders: &[Holder], total: u64) -> Option<&Holder> {
+    holders.first().filter(|holder| holder.count > total / 2)
 }
 
-/// The client that has certainly granted most of a subset of the leases. Holders are counted over
-/// all leases, so the largest one may have none of the subset.
-fn majority_holder(attribution: &Attribution, subset_count: u64) -> Option<&Holder> {
-    let other_count = attribution.leases.count - subset_count;
-    let largest = attribution.lease_holders.first()?;
-    (largest.count > other_count + subset_count / 2).then_some(largest)
-}
-
-fn holder_flag(holder: Option<&Holder>, audience: Audience) -> Option<String> {
+pub(super) fn holder_flag(holder: Option<&Holder>, audience: Audience) -> Option<String> {
     let name = audience.argument(holder?.name.as_bytes())?;
     Some(format!(" --granted-by {name}"))
 }
 
-fn describe_holder(holder: Option<&Holder>, audience: Audience) -> String {
+pub(super) fn describe_holder(holder: Option<&Holder>, audience: Audience) -> String {
     holder.map_or_else(String::new, |holder| {
         format!(", mostly granted by {}", audience.holder(holder))
     })
@@ -98,19 +62,19 @@ mod tests {
     fn attribution(without_keys: u64, granted_by_ada: u64) -> Attribution {
         let mut attribution = Attribution {
             keyless_leases_max: 100,
-            lease_holders: top_holders(vec![(ClientId::User("ada".into()), granted_by_ada)]),
             ..Attribution::default()
         };
-        attribution.leases.count = 200;
+        attribution.lease_holders.without_keys =
+            top_holders(vec![(ClientId::User("ada".into()), granted_by_ada)]);
         attribution.leases.without_keys = without_keys;
         attribution
     }
 
     #[test]
     fn leak_names_its_client_only_to_administrators() {
-        assert!(diagnose(&attribution(79, 190), Audience::Admin).is_none());
+        assert!(diagnose(&attribution(79, 70), Audience::Admin).is_none());
 
-        let leak = attribution(80, 190);
+        let leak = attribution(80, 70);
         let command = diagnose(&leak, Audience::Admin).unwrap().problem.command;
         assert_eq!(command.unwrap(), "quorate lease prune --granted-by ada");
 
@@ -119,8 +83,8 @@ mod tests {
     }
 
     #[test]
-    fn client_whose_leases_may_all_have_keys_is_not_blamed() {
-        let finding = diagnose(&attribution(80, 120), Audience::Admin).unwrap();
+    fn client_with_a_minority_of_the_leases_is_not_blamed() {
+        let finding = diagnose(&attribution(80, 30), Audience::Admin).unwrap();
         assert!(!finding.problem.text.contains("ada"));
         assert_eq!(
             finding.problem.command.unwrap(),
