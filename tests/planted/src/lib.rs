@@ -23,7 +23,7 @@ pub struct Mistake {
 }
 
 /// The mistakes within one cluster.
-pub const MISTAKES: [Mistake; 37] = [
+pub const MISTAKES: [Mistake; 38] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -209,6 +209,11 @@ pub const MISTAKES: [Mistake; 37] = [
         "a second process with a member's identity takes its place while the member responds",
         "Quorate at release 0.1.4",
     ),
+    mistake(
+        "quota-ignores-compaction",
+        "a prefix quota keeps counting compacted writes until the node restarts",
+        "ZOOKEEPER-1097, nats-server #7607",
+    ),
 ];
 
 /// Mistakes of the archive and of failover, which need the simulation of several sites.
@@ -312,6 +317,7 @@ pub fn flag_for(mistake: &str) -> Option<&'static str> {
         "read-joins-old-round" => Some("--aimed=late-read-index"),
         "openraft-times-elections" => Some("--busy"),
         "useless-leader-stays" => Some("--outage"),
+        "quota-ignores-compaction" => Some("--quotas"),
         "terms-trusted" | "starting-node-votes" | "stranger-stops-majority" | "fork-unreported" => {
             Some("--restores=disks")
         }

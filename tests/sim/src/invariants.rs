@@ -8,7 +8,7 @@ use kv_store::{ReadError, StoreFault};
 use parking_lot::Mutex;
 use tokio::{sync::Mutex as AsyncMutex, time::sleep};
 
-use crate::{host::Machine, verdict::Verdict};
+use crate::{host::Machine, quotas::recount, verdict::Verdict};
 
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -155,9 +155,12 @@ impl Observations {
         });
         let authors =
             authors_checksum(node).map_err(|reason| format!("the authors of {id:x}: {reason}"))?;
+        let quotas = recount::verified_checksum(node.store())
+            .map_err(|reason| format!("the quotas of {id:x}: {reason}"))?;
         let raft = crc32c::crc32c(&point.raft);
         let actual = hashed.hash
             ^ raft.rotate_left(3)
+            ^ quotas.rotate_left(5)
             ^ metadata.rotate_left(7)
             ^ authors.rotate_left(11)
             ^ (hashed.revision as u32).rotate_left(13);

@@ -46,6 +46,7 @@ mod plan;
 mod plan_json;
 mod planted;
 mod process;
+mod quotas;
 mod random;
 mod restores;
 mod run;

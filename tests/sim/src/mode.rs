@@ -23,6 +23,9 @@ pub(crate) struct PlanMode {
     /// Also flip bits in the stores, which the nodes must repair
     #[arg(long, group = "kind")]
     damage: bool,
+    /// Also set and change prefix quotas, which reject some writes
+    #[arg(long, group = "kind")]
+    quotas: bool,
     /// Check that a healthy majority serves while faults last
     #[arg(long, group = "kind")]
     outage: bool,
@@ -40,6 +43,7 @@ impl PlanMode {
             None if self.busy => Plan::for_busy_machine(seed, self.seconds),
             None if self.operators => Plan::from_seed(seed, self.seconds).with_operators(),
             None if self.damage => Plan::from_seed(seed, self.seconds).with_damage(),
+            None if self.quotas => Plan::random(seed, self.seconds).with_quotas(),
             None => Plan::from_seed(seed, self.seconds),
         }
     }
@@ -52,6 +56,7 @@ impl PlanMode {
             None if self.busy => "busy",
             None if self.operators => "operators",
             None if self.damage => "damage",
+            None if self.quotas => "quotas",
             None => "default",
         }
     }
@@ -63,7 +68,9 @@ impl PlanMode {
         match self.aimed {
             Some(aim) => vec![format!("--aimed={}", aim.name())],
             None if self.outage => vec![flag],
-            None if self.busy || self.operators || self.damage => vec![flag, seconds],
+            None if self.busy || self.operators || self.damage || self.quotas => {
+                vec![flag, seconds]
+            }
             None => vec![seconds],
         }
     }

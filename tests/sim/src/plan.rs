@@ -30,6 +30,9 @@ pub(crate) struct Plan {
     /// Faults that last, and during which a majority must serve.
     #[serde(default)]
     pub outage: Option<Outage>,
+    /// Whether a client sets and changes prefix quotas.
+    #[serde(default)]
+    pub has_quotas: bool,
 }
 
 /// The settings of the cluster.
@@ -323,6 +326,7 @@ impl Plan {
             faults,
             keeps_leader: false,
             outage: None,
+            has_quotas: false,
         }
     }
 

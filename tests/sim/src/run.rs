@@ -26,6 +26,7 @@ use crate::{
     operators::{self, RewriteHistory},
     outage::Outage,
     plan::{Fault, JOINERS_MAX, Plan},
+    quotas,
     random::Random,
     settings::ExternalStorage,
     standby,
@@ -40,6 +41,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const FIRST_LEASE_CLIENT: u32 = 100;
 const FIRST_WATCHER: u32 = 200;
 const FIRST_OPERATOR: u32 = 300;
+const QUOTA_ADMIN: u32 = 700;
+const QUOTA_PROBE: u32 = 701;
 const COMPACTOR: u32 = 800;
 const READER: u32 = 900;
 /// Each watch must receive the last write within this time.
@@ -64,7 +67,7 @@ pub struct Outcome {
     pub faults: u64,
     /// Number of power cuts, counted per node.
     pub power_cuts: u64,
-    /// How often the run has reached certain cases, by their names. Only `--restores` counts any.
+    /// How often the run has reached certain cases, by their names.
     pub counts: BTreeMap<String, u64>,
     /// The violations that were found.
     pub violations: Vec<String>,
@@ -155,7 +158,10 @@ impl Run {
             let (mut watchers, watch_progress) = self.start_watchers(&shutdown);
 
             let term_before = self.latest_term().await;
-            self.run_with_faults().await;
+            match self.probe_quotas().await {
+                Ok(()) => self.run_with_faults().await,
+                Err(violation) => self.verdict.add_violation(violation.to_owned()),
+            }
             let term_after = self.latest_term().await;
             if self.plan.keeps_leader && term_after != term_before {
                 self.verdict.add_violation(format!(
@@ -178,6 +184,15 @@ impl Run {
 
         let history = std::mem::take(&mut *self.history.lock());
         (self.outcome(&history), history)
+    }
+
+    async fn probe_quotas(&self) -> Result<(), &'static str> {
+        if !self.plan.has_quotas {
+            return Ok(());
+        }
+
+        let client = self.client(QUOTA_PROBE);
+        Box::pin(quotas::check_compaction_frees_space(client)).await
     }
 
     async fn check_rewrites(&self) {
@@ -228,6 +243,10 @@ impl Run {
                 .client(FIRST_OPERATOR + number)
                 .with_shutdown(&shutdown);
             clients.spawn(operators::run(client, self.rewrites.clone()));
+        }
+        if self.plan.has_quotas {
+            let client = self.client(QUOTA_ADMIN).with_shutdown(&shutdown);
+            clients.spawn(quotas::run(client));
         }
         if self.plan.load.compaction_ms_max > 0 {
             clients.spawn(
@@ -409,7 +428,7 @@ impl Run {
                 + self.plan.outage.as_ref().map_or(0, Outage::fault_count))
                 as u64,
             power_cuts: power_cuts.sum(),
-            counts: BTreeMap::new(),
+            counts: quotas::count_rejections(history),
             violations: self.verdict.violations(),
         }
     }

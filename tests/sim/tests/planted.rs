@@ -119,6 +119,7 @@ mod every_run {
         ack_before_sync 5 "that its log had reported as durable";
         watch_skips_at_sync 0 "watches are reliable";
         lease_clock_counts_twice 0 "leases never end early";
+        quota_ignores_compaction 0 "a compaction does not free a quota";
     }
 
     #[test]

@@ -85,6 +85,18 @@ fn damaged_stores_are_repaired() {
 }
 
 #[test]
+fn members_agree_on_quotas_that_reject_writes() {
+    let mut rejections = 0;
+    for seed in 50..52 {
+        let outcome = run_with_flags(seed, 20, &["--quotas"]);
+        assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
+        rejections += outcome.counts.get("writes over a quota").unwrap_or(&0);
+    }
+
+    assert!(rejections > 0);
+}
+
+#[test]
 fn standby_follows_archive_or_cluster_deterministically() {
     for source in [
         "s3://bucket/a",
