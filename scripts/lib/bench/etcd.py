@@ -26,6 +26,8 @@ LIGHT_LOAD = "20 writes/s with watches and leases"
 LARGE_VALUES = "first 1,200 writes of 64 kB, 16"
 # The leases that are kept alive during the light load.
 LEASES = 10
+# `quorate bench` numbers its 100,000 keys with 18 digits, so each prefix covers 100 of them.
+QUOTA_PREFIXES = [f"quorate-bench/{number:016}" for number in range(1000)]
 LOADS = {
     # First, so that it does not pay for the background work that heavier loads leave behind.
     LIGHT_LOAD: "watch --watchers 1 --idle 50 --writers 1 --conns 3 --rate 20",
@@ -63,6 +65,7 @@ class Side:
     consoles: int = 0
     credentials: Credentials | None = None
     has_users: bool = False
+    has_quotas: bool = False
     results: Results = field(default_factory=Results)
     # Measured after each of its lone puts.
     floor: Floor | None = None
@@ -86,7 +89,7 @@ def parse(description: str, words: list[str]) -> Namespace:
     add("--flag", action="append", default=[])
     add("--consoles", type=at_least(0), default=0)
     add("--chart", type=Path, metavar="FILE")
-    for switch in ("--interleave", "--together", "--tls", "--users", "--train"):
+    for switch in ("--interleave", "--together", "--tls", "--users", "--quotas", "--train"):
         add(switch, action="store_true")
     args = parser.parse_args(_attach_node_flags(words))
 
@@ -113,6 +116,7 @@ def _attach_node_flags(words: list[str]) -> list[str]:
 def _compare(args: Namespace) -> None:
     quorate = binaries.quorate()
     this = Side("Quorate", [str(quorate), "node", *args.flag], quorate, HOST, args.consoles)
+    this.has_quotas = args.quotas
     if args.against or os.environ.get("AGAINST_BINARY"):
         title, program = binaries.baseline_build(args.against)
         other = Side(title, [str(program), "node"], quorate, OTHER_HOST)
@@ -241,6 +245,9 @@ def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
         side.results.filled_mib.append(cluster.memory_mib())
 
         cluster.move_leader_to_last_node()
+        if side.has_quotas:
+            for prefix in QUOTA_PREFIXES:
+                output_of(cluster.command("quota", "set", prefix, "--bytes=1GiB", "--keys=100"))
         if side.has_users:
             cluster.enable_authentication()
 
