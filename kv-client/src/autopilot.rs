@@ -230,13 +230,24 @@ async fn fetch_cluster(channel: Channel) -> Result<ClusterReport, Status> {
     struct Diagnosis {
         #[serde(default)]
         problems: Vec<Finding>,
+        /// The same findings with the names of prefixes and clients. Only root receives them.
+        detailed_problems: Option<Vec<Finding>>,
     }
 
     let json = get_text(channel, "v1/cluster").await?;
+    let diagnosis: Diagnosis = decode_json(&json)?;
+    let findings = diagnosis.detailed_problems.unwrap_or(diagnosis.problems);
+
+    let mut cluster: Cluster = decode_json(&json)?;
+    cluster.problems = findings
+        .iter()
+        .map(|finding| finding.problem.clone())
+        .collect();
+
     Ok(ClusterReport {
-        cluster: decode_json(&json)?,
+        cluster,
         copies: decode_json(&json)?,
-        findings: decode_json::<Diagnosis>(&json)?.problems,
+        findings,
     })
 }
 

@@ -192,27 +192,6 @@ impl Client {
         self.write(&request).await
     }
 
-    /// Writes one key that expires after this many seconds: it gets a new lease, instead of the one
-    /// in the request. Returns the ID of that lease as well.
-    ///
-    /// # Errors
-    /// Those of [`Client::put`].
-    pub async fn put_with_ttl(
-        &self,
-        request: PutRequest,
-        ttl_s: i64,
-    ) -> Result<(PutResponse, i64), Error> {
-        let any_id = 0;
-        let lease = self.lease_grant(ttl_s, any_id).await?.id;
-        let result = self.put(PutRequest { lease, ..request }).await;
-        if matches!(result, Err(Error::Rejected { .. })) {
-            // If this fails too, the lease still expires.
-            let _ = self.lease_revoke(lease).await;
-        }
-
-        Ok((result?, lease))
-    }
-
     /// Deletes keys. Retried only if the previous attempt was certainly not executed.
     ///
     /// # Errors

@@ -22,6 +22,7 @@ mod follow;
 mod history;
 mod key_range;
 mod lease;
+mod lease_cleanup;
 mod lock;
 mod lock_queue;
 #[cfg(feature = "clap")]
@@ -30,6 +31,7 @@ mod mirror;
 mod options;
 mod password_file;
 mod pool;
+mod quotas;
 mod range_stream;
 mod rewrite;
 mod standby;
@@ -83,8 +85,10 @@ pub mod internals {
         endpoint::Endpoint,
         history::serializable_history,
         key_range::ZERO_KEY,
+        lease_cleanup::{grant_implicit_lease, prune_leases},
         options::Options,
         password_file::{PasswordFile, read_password},
+        quotas::{list_quotas, remove_quota, set_quota},
         range_stream::range_streamed,
         rewrite::RangePages,
     };

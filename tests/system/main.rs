@@ -37,6 +37,7 @@ mod observe;
 mod operating;
 mod procedures;
 mod protocols;
+mod quotas;
 mod registration;
 mod restarts;
 mod rights;

@@ -3,6 +3,7 @@
 mod error_code;
 mod error_metadata;
 pub mod hold;
+pub mod lease_prune;
 pub mod messages;
 pub mod quotas;
 pub mod retry;

@@ -1,7 +1,7 @@
 //! The command-line arguments of all commands.
 //!
 //! The types that are defined here can grow. Those that the crate exports, such as [`PutArgs`] and
-//! [`LeaseCommand`], are released and cannot. So a new flag goes beside the released ones, as in
+//! [`crate::LeaseCommand`], are released and cannot. So a new flag goes beside the released ones, as in
 //! [`Action::Put`], and so does a new subcommand, as in [`BenchAction`]. To change a released
 //! subcommand, give its group an enum here, such as [`EndpointAction`].
 
@@ -18,7 +18,7 @@ use super::endpoints::{EndpointArgs, HEALTH_HELP};
 use super::global::Global;
 use super::history::HistoryArgs;
 use super::key_args::{DelArgs, GetArgs, GetExtra, LsArgs, PutArgs, PutExtra, TxnArgs};
-use super::lease::LeaseCommand;
+use super::lease::LeaseAction;
 use super::lock::{ElectArgs, LOCK_HELP, LockArgs};
 use super::member_ref::MemberRef;
 use super::members::{AlarmCommand, DEFRAG_HELP, MemberAction};
@@ -126,7 +126,7 @@ pub(crate) enum Action {
     Watch(RevOrTime<WatchArgs>),
     /// Grant leases, keep them alive, and revoke them
     #[command(subcommand)]
-    Lease(LeaseCommand),
+    Lease(LeaseAction),
     /// Hold a lock, until interrupted or while a command runs
     #[command(after_help = LOCK_HELP)]
     Lock(LockArgs),

@@ -22,6 +22,7 @@ use crate::exit::Exit;
 use crate::global::{Global, GlobalArgs};
 use crate::help::with_name_and_help;
 use crate::key_args::{Consistency, GetExtra, PutExtra};
+use crate::lease::LeaseAction;
 use crate::member_ref::MemberRef;
 use crate::members::MemberAction;
 use crate::parse::parse_with_warnings;
@@ -64,7 +65,7 @@ define_conversions! {
     [Endpoint(EndpointCommand::HashKv { rev, endpoints })]
         = [Endpoint(EndpointAction::HashKv { rev: When::Revision(rev), endpoints })]
     [Watch(args)] = [Watch(RevOrTime { args, time: None })]
-    [Lease(command)] = [Lease(command)]
+    [Lease(command)] = [Lease(LeaseAction::Basic(command))]
     [Lock(args)] = [Lock(args)]
     [Elect(args)] = [Elect(args)]
     [Member(command)]

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use crate::args::{Action, Cli};
 use crate::caller::Caller;
 use crate::key_args::GetExtra;
+use crate::lease::LeaseAction;
 use crate::members::MemberAction;
 use crate::run::run_and_report;
 use crate::snapshot::SnapshotAction;
@@ -38,7 +39,7 @@ impl Cli {
                     get: RevOrTime { time: None, .. },
                     extra: GetExtra { raw: false, .. },
                 }
-                | Action::Lease(LeaseCommand::TimeToLive { .. }),
+                | Action::Lease(LeaseAction::Basic(LeaseCommand::TimeToLive { .. })),
             ) => Exit::NotFound,
             Some(Action::Txn(_)) => Exit::CompareFailed,
             _ => Exit::Ok,

@@ -159,6 +159,9 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
         ErrorCode::PrefixQuotaExceeded => {
             "this write was not executed; `quota list` shows the usage, and `compact` and `quota set` need the root role"
         }
+        ErrorCode::TooManyLeases => {
+            "no lease was granted; `status` shows who holds most leases without keys"
+        }
         ErrorCode::DiskFull => "free space on that node's disk, and try again",
         ErrorCode::NoSpace => {
             "the disk or the quota of a node is full: `status` shows NOSPACE for that node; free disk space there, or delete keys and compact"

@@ -51,6 +51,7 @@ mod password;
 mod permissions;
 mod program;
 mod put;
+mod quota;
 mod range_warning;
 mod ranges;
 mod recover;

@@ -23,7 +23,7 @@ use super::{
     exit::{Exit, Failure},
     global::{Global, WriteOut},
     help::completion::completion,
-    lease::LeaseCommand,
+    lease::{LeaseAction, LeaseCommand},
     members::MemberCommand,
     migrate, output,
     permissions::RequiredPermissions,
@@ -144,7 +144,7 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
             RequiredPermissions::for_queue(&args.name, Type::Read)
         }
         Action::Elect(args) => RequiredPermissions::for_queue(&args.name, Type::Readwrite),
-        Action::Lease(_) => {
+        Action::Lease(LeaseAction::Basic(_)) => {
             return Some("renewing or revoking a lease needs write permission for all its keys, and listing needs read permission".to_owned());
         }
         Action::Del {
@@ -307,7 +307,8 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
             }
             session.watch(&args).await
         }
-        Action::Lease(command) => session.run_lease_command(*command).await,
+        Action::Lease(LeaseAction::Basic(command)) => session.run_lease_command(*command).await,
+        Action::Lease(LeaseAction::Prune(args)) => session.lease_prune(args).await,
         Action::Lock(args) => Box::pin(session.lock(args)).await,
         Action::Elect(args) => Box::pin(session.elect(args)).await,
         Action::Member(member) => session.run_member_command(member).await,
@@ -381,7 +382,9 @@ fn lacks_protobuf_format(command: &Action) -> bool {
         command,
         Action::Status { .. }
             | Action::Endpoint(_)
-            | Action::Lease(LeaseCommand::Revoke { .. })
+            | Action::Lease(
+                LeaseAction::Basic(LeaseCommand::Revoke { .. }) | LeaseAction::Prune(_)
+            )
             | Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Status { .. }))
     )
 }

@@ -53,6 +53,12 @@ pub enum ApiError {
     /// A call of the Auth service names the role that stores prefix quotas.
     #[error("reserved role")]
     ReservedRole,
+    /// The client holds too many of the leases that have no keys.
+    #[error("too many leases without keys")]
+    TooManyLeases,
+    /// A watch can only continue on a new stream, with a new login.
+    #[error("login required")]
+    LoginRequired,
     /// A compare of a transaction has an unknown result or target.
     #[error("unknown compare")]
     UnknownCompare,
@@ -233,6 +239,19 @@ impl ApiError {
                 Http::BAD_REQUEST,
                 "reserved_role",
                 "quorate: this role name is reserved for prefix quotas",
+            ),
+            ApiError::TooManyLeases => row(
+                Code::ResourceExhausted,
+                Http::TOO_MANY_REQUESTS,
+                "too_many_leases",
+                messages::TOO_MANY_LEASES,
+            ),
+            // etcd's Go client resumes its watches only after `Unavailable`.
+            ApiError::LoginRequired => row(
+                Code::Unavailable,
+                Http::UNAUTHORIZED,
+                "login_required",
+                "quorate: authentication has changed, log in and watch again",
             ),
             ApiError::UnknownCompare => row(
                 Code::InvalidArgument,
@@ -687,6 +706,9 @@ mod tests {
 
         let mut errors = vec![
             ApiError::RequestTooLarge,
+            ApiError::ReservedRole,
+            ApiError::TooManyLeases,
+            ApiError::LoginRequired,
             ApiError::UnknownCompare,
             ApiError::Store("disk".into()),
             ApiError::NoMemory,

@@ -68,6 +68,7 @@ pub(crate) fn client_port(
     let http_routes = admin::probes::router()
         .merge(rest::router())
         .merge(admin::autopilot::router())
+        .merge(admin::lease_prune::router())
         .merge(admin::standby::router())
         .with_state(api.clone())
         .merge(admin::cluster::router(api.clone(), overview))

@@ -140,7 +140,8 @@ impl VersionTracker {
         }
     }
 
-    async fn poll_members(&self) {
+    /// Asks all members for their versions now.
+    pub(crate) async fn poll_members(&self) {
         let round = self.fetch_versions().await;
         self.versions.lock().record(round);
 

@@ -12,8 +12,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Alarm, AlarmKind, AuthMetadata, Command, Copied, Effects, KeyValue, LeaseTerm, MetadataEntry,
-    PasswordHash, Revision, Secret, Settings, Source, StandbyChange, State, User,
+    Alarm, AlarmKind, AuthMetadata, Command, Copied, Effects, KeyValue, LeaseExpire, LeaseTerm,
+    MetadataEntry, PasswordHash, Revision, Secret, Settings, Source, StandbyChange, State, User,
     internals::{Amendment, LargeRevision, Lineage, LogCommand},
 };
 use kv_wal::Position;
@@ -487,6 +487,16 @@ fn cluster_configs_and_large_copies_match_golden_file() {
             LogCommand::WithQuotas {
                 command: quota_change_sample(),
                 origin: None,
+            },
+        ),
+        (
+            "RevokeLeases",
+            LogCommand::RevokeLeases {
+                command: Command::LeaseExpire(LeaseExpire {
+                    ids: vec![7, -1],
+                    now_ms: 0,
+                }),
+                keys_until: Some(9),
             },
         ),
         (

@@ -21,6 +21,8 @@ const COPY_VERSION: u8 = 2;
 /// The frame versions of [`LogCommand::CopyLarge`] and [`LogCommand::Amend`].
 const LARGE_COPY_VERSION: u8 = 3;
 const AMENDMENT_VERSION: u8 = 4;
+/// The frame version of [`LogCommand::RevokeLeases`]. Version 5 is [`WITH_QUOTAS_VERSION`].
+const REVOCATION_VERSION: u8 = 6;
 
 /// The number of [`Caller::User`], as which an origin is encoded.
 const CALLER_USER_TAG: u8 = 2;
@@ -172,6 +174,13 @@ fn decode_body<'a>(
                 command,
             }));
         }
+        (REVOCATION_VERSION, _) => {
+            let (keys_until, command) = frame::read(body)?;
+            return Ok(LogCommand::RevokeLeases {
+                command,
+                keys_until,
+            });
+        }
         _ => {}
     }
 
@@ -218,6 +227,10 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
                 None => LogCommand::Plain(command),
             })?)
         }
+        LogCommand::RevokeLeases {
+            command,
+            keys_until,
+        } => frame::seal(REVOCATION_VERSION, &(keys_until, command)),
         LogCommand::Copy { command, authors } => frame::seal(COPY_VERSION, &(authors, command)),
         LogCommand::CopyLarge { revision, authors } => {
             frame::seal(LARGE_COPY_VERSION, &(authors, revision))

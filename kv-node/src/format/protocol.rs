@@ -30,6 +30,8 @@ pub(crate) enum Feature {
     TokenSalt,
     /// Limits on the bytes and keys under a prefix.
     PrefixQuotas,
+    /// One log entry revokes many leases, before they expire.
+    BulkRevocation,
 }
 
 impl Feature {
@@ -41,7 +43,7 @@ impl Feature {
             | Feature::Rewrites
             | Feature::Standby => 2,
             Feature::ClusterConfig => 3,
-            Feature::TokenSalt | Feature::PrefixQuotas => 4,
+            Feature::TokenSalt | Feature::PrefixQuotas | Feature::BulkRevocation => 4,
         }
     }
 
@@ -52,6 +54,7 @@ impl Feature {
             LogCommand::Copy { .. } => Some(Feature::Standby),
             LogCommand::CopyLarge { .. } | LogCommand::Amend(_) => Some(Feature::ClusterConfig),
             LogCommand::WithQuotas { .. } => Some(Feature::PrefixQuotas),
+            LogCommand::RevokeLeases { .. } => Some(Feature::BulkRevocation),
         }
     }
 }

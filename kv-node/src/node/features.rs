@@ -43,8 +43,22 @@ impl Node {
                     && (self.shared_token_salt().is_some()
                         || !releases.is_known_unsupported(feature))
             }
+            // While quotas are enforced, every write already needs the feature, so a member that is
+            // down does not block changes to them.
+            Feature::PrefixQuotas => {
+                self.inner.space.enforces_prefix_quotas() || releases.all_support(feature)
+            }
             _ => releases.all_support(feature),
         }
+    }
+
+    /// Like [`Node::may_use`], but asks the members before it refuses. They may have started or
+    /// been upgraded since the last periodic poll.
+    pub(crate) async fn may_use_after_poll(&self, feature: Feature) -> bool {
+        if !self.may_use(feature) {
+            self.inner.releases.poll_members().await;
+        }
+        self.may_use(feature)
     }
 
     /// Proposes any command and waits until it is applied, but only if this node leads in `term`.

@@ -13,6 +13,7 @@
 //! | `maintenance` | compaction, backups, alarms, comparing members |
 //! | `archiver`, `replication` | the archive; following another cluster as a standby, and taking over |
 //! | `cluster_config`, `change_stream` | shared by the archiver and replication: the lineage, options and change stream |
+//! | `leases` | who holds leases, and the limit on those without keys |
 //! | `tokens` | tells the other members which tokens are in use |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
@@ -40,6 +41,7 @@ pub(crate) mod env;
 #[cfg(feature = "faults")]
 pub(crate) mod faults;
 pub(crate) mod features;
+mod leases;
 pub(crate) mod maintenance;
 pub(crate) mod replication;
 mod token_salt;

@@ -186,6 +186,7 @@ fn describe_process_metrics() {
     scrub::describe();
     super::damage::describe();
     super::findings::describe();
+    super::instruments::Rejections::describe();
 
     slow_applies().increment(0);
     for name in [HEARTBEAT_FAILURES, FAILED_READ_INDEXES, SLOW_READ_INDEXES] {

@@ -6,6 +6,7 @@
 mod archive;
 mod archive_safety;
 mod disasters;
+mod quotas;
 mod standby;
 mod standby_safety;
 mod throttling;

@@ -11,6 +11,7 @@ mod backups;
 mod mask;
 pub(crate) mod target;
 mod txn;
+mod watch_access;
 
 use std::{ffi::OsStr, path::Path, process::Command};
 

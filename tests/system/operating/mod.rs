@@ -5,6 +5,7 @@
 //! practice restore, a *fork* is a cluster whose members have diverging histories, and *salvage*
 //! makes a backup from a damaged data directory.
 
+mod attribution;
 mod balancer;
 mod status;
 

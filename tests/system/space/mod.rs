@@ -1,5 +1,6 @@
 //! What happens when the quota or a disk is full, and whether the runbooks lead out of it.
 
+mod leases;
 mod quota;
 mod runbook;
 mod small_disks;

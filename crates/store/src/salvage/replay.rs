@@ -149,8 +149,9 @@ impl Salvage {
 
         let mut dependencies =
             CommandDependencies::from_command(command, self.state.auth().is_enabled());
-        if matches!(log_command, LogCommand::WithQuotas { .. }) {
-            // Whether the write fits depends on all other keys with its prefix.
+        if let LogCommand::WithQuotas { .. } | LogCommand::RevokeLeases { .. } = log_command {
+            // Whether a write fits depends on all other keys with its prefix, and whether a lease
+            // is spared depends on its keys.
             dependencies.require(RequiredState::Keys);
         }
 

@@ -13,7 +13,7 @@ use axum::{
 use http::{Request, StatusCode};
 use kv_core::{
     Command, LeaseExpire, Response as CommandResponse,
-    internals::{Grantor, LeaseSummary, leases_from},
+    internals::{Grantor, LeaseSummary, LogCommand, leases_from},
 };
 use kv_proto::internals::lease_prune::{PruneReport, PruneRequest};
 
@@ -169,11 +169,13 @@ async fn revoke(
     );
 
     let pending = session.audit_context().begin_write(Some(purpose), &command);
+    let revocation = LogCommand::RevokeLeases {
+        command: command.clone(),
+        keys_until,
+    };
     let proposer = &node.inner.proposer;
     let result = session
-        .retry_while_leaderless(|| {
-            proposer.propose_revocation(command.clone(), keys_until, session.deadline())
-        })
+        .retry_while_leaderless(|| proposer.propose_unmodified(&revocation, session.deadline()))
         .await
         .and_then(|outcome| Ok((outcome.revision, outcome.result?)));
     pending.end(result.as_ref());

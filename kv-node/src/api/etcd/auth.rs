@@ -95,7 +95,10 @@ impl AuthService {
             .node()
             .authenticator()
             .hash_password(session.source(), password);
-        Ok(hashing.await?)
+        hashing
+            .await
+            .map_err(ApiError::from)
+            .inspect_err(|error| session.record_if_queue_full(error))
     }
 
     /// What a login can grant. Only a node that is up to date knows whether a password is still
@@ -149,6 +152,8 @@ impl AuthService {
         let outdated = authenticator.outdated_hash(store, &name, &password);
         let login = authenticator.login(store, source, name.clone(), password.clone(), scope, salt);
         let token = login.await.map_err(ApiError::from).inspect_err(|error| {
+            session.record_if_queue_full(error);
+
             // Log the name only if the user exists, because people sometimes type their password as
             // the name.
             let user_exists = store.auth(|auth| auth.user(&name).is_some());

@@ -20,7 +20,7 @@ use super::lease;
 use crate::{
     api::{
         errors::ApiError,
-        request::{calls::Consistency, session::Session},
+        request::{calls::Consistency, session::Session, watch_permit::reject_watch},
     },
     format::types::ProposeError,
     watch::{AddError, Interest, Subscription, SubscriptionError},
@@ -287,9 +287,12 @@ fn subscribe_after(
     range_end: Bytes,
     revision: i64,
 ) -> Result<Subscription, ApiError> {
-    let watch_hub = session.node().hub();
-    let subscription = watch_hub.subscribe(Interest { key, range_end }, revision + 1);
-    subscription.map_err(|AddError::TooMany| ProposeError::TooManyRequests.into())
+    let interest = Interest { key, range_end };
+    session
+        .node()
+        .hub()
+        .subscribe_for_client(interest, revision + 1, session.client_id())
+        .map_err(|AddError::TooMany| reject_watch(session))
 }
 
 /// Whether the subscription continues. It ends when changes have been compacted. That is not an

@@ -35,7 +35,7 @@ use crate::{
     format::types::ProposeError,
     node::maintenance::backup,
     runtime::blocking::spawn_blocking,
-    telemetry::instruments::TimelineEventKind,
+    telemetry::instruments::{Limit, TimelineEventKind},
 };
 
 /// A defragmentation waits three seconds for open snapshots.
@@ -280,9 +280,10 @@ impl MaintenanceService {
         &self,
         session: &Session,
     ) -> Result<BoxStream<'static, Result<pb::SnapshotResponse, Status>>, ApiError> {
-        let permit = SNAPSHOT_PERMITS
-            .try_acquire()
-            .map_err(|_| ApiError::Propose(ProposeError::TooManyRequests))?;
+        let Ok(permit) = SNAPSHOT_PERMITS.try_acquire() else {
+            session.record_rejection(Limit::Backups);
+            return Err(ProposeError::TooManyRequests.into());
+        };
         self.0.node().inner.space.make_room().await;
 
         let header = self.0.header(self.0.node().store().revision());

@@ -15,10 +15,7 @@ use super::convert;
 use crate::api::{
     errors::ApiError,
     large_responses::admission::MemoryClaim,
-    request::{
-        calls::{Api, Consistency},
-        session::Session,
-    },
+    request::{calls::Consistency, session::Session},
 };
 
 /// Approximate size of the keys and values in one piece.
@@ -47,11 +44,10 @@ pub(super) async fn stream_pieces(
     claim.limit_held_bytes(PIECE_BYTES + session.node().limits().max_request_bytes);
     let pieces = session.range_pieces(claim, &range, consistency).await?;
 
-    let api = Api::clone(&session);
     Ok(futures::stream::unfold(Some(pieces), move |remaining| {
-        let api = api.clone();
+        let session = session.clone();
         async move {
-            let (piece, remaining) = read_next_piece(&api, remaining?).await;
+            let (piece, remaining) = read_next_piece(&session, remaining?).await;
             Some((piece.map_err(Status::from), remaining))
         }
     }))
@@ -59,13 +55,13 @@ pub(super) async fn stream_pieces(
 
 /// Reads the next piece. Also returns the rest of the range, if there is one.
 async fn read_next_piece(
-    api: &Api,
+    session: &Session,
     mut remaining: RangePieces,
 ) -> (
     Result<pb::RangeStreamResponse, ApiError>,
     Option<RangePieces>,
 ) {
-    let result = api.run_scan(|| remaining.next_piece(PIECE_BYTES)).await;
+    let result = session.run_scan(|| remaining.next_piece(PIECE_BYTES)).await;
     let kvs = match result {
         Ok(kvs) => kvs,
         Err(error) => return (Err(error.into()), None),

@@ -21,7 +21,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{fair_queue::FairQueue, write_queue::WriteQueue};
+use super::{fair_queue::FairQueue, no_space, write_queue::WriteQueue};
 use crate::{
     api::{
         admin::version::{EtcdProfile, EtcdVersion},
@@ -446,7 +446,7 @@ impl Api {
         source: Source,
         command: &Command,
     ) -> Result<(i64, Response), ApiError> {
-        let _slots = match self.0.writes.try_admit(command) {
+        let slots = match self.0.writes.try_admit(command) {
             Some(slots) => slots,
             // Boxed, so that writes that do not wait have small futures.
             None => Box::pin(self.wait_for_write_slots(source, command)).await?,
@@ -461,6 +461,12 @@ impl Api {
             .propose_with_origin(command, self.deadline())
             .await;
         let outcome = result.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
+        drop(slots);
+
+        if matches!(outcome.result, Err(kv_core::Error::NoSpace)) {
+            let cause = no_space::identify_cause(&self.0.node, command, outcome.revision);
+            return Err(Box::pin(cause).await);
+        }
         Ok((outcome.revision, outcome.result?))
     }
 

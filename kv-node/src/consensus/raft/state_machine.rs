@@ -217,6 +217,8 @@ impl StateMachine {
     /// then continue from the store, which tells them so.
     fn publish_standby_records(&self, records: &[(Revision, Record)]) {
         self.publish_source();
+        self.hub.accounts().record_replaced();
+
         let next = self.hub.published() + 1;
         let has_skipped = match records.first() {
             Some((first, _)) => first.main > next,
@@ -339,17 +341,19 @@ impl StateMachine {
                 .apply_timestamp(term, self.store.with_state(State::clock_ms));
         }
         self.clock.set_applied_term(self.applied_term());
-        let commands = entries.iter().flat_map(|(_, command)| command);
-        self.lease_metrics.record_outcomes(commands, &outcomes);
+        let mut commands = entries.iter().flat_map(|(_, command)| command);
+        self.lease_metrics
+            .record_outcomes(commands.clone(), &outcomes);
         self.operation_metrics.record_outcomes(&outcomes);
+
+        // A watch must learn that it has lost a permission before it gets any later event.
+        self.hub
+            .accounts()
+            .record_applied(commands.clone(), &outcomes);
 
         // Publish the events before the writers get their responses, so that a client that knows
         // about a write can rely on its event.
-        if entries
-            .iter()
-            .flat_map(|(_, command)| command)
-            .any(LogCommand::is_standby_change)
-        {
+        if commands.any(LogCommand::is_standby_change) {
             self.publish_standby_records(&records)
         } else {
             self.hub.publish(&records)

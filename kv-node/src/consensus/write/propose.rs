@@ -136,15 +136,25 @@ impl Proposer {
         amendment: Amendment,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let encode = || {
-            format::encode_command(&LogCommand::Amend(amendment))
-                .map(|encoded| Proposal { encoded })
-        };
+        self.propose_unmodified(&LogCommand::Amend(amendment), deadline)
+            .await
+    }
+
+    /// Like [`Proposer::propose`], for an amendment or a bulk revocation of leases that all members
+    /// understand. The leader appends these as they are, because they do not grow the store.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub(crate) async fn propose_unmodified(
+        &self,
+        log_command: &LogCommand<'_>,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
+        let encode = || format::encode_command(log_command).map(|encoded| Proposal { encoded });
         self.propose_encoded(encode, None, deadline).await
     }
 
-    /// `command` is what the proposal contains, unless it is an amendment, which has no time and
-    /// does not grow the store.
+    /// `command` is what the proposal contains, or `None` if the leader is to append it as it is.
     async fn propose_encoded(
         &self,
         encode: impl FnOnce() -> Result<Proposal, format::FormatError>,
@@ -397,10 +407,13 @@ impl Proposer {
                 }
             };
 
-            let timestamp_ms = log_command.origin().map(|origin| origin.unix_ms);
-            let command = match log_command {
-                LogCommand::Plain(command) | LogCommand::Write { command, .. } => Some(command),
-                LogCommand::Amend(_) => None,
+            let sent_at_ms = log_command.origin().map(|origin| origin.unix_ms);
+            let (command, timestamp_ms) = match log_command {
+                LogCommand::Plain(command) | LogCommand::Write { command, .. } => {
+                    (Some(command), sent_at_ms)
+                }
+                // These keep their time, because `correct_timestamp` cannot encode them again.
+                LogCommand::Amend(_) | LogCommand::RevokeLeases { .. } => (None, None),
                 // Only the leader proposes data that is replicated from another cluster.
                 // Likewise, only the leader decides whether quotas apply.
                 LogCommand::Copy { .. }

@@ -119,8 +119,8 @@ pub struct Running {
     last_error: LastError,
     peers: Port<PeerPort>,
     clients: Port<api::ClientPort>,
-    /// The connections to the client ports, once those are open.
-    connections: Option<kv_serve::Clients>,
+    /// The limits and the connections of the client ports, once those are open.
+    client_limits: Option<Bounds>,
     /// Answers on the client ports until the node serves clients.
     admission: api::StartupAdmission,
     progress: watch::Sender<String>,
@@ -281,7 +281,7 @@ impl Running {
     ) {
         let peer_limits = Bounds::for_members();
         let client_limits = Bounds::for_clients(kv_serve::raise_open_files());
-        self.connections = Some(client_limits.clients().clone());
+        self.client_limits = Some(client_limits.clone());
         kv_serve::internals::set_startup_gate(client_limits.clients(), self.admission.gate());
         let probe_limits = Bounds::for_probes();
 
@@ -390,7 +390,7 @@ impl Running {
             settings,
             tls,
             backup: None,
-            connections: None,
+            client_limits: None,
             audit,
             local,
             progress,

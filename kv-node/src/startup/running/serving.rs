@@ -79,6 +79,9 @@ impl Running {
         self.start_cluster_tasks(node, deps);
         self.start_observers(node, deps, &overview);
 
+        if let Some(limits) = &self.client_limits {
+            limits.report_rejections(node.instruments());
+        }
         self.serve_clients(node, deps, overview, client_urls);
         self.start_token_sharing(node, deps);
 
@@ -529,7 +532,10 @@ impl Running {
             free_bytes,
             free_inodes: self.settings.free_inodes,
             resources: self.settings.resources,
-            clients: self.connections.clone(),
+            clients: self
+                .client_limits
+                .as_ref()
+                .map(|limits| limits.clients().clone()),
             names: self.settings.names.clone(),
             certificates: self.tls.clone(),
             settings: self.settings.cluster_wide_flags(),

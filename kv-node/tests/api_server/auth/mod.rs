@@ -2,8 +2,10 @@
 
 mod accounts;
 mod data;
+mod quotas;
 mod rewrite;
 mod services;
+mod watches;
 
 use std::{
     sync::{
