@@ -142,12 +142,36 @@ impl TestServer {
         TestServer::bootstrap(3, Timeouts::SHORT_REQUEST).await
     }
 
+    /// Like [`TestServer::start_three`], but each node's wall clock is 10 s ahead of the previous
+    /// node's.
+    pub(crate) async fn start_three_with_skewed_clocks() -> Vec<TestServer> {
+        let launcher = launcher(3, Timeouts::CLUSTER);
+        let starts = (0..3).map(|index| {
+            let skew = Duration::from_secs(10 * index as u64);
+            let real_time = Env::real().unix_time;
+            let env = Env {
+                unix_time: Arc::new(move || real_time() + skew),
+                ..Env::real()
+            };
+            start_with_env(env, launcher.settings(index))
+        });
+
+        let nodes = futures::future::join_all(starts).await;
+        TestServer::wait_for_leader(nodes, &launcher).await
+    }
+
     /// Starts a cluster and waits for a leader.
     async fn bootstrap(count: usize, timeouts: Timeouts) -> Vec<TestServer> {
         let launcher = launcher(count, timeouts);
-        let nodes = launcher.start_cluster().await.into_iter().enumerate();
+        let nodes = launcher.start_cluster().await;
+        TestServer::wait_for_leader(nodes, &launcher).await
+    }
+
+    async fn wait_for_leader(nodes: Vec<TestNode>, launcher: &Arc<Launcher>) -> Vec<TestServer> {
         let servers: Vec<TestServer> = nodes
-            .map(|(index, test_node)| TestServer::new(test_node, &launcher, index))
+            .into_iter()
+            .enumerate()
+            .map(|(index, test_node)| TestServer::new(test_node, launcher, index))
             .collect();
         wait_until("a leader", || servers.iter().any(TestServer::is_leader)).await;
         servers

@@ -313,3 +313,18 @@ async fn assert_lease_metrics() {
     );
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_member_prunes_leases_although_their_clocks_differ() {
+    let servers = TestServer::start_three_with_skewed_clocks().await;
+
+    for (id, server) in (1..).zip(&servers) {
+        grant(&mut server.lease(), id, 3600).await.unwrap();
+        let body = serde_json::json!({"revoke": [id]}).to_string();
+        let response = server.request("POST", "/v1/leases/prune", &[], body).await;
+
+        assert_eq!(response.status, 200, "{}", response.text());
+        assert_eq!(response.json()["ids"], serde_json::json!([id]));
+    }
+    TestServer::stop_all(servers).await;
+}

@@ -68,6 +68,10 @@ const MAINTENANCE_COMMANDS: Commands<'static> = &[
     ("bench kube", "list --pods 2 --conns 1"),
     ("bench kube", "compact --pods 2 --conns 1"),
     ("put --ttl", "1h expiring 1"),
+    ("lease prune", "--with-keys --idle-for 0 --dry-run"),
+    ("quota set", "jobs/ --bytes 1MiB --keys 10"),
+    ("quota list", ""),
+    ("quota remove", "jobs/"),
 ];
 const AUTH_COMMANDS: Commands<'static> = &[
     ("user add", "root:secret"),

@@ -68,6 +68,12 @@ pub(super) const REST: Requests = &[
     "POST /v1/undo?revision={revision}&dry_run",
     "POST /v1/undo?revision={revision}&all_parts&part_of=1",
     r#"POST /v1/import?restore&part_of=1&before=z&dry_run {"keys": [{"key": "e", "value": "1"}], "leases": [{"key": "e", "lease": 7}]}"#,
+    r#"PUT /v1/quotas?prefix=b/ {"bytes_max": 1000000, "keys_max": 100}"#,
+    r#"PUT /v1/quotas?prefix=q/ {"keys_max": 0}"#,
+    "PUT /v1/kv/q/a 1",
+    "GET /v1/quotas",
+    "DELETE /v1/quotas?prefix=q/",
+    r#"POST /v1/leases/prune {"idle_ms": 0, "with_keys": true, "granted_by": "nobody"}"#,
 ];
 /// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some
 /// responses.
@@ -321,6 +327,9 @@ async fn routes_and_their_fields_match_the_listing() {
         .await;
     collector.collect_watch_fields(&node.server).await;
 
+    // The usage lists holders of watches only while one is open.
+    let _watch = send(&node.server, "GET", "/v1/kv/a?watch", "", "").await;
+
     // A node counts requests only while its usage is being polled, so each poll needs a new
     // request.
     let fetch_usage = async || {
@@ -333,6 +342,9 @@ async fn routes_and_their_fields_match_the_listing() {
         ".addresses[].name",
         ".prefixes[].name",
         ".largest[].prefix",
+        ".watch_holders[].name",
+        ".lease_holders[].name",
+        ".quotas[].prefix",
     ];
     collector
         .fields

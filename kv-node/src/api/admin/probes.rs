@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The paths that the response to an unknown path lists.
-const KNOWN_PATHS: [&str; 19] = [
+const KNOWN_PATHS: [&str; 21] = [
     "/console",
     "/openapi.json",
     "/v1/kv/{key}",
@@ -45,6 +45,8 @@ const KNOWN_PATHS: [&str; 19] = [
     "/v1/undo",
     "/v1/revert",
     "/v1/import",
+    "/v1/quotas",
+    "/v1/leases/prune",
     "/v1/cluster",
     "/v1/cluster/events",
     "/v1/cluster/autopilot",

@@ -49,6 +49,8 @@ impl Requirement {
                     | "/v1/import"
                     | "/v1/history"
                     | "/v1/revision"
+                    | "/v1/quotas"
+                    | "/v1/leases/prune"
                     | "/v1/cluster/changes"
             ) =>
             {
@@ -83,6 +85,8 @@ mod tests {
             ("/v3beta/kv/lease/revoke", Requirement::CurrentData),
             ("/v1/kv/a", Requirement::CurrentData),
             ("/v1/undo", Requirement::CurrentData),
+            ("/v1/quotas", Requirement::CurrentData),
+            ("/v1/leases/prune", Requirement::CurrentData),
             ("/etcdserverpb.Cluster/MemberList", Requirement::MemberList),
             ("/v3/cluster/member/list", Requirement::MemberList),
             (

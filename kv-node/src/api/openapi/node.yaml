@@ -130,7 +130,7 @@ paths:
         - {$ref: "#/components/parameters/If-Match"}
         - name: ttl
           in: query
-          description: "Delete the key after this time, such as `30s` or `1h`. It gets a new lease, whose ID is in the header `Quorate-Lease`."
+          description: "Delete the key after this time, such as `30s` or `1h`. It gets a new lease, whose ID is in the header `Quorate-Lease`. The next write of the key with `ttl` revokes that lease, unless it has other keys."
           schema: {type: string}
         - name: If-None-Match
           in: header
@@ -571,6 +571,37 @@ paths:
         "504": {$ref: "#/components/responses/TimedOut"}
         default: {$ref: "#/components/responses/OtherProblem"}
 
+  /v1/leases/prune:
+    post:
+      operationId: pruneLeases
+      tags: [Keys]
+      summary: Preview or revoke one page of unused leases
+      description: >-
+        Without `revoke`, the request is a preview of up to 1,024 leases. To revoke them, send the preview's `ids` as `revoke`, and its `revision`
+        as `previewed`. A lease is kept if it has been renewed within `idle_ms`, or if one of its keys has been written since the preview.
+      x-access: root
+      requestBody:
+        required: true
+        description: The selection, in at most 64 KiB.
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/PruneRequest"}
+            example: {idle_ms: 30000, granted_by: jobs}
+      responses:
+        "200":
+          description: The leases that were selected or revoked.
+          content: {application/json: {schema: {$ref: "#/components/schemas/PruneReport"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "408": {$ref: "#/components/responses/BodyTimedOut"}
+        "409": {$ref: "#/components/responses/NotUpgraded"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
   /v1/cluster:
     get:
       operationId: getCluster
@@ -669,7 +700,7 @@ paths:
     get:
       operationId: getUsage
       tags: [Cluster]
-      summary: Show the busiest users, addresses and prefixes, and the largest prefixes
+      summary: Show the busiest clients and prefixes, and who uses space, watches and leases
       description: Members collect these statistics only on demand, so the first response can take a few seconds.
       x-access: root
       responses:
@@ -1128,6 +1159,9 @@ components:
     QuotaConflict:
       description: "`nested_quota`, `too_many_quotas`, `quota_not_found`. `not_upgraded`: a member may run an older release."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    NotUpgraded:
+      description: "`not_upgraded`: a member is down, or may run an older release."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     NoSpace:
       description: "`no_space`: the disk or the quota is full."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
@@ -1225,6 +1259,31 @@ components:
       required: [prefix]
       properties:
         prefix: {type: string}
+
+    PruneRequest:
+      description: A selection of leases.
+      type: object
+      additionalProperties: false
+      properties:
+        idle_ms: {type: integer, minimum: 0, description: Keep leases that were granted or renewed within this time.}
+        with_keys: {type: boolean, description: "Include leases that have keys, and delete those keys."}
+        granted_by: {type: [string, "null"], description: Preview only the leases of this user or address.}
+        from: {type: [integer, "null"], format: int64, description: The `next` of the previous preview.}
+        revoke: {type: [array, "null"], maxItems: 1024, items: {type: integer, format: int64}, description: The leases to revoke.}
+        previewed: {type: integer, format: int64, description: The `revision` of their preview.}
+
+    PruneReport:
+      description: One page of leases. The fields after `revision` describe only previews.
+      type: object
+      required: [ids, revision, keys, granted_by, recent, unattributed]
+      properties:
+        ids: {type: array, items: {type: integer, format: int64}}
+        revision: {type: integer, format: int64}
+        keys: {type: integer, format: int64, description: The number of their keys.}
+        granted_by: {type: object, additionalProperties: {type: integer}, description: The number of leases by the client that granted them.}
+        recent: {type: integer, format: int64, description: Leases that are kept because of `idle_ms`.}
+        unattributed: {type: integer, format: int64, description: Leases that are kept because this member does not know who granted them.}
+        next: {type: integer, format: int64, description: "Where the next page begins, if there is one."}
 
     Written:
       description: The result of a write.
@@ -1446,6 +1505,7 @@ components:
           description: "How many more voters can fail; null without a leader."
         summary: {type: string, description: "The state in a sentence."}
         problems: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "The most urgent first."}
+        detailed_problems: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "The same, with the names of prefixes and clients. Only for root, and only if there are such names."}
         alarms: {type: array, items: {$ref: "#/components/schemas/Alarm"}}
         members: {type: array, items: {$ref: "#/components/schemas/Member"}}
         timeline: {type: array, items: {$ref: "#/components/schemas/Event"}, description: "Newest first."}
@@ -1674,12 +1734,46 @@ components:
     Usage:
       description: Top clients and prefixes, in descending order.
       type: object
-      required: [users, addresses, prefixes, largest]
+      required: [users, addresses, prefixes, largest, leases, watch_holders, lease_holders, quotas]
       properties:
         users: {type: array, items: {$ref: "#/components/schemas/Rate"}, description: "Clients that have not authenticated have an empty name."}
         addresses: {type: array, items: {$ref: "#/components/schemas/Rate"}, description: "By the IP address of the client."}
         prefixes: {type: array, items: {$ref: "#/components/schemas/Rate"}, description: "By the prefix of the first key of a request."}
-        largest: {type: array, items: {$ref: "#/components/schemas/Size"}, description: "A prefix includes the longer ones."}
+        largest: {type: array, items: {$ref: "#/components/schemas/Size"}, description: "By `total_bytes`. A prefix includes the longer ones."}
+        leases: {$ref: "#/components/schemas/LeaseUsage"}
+        watch_holders: {type: array, items: {$ref: "#/components/schemas/Holder"}, description: "By the number of open watches on all members."}
+        lease_holders: {type: array, items: {$ref: "#/components/schemas/Holder"}, description: "By the number of leases that they have granted."}
+        quotas: {type: array, items: {$ref: "#/components/schemas/QuotaUsage"}, description: "Those that have recently rejected writes, and then the fullest."}
+
+    LeaseUsage:
+      description: The leases of the cluster.
+      type: object
+      required: [count, without_keys, bytes]
+      properties:
+        count: {type: integer, format: int64}
+        without_keys: {type: integer, format: int64}
+        bytes: {type: integer, format: int64, description: "What the store's quota charges for the leases with keys."}
+
+    Holder:
+      description: A client that holds watches or leases.
+      type: object
+      required: [kind, name, count]
+      properties:
+        kind: {type: string, description: "`user`, `address` or `unknown`."}
+        name: {type: string, description: "The user or the address; empty if it is unknown."}
+        count: {type: integer, format: int64}
+
+    QuotaUsage:
+      description: A prefix quota and its usage.
+      type: object
+      required: [prefix, bytes, keys, percent]
+      properties:
+        prefix: {type: string}
+        bytes: {type: integer, format: int64, description: "Including history."}
+        keys: {type: integer, format: int64}
+        bytes_max: {type: integer, description: "Absent if there is no limit."}
+        keys_max: {type: integer, description: "Absent if there is no limit."}
+        percent: {type: integer, description: "How much is used of the limit that is nearest. It can exceed 100."}
 
     Rate:
       description: Requests to all members in about the last second.
@@ -1691,13 +1785,15 @@ components:
         writes_per_s: {type: number}
 
     Size:
-      description: The existing keys with a prefix.
+      description: The keys with a prefix.
       type: object
-      required: [prefix, keys, bytes]
+      required: [prefix, keys, bytes, total_bytes, history_bytes]
       properties:
         prefix: {type: string, description: "One or two parts that end with a slash, or a whole key without one."}
         keys: {type: integer, format: int64, description: "The number of keys."}
         bytes: {type: integer, format: int64, description: "The size of the keys and their current values, before compression."}
+        total_bytes: {type: integer, format: int64, description: "What a prefix quota counts: `bytes`, the history, and an overhead for each write."}
+        history_bytes: {type: integer, format: int64, description: "The part of `total_bytes` that a compaction would free."}
 
     Age:
       description: How old a revision is.
