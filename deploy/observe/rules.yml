@@ -107,7 +107,7 @@ groups:
       - alert: QuorateFinding
         expr: >-
           max by (cluster, code, culprit) (quorate_findings{job="quorate",
-          code=~"link-.*|certificate-.*|client-certificate-expires|peer-port-closed|cannot-connect|wrong-address|other-cluster|tls-fails|dns-.*|inodes-low|connections-rejected|member-lost-data|disk-error|disk-fills-up|never-compacted|memory-low|cpu-throttled|clock-skew|settings-differ"})
+          code=~"link-.*|certificate-.*|client-certificate-expires|peer-port-closed|cannot-connect|wrong-address|other-cluster|tls-fails|dns-.*|inodes-low|connections-rejected|limit-reached|leaked-leases|member-lost-data|disk-error|disk-fills-up|never-compacted|memory-low|cpu-throttled|clock-skew|settings-differ"})
           > 0
           or max by (cluster, code, instance) (quorate_lb_findings{job="quorate-balancer"}) > 0
         for: 5m

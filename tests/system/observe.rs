@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_harness::{Execute, Load, Process, System, eventually, free_ports};
+use quorate_harness::{Execute, Load, Process, System, client_command, eventually, free_ports};
 use quorate_needs::Need;
 use regex::{Captures, Regex};
 use serde_json::Value;
@@ -274,6 +274,10 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
 
     let mut system = System::start(3).await;
     let prometheus = Prometheus::start(&system);
+    // The metrics of prefix quotas only exist while there is one.
+    client_command(&system.kv_address(), "quota set jobs/ --keys 10")
+        .run()
+        .assert_success();
     let client_count = 1;
     let load = Load::start(&system.kv_address(), client_count);
 
@@ -395,6 +399,33 @@ tests:
 #[test]
 fn an_archive_or_a_standby_that_falls_behind_raises_an_alert() {
     run_rule_tests(REPLICATION_LAG_TESTS);
+}
+
+/// `full/` is at 80 % on both members, `half/` has room, and `closed/` has a limit of zero.
+const PREFIX_QUOTA_TESTS: &str = r#"
+rule_files: [rules.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_prefix_quota_used{job="quorate", instance="n1", prefix="full/", resource="keys"}', values: 80x10}
+      - {series: 'quorate_prefix_quota_limit{job="quorate", instance="n1", prefix="full/", resource="keys"}', values: 100x10}
+      - {series: 'quorate_prefix_quota_used{job="quorate", instance="n2", prefix="full/", resource="keys"}', values: 80x10}
+      - {series: 'quorate_prefix_quota_limit{job="quorate", instance="n2", prefix="full/", resource="keys"}', values: 100x10}
+      - {series: 'quorate_prefix_quota_used{job="quorate", instance="n1", prefix="half/", resource="bytes"}', values: 79x10}
+      - {series: 'quorate_prefix_quota_limit{job="quorate", instance="n1", prefix="half/", resource="bytes"}', values: 100x10}
+      - {series: 'quorate_prefix_quota_used{job="quorate", instance="n1", prefix="closed/", resource="keys"}', values: 5x10}
+      - {series: 'quorate_prefix_quota_limit{job="quorate", instance="n1", prefix="closed/", resource="keys"}', values: 0x10}
+      - {series: 'quorate_findings{job="quorate", instance="n1", code="prefix-quota"}', values: 1x10}
+    promql_expr_test:
+      - expr: count by (alertname, prefix) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuoratePrefixQuotaNearlyFull", prefix="full/"}', value: 1}
+"#;
+
+#[test]
+fn a_nearly_full_prefix_quota_raises_one_alert() {
+    run_rule_tests(PREFIX_QUOTA_TESTS);
 }
 
 /// Two members agree on the certificate of n3. A member that is down has another alert.

@@ -48,6 +48,21 @@ def nobody_compacts(drill: Drill) -> None:
     drill.wait_until_healthy()
 
 
+@scenario("QuoratePrefixQuotaNearlyFull")
+def a_prefix_fills_its_quota(drill: Drill) -> None:
+    set_quota = "quorate quota set PREFIX --bytes SIZE --keys COUNT"
+    site = drill.site().start_all()
+    drill.run(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "10"})
+    for number in range(9):
+        site.nodes[0].must_put(f"app/{number}", 100)
+
+    drill.wait_for_finding("prefix-quota")
+    drill.wait_for_output("quorate quota list", "app/")
+
+    drill.run(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "100"})
+    drill.wait_until_healthy()
+
+
 @scenario("QuorateOutOfSpace", "jq")
 def the_quota_is_used_up(drill: Drill) -> None:
     site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
