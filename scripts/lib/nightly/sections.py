@@ -473,6 +473,7 @@ SECTIONS = [
     _simulation("sim-busy", "a busy machine", 2, "--busy", "--seconds", "60"),
     _simulation("sim-damage", "damaged stores", 2, "--damage", "--seconds", "60"),
     _simulation("sim-operators", "undo, revert and import", 2, "--operators", "--seconds", "60"),
+    _simulation("sim-quotas", "prefix quotas", 2, "--quotas", "--seconds", "60"),
     _simulation("sim-outage", "a majority serves while faults last", 2, "--outage"),
     _simulation("sim-sites", "archive and failover", 2, "--sites"),
     _simulation("sim-restores", "emptied and restored disks", 2, "--restores"),

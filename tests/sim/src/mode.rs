@@ -43,7 +43,7 @@ impl PlanMode {
             None if self.busy => Plan::for_busy_machine(seed, self.seconds),
             None if self.operators => Plan::from_seed(seed, self.seconds).with_operators(),
             None if self.damage => Plan::from_seed(seed, self.seconds).with_damage(),
-            None if self.quotas => Plan::random(seed, self.seconds).with_quotas(),
+            None if self.quotas => Plan::from_seed(seed, self.seconds).with_quotas(),
             None => Plan::from_seed(seed, self.seconds),
         }
     }
