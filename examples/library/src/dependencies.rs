@@ -41,7 +41,7 @@ impl Dependencies {
         }
     }
 
-    /// Reserves, lends or takes back the copy of a loan.
+    /// Reserves, lends or takes back the copy of the book that a loan is for.
     pub(crate) async fn set_copy_stage(&self, loan: &Loan, stage: Stage) -> Result<(), Problem> {
         match self {
             Self::Local { books, .. } => {
@@ -64,19 +64,20 @@ impl Dependencies {
     }
 }
 
-/// Sends a request without a body. The first part of the path names the service.
+/// Sends a request without a body. The first part of the path names the service. `authorization`
+/// is the value of the `Authorization` header, for paths that only other services may call.
 async fn send(
     http: &Http,
     method: Method,
     path: &[&str],
-    password: Option<String>,
+    authorization: Option<String>,
 ) -> Result<(), Problem> {
     let segments = path
         .iter()
         .map(|part| format!("/{}", utf8_percent_encode(part, NON_ALPHANUMERIC)));
     let mut request = http.request(method, &segments.collect::<String>());
-    if let Some(password) = password {
-        request = request.header(AUTHORIZATION, password);
+    if let Some(authorization) = authorization {
+        request = request.header(AUTHORIZATION, authorization);
     }
 
     let unavailable = |reason: String| {
@@ -92,6 +93,7 @@ async fn send(
         return Ok(());
     }
 
+    // An error that the service did not send, such as the balancer's, means that it is unreachable.
     let reported = Problem::reported(&response);
     Err(reported
         .unwrap_or_else(|| unavailable("is not available: try again in a moment".to_owned())))

@@ -7,9 +7,9 @@
 //! | `DELETE /loans/{user}/{book}` | returns the book |
 //! | `GET /loans/overdue` | loans of all users that should have been returned |
 //!
-//! All loans of a user are one document, so five is the limit even if requests arrive at the same
-//! time. The copies belong to another service, and no transaction covers both. So a loan records
-//! its [`Stage`], and what a request leaves unfinished is finished later.
+//! All loans of a user are one document, so the limit of five books holds even if requests arrive
+//! at the same time. The copies of the books belong to another service, and no transaction covers
+//! both. So a loan records its [`Stage`], and what a request leaves unfinished is finished later.
 //!
 //! `Documents` are JSON values under a key prefix, which `mirror` follows in memory. `Dependencies`
 //! calls the services for users and books. A `Problem` is an HTTP error response.
@@ -28,6 +28,8 @@ use crate::rules::{Loan, Stage, add_loan, confirm_or_remove, mark_returned};
 
 /// The most users whose loans a list contains.
 const LIST_MAX: u32 = 10_000;
+/// The longest ID of a user or book that a request may contain.
+const ID_BYTES_MAX: usize = 64;
 
 /// The body of a request to borrow a book.
 #[derive(Deserialize)]
@@ -106,7 +108,8 @@ impl Loans {
         }
     }
 
-    /// Reserves a copy and stores the loan, unless the user already has this book.
+    /// Reserves a copy and stores the loan. If the user already has this book, returns that loan
+    /// instead.
     async fn begin_loan(&self, new_loan: Loan) -> Result<Loan, Problem> {
         // A trial run, so that no copy is reserved needlessly.
         let stored = self.loans.get(&new_loan.user_id).await?;
@@ -125,7 +128,8 @@ impl Loans {
             .update_loans(&new_loan.user_id, |loans| add_loan(loans, &new_loan))
             .await;
 
-        // After an error of the store, the loan may exist, and needs its reservation.
+        // A conflict means that the user has reached the limit. After any other error, the loan may
+        // have been stored, and then needs its reservation.
         let is_reservation_unused = match &admitted {
             Ok(loan) => *loan != new_loan,
             Err(problem) => problem.status == StatusCode::CONFLICT,
@@ -141,8 +145,8 @@ impl Loans {
         admitted
     }
 
-    /// Does what the stage of a loan calls for, and tells whether the user has the copy. It is safe
-    /// to repeat.
+    /// Lends the copy of a reserved loan, or frees that of a returned one, and stores the result.
+    /// Returns whether the user has the copy. It is safe to repeat.
     async fn finish_loan(&self, loan: &Loan) -> Result<bool, Problem> {
         let has_copy = match loan.stage {
             Stage::Reserved => match self.dependencies.set_copy_stage(loan, Stage::Lent).await {
@@ -166,6 +170,8 @@ impl Loans {
         .await
     }
 
+    /// Runs forever, and finishes the loans that interrupted requests have left reserved or
+    /// returned.
     async fn finish_pending_loans(self) {
         let mut mirror = self.loans.mirror();
         loop {
@@ -184,7 +190,7 @@ async fn borrow_book(
     Input(Wish { user_id, book_id }): Input<Wish>,
 ) -> Result<(StatusCode, Json<LoanView>), Problem> {
     for (field, id) in [("user_id", &user_id), ("book_id", &book_id)] {
-        if !(1..=64).contains(&id.len()) {
+        if !(1..=ID_BYTES_MAX).contains(&id.len()) {
             return Err(Problem::invalid(field, "expected an ID"));
         }
     }

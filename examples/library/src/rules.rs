@@ -11,7 +11,8 @@ const LOANS_MAX: usize = 5;
 /// A loan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Loan {
-    /// The copy is held under this ID, so a late request for an old loan cannot affect a new one.
+    /// The copy of the book is held under this ID, so a late request for an old loan cannot affect
+    /// a new one.
     pub(crate) loan_id: String,
     pub(crate) user_id: String,
     pub(crate) book_id: String,
@@ -56,8 +57,8 @@ pub(crate) fn mark_returned(loans: &mut [Loan], book_id: &str) -> Result<Loan, P
     Ok(loan.clone())
 }
 
-/// Marks a loan as lent if it has a copy, and removes it if not. Does nothing if the loan has moved
-/// on in the meantime.
+/// Marks a loan as lent if it holds a copy of the book, and removes it if not. Does nothing if the
+/// entry in `loans` has changed since `loan` was read.
 pub(crate) fn confirm_or_remove(loans: &mut Vec<Loan>, loan: &Loan, has_copy: bool) {
     match loans.iter().position(|existing| existing == loan) {
         Some(index) if has_copy => loans[index].stage = Stage::Lent,

@@ -3,7 +3,7 @@
 use example_service::Problem;
 use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
-/// The longest search: a whole title and its author.
+/// The longest search: a title and an author of 200 characters each, and a space between them.
 const CHARS_MAX: usize = 401;
 /// What people leave out or type in several ways. Other signs, as in `C++`, count.
 const PUNCTUATION: &str = ".,:;!?()'‘’\"“”„«»-‐–—";

@@ -113,6 +113,7 @@ impl Library {
             .to_owned()
     }
 
+    /// Asks to borrow a book, and returns the response, which must have this status.
     async fn borrow(&self, status: u16, user: &str, book: &str) -> Value {
         let request = json!({"user_id": user, "book_id": book});
         self.send_expecting(status, "POST", "/loans", request).await
@@ -136,7 +137,8 @@ impl Drop for Library {
     }
 }
 
-/// Which loans are overdue depends on the day of the test.
+/// Checks that exactly the recorded loans that are past their due date are listed as overdue. Which
+/// these are depends on the day of the test, so the list cannot be compared with a recording.
 async fn check_overdue_loans(library: &Library, recordings: &[Value]) {
     let lists = recordings
         .iter()
@@ -160,6 +162,7 @@ async fn check_overdue_loans(library: &Library, recordings: &[Value]) {
 
 /// Old loans count for the rules, and can be returned.
 async fn check_lending_continues(library: &Library) {
+    // In the old data, this user has the maximum of five books, including the only copy of Beowulf.
     let reader = library.find_id("user", "name", "Reader 1").await;
     let lent_book = library.find_id("book", "title", "Beowulf").await;
     let newcomer = json!({"name": "Reader 4"});

@@ -27,7 +27,7 @@ pub struct Http {
 }
 
 impl Http {
-    /// A client of the server with this URL, which waits so long for a complete response.
+    /// A client of the server at `url`, which waits up to `timeout` for each complete response.
     pub fn new(url: &str, timeout: Duration) -> Http {
         let connector = Connector {
             tls: None,
@@ -47,12 +47,12 @@ impl Http {
         Request::builder().method(method).uri(url)
     }
 
-    /// Sends a request, with JSON unless the body is empty. It has the trace and the ID of the
-    /// request that this task is working on.
+    /// Sends a request whose body is JSON or empty. It has the trace and the ID of the request that
+    /// this task is working on.
     ///
     /// # Errors
-    /// With the URL of the server, if there is no complete response in time. The server may have
-    /// done its work or not.
+    /// If there is no complete response in time. The server may have done its work or not. The
+    /// message starts with the URL of the server.
     pub async fn send(&self, request: Builder, body: Vec<u8>) -> anyhow::Result<Response<Bytes>> {
         let request = request.header(CONTENT_TYPE, "application/json");
         let mut request = request.body(Full::from(body))?;

@@ -3,6 +3,7 @@
 /// A new ID. Later ones are greater, and two are never the same in practice.
 pub fn new_id() -> String {
     let time_ms = chrono::Utc::now().timestamp_millis();
+    // The time and 40 random bits. Both have a fixed width, so that IDs sort by time as text.
     format!("{time_ms:011x}{:010x}", rand::random::<u64>() >> 24)
 }
 

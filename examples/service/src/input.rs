@@ -66,6 +66,7 @@ fn invalid_field(path: &str, error: &serde_json::Error) -> Problem {
     let field = format!("{path}.{missing}").trim_matches('.').to_owned();
 
     let problem = Problem::invalid(field, message);
+    // An error in the document as a whole names no field.
     let field = problem.field.filter(|field| !field.is_empty());
     Problem { field, ..problem }
 }

@@ -65,8 +65,8 @@ impl LogArgs {
             .init();
     }
 
-    /// Call this last in `main`: it sends the spans that still wait, reports an error in the chosen
-    /// format, and returns the exit code.
+    /// Call this last in `main`: it exports the buffered trace spans, reports an error in the
+    /// chosen format, and returns the exit code.
     pub fn finish(&self, outcome: anyhow::Result<()>) -> ExitCode {
         quorate_trace::shutdown();
 
@@ -124,7 +124,7 @@ where
             fields.insert(name.to_owned(), value);
         }
 
-        // No name may appear twice.
+        // Rename the event's fields that would collide with those of `LogLine`.
         for name in ["ts", "level", "host", "request_id", "msg"] {
             if let Some(value) = fields.remove(name) {
                 fields.insert(format!("event_{name}"), value);

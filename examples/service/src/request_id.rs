@@ -23,12 +23,12 @@ impl RequestId {
     }
 
     /// Runs work for a request. What it logs has the ID, and so have the requests that it sends
-    /// with [`Http`](crate::Http).
+    /// with [`Http`](crate::Http). If `id` is `None`, the work runs as it is.
     pub async fn scope<F: Future>(id: Option<RequestId>, work: F) -> F::Output {
         let Some(id) = id else {
             return work.await;
         };
-        // At this level, text logs show the span whichever level they are limited to.
+        // The span has the level ERROR, so that text logs show the ID at every log level.
         let span = tracing::error_span!("request", %id);
         CURRENT.scope(id, work.instrument(span)).await
     }

@@ -103,7 +103,7 @@ pub struct Service {
     /// How long the balancer waits for a response.
     pub response_timeout: Duration,
     listen: SocketAddr,
-    /// The first reads of its mirrors.
+    /// One task for each mirror, which ends when the mirror has read its documents.
     initial_loads: TaskTracker,
 }
 
@@ -127,6 +127,7 @@ impl Service {
             path: secrets.join(name),
             read: crate::read_password,
         });
+        // The client reads this file again whenever the store rejects its password.
         set_password_file(&store, password_file);
 
         let service = Service {
@@ -155,14 +156,15 @@ impl Service {
     /// Waits until the store has enabled authentication and has logged this service in, or until
     /// the process is asked to stop.
     ///
-    /// A service that began before that would have to log in later, within what is left of its
-    /// leases. Passwords are checked slowly and one at a time, so on a busy machine it would lose
-    /// them.
+    /// A service that began before that would have to log in later, before its leases expire.
+    /// Passwords are checked slowly and one at a time, so on a busy machine it would lose its
+    /// leases.
     pub async fn wait_for_login(&self) {
         let started = Instant::now();
         let logged_in = async {
             while retry("log in", || self.store.token()).await.is_none() {
-                // Otherwise the client remembers that it needs no token.
+                // Authentication is still disabled. Clear the client's record that it needs no
+                // token, so that the next attempt asks the store again.
                 self.store.give_up_token();
                 // Back off in proportion to the wait so far, so that polling adds little load to a
                 // slow machine.
@@ -173,8 +175,8 @@ impl Service {
         self.stop.run_until_cancelled(logged_in).await;
     }
 
-    /// The name on the balancer's page, such as `storefront-1`. The host of a container is only a
-    /// number.
+    /// The name on the balancer's page, such as `storefront-1`. The service's name is prepended
+    /// unless the host name contains it, because the host name of a container is only a number.
     fn instance_name(&self) -> String {
         if self.host.contains(self.name) {
             self.host.clone()
@@ -262,7 +264,8 @@ impl Service {
             tokio::time::sleep(DEREGISTRATION_DELAY).await;
         };
 
-        // As the service of a user would. The ports of `quorate` itself use `kv_serve`.
+        // The examples serve with plain axum, as a user's service would. Only Quorate's own servers
+        // use the crate `kv_serve`.
         let server = axum::serve(listener, router).with_graceful_shutdown(announce_until_stopped);
         let drain_timeout = async {
             self.stop.cancelled().await;
@@ -275,8 +278,8 @@ impl Service {
     }
 }
 
-/// Kubernetes stops an old instance once its replacement is ready, so that must have read its
-/// documents by then.
+/// Answers `/readyz`, with 503 until all mirrors have read their documents. Kubernetes stops an old
+/// instance as soon as its replacement is ready.
 async fn readiness(State(loading): State<TaskTracker>) -> impl IntoResponse {
     // Tells the balancer that slow requests never delay this response, so an instance that does not
     // send it is frozen.

@@ -19,7 +19,7 @@ async function updateStatus() {
   return fresh.hasAttribute("data-pending");
 }
 
-/** Screen readers read the status again whenever it is set. */
+/** Shows the status, unless it is unchanged: screen readers read it again whenever it is set. */
 function showStatus(text, nodes = [text]) {
   const steps = document.querySelector(".steps");
   if (steps.textContent !== text) steps.replaceChildren(...nodes);

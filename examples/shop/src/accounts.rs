@@ -34,6 +34,8 @@ const HASHES_MAX: usize = 2;
 /// How long a client waits for a permit to hash its password.
 const HASH_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 8..=200;
+/// The longest address that SMTP allows.
+const EMAIL_BYTES_MAX: usize = 254;
 
 /// An account, stored under its name in lower case.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -56,7 +58,7 @@ struct Session {
     /// The store deletes the session when this lease ends. All its refresh tokens name the same
     /// lease.
     lease: i64,
-    /// The refresh token that has replaced this one.
+    /// The refresh token that has replaced this one. `None` until this one has been used.
     successor: Option<String>,
 }
 
@@ -144,7 +146,7 @@ async fn register(
     validate_registration(&registration)?;
     let name = registration.username.to_lowercase();
     let name_taken = || Problem::conflict("username", "this name is taken: choose another one");
-    // The setup may not have created this account yet.
+    // This name is reserved for the account that `shop setup` creates, which may not exist yet.
     if name == "staff" {
         return Err(name_taken());
     }
@@ -199,7 +201,7 @@ fn is_email_address(text: &str) -> bool {
     let has_forbidden_char =
         text.contains(|c: char| c.is_whitespace() || c.is_control() || "<>".contains(c));
 
-    text.len() <= 254
+    text.len() <= EMAIL_BYTES_MAX
         && !has_forbidden_char
         && !name.is_empty()
         && host.contains('.')
@@ -269,7 +271,8 @@ async fn logout(
 ) -> Result<StatusCode, Problem> {
     if let Some(session) = service.sessions.get(&request.refresh_token).await? {
         match service.store.lease_revoke(session.value.lease).await {
-            // A replaced token outlives its session by some seconds.
+            // A replaced token outlives its session by some seconds, so the session's lease may
+            // already be gone.
             Ok(_)
             | Err(Error::Rejected {
                 code: Code::NotFound,

@@ -64,6 +64,8 @@ struct ProductForm {
     description: String,
     image_url: String,
     quantity: String,
+    /// The quantity that the page showed. Only the small form in each row of the product list sends
+    /// it and `expected_price`, so that concurrent changes are detected.
     expected_quantity: String,
     expected_price: String,
     /// The form has shown the values of the product, so an empty description or URL removes it.
@@ -177,8 +179,8 @@ async fn save_product(
             Ok(Redirect::to(&location).into_response())
         }
         Err(problem) => {
-            // The form for new products sets the stock whatever was sold in the meantime. So a
-            // change to the list is not copied there.
+            // Input from a row of the product list is not shown again in the main form. Submitting
+            // it from there would overwrite the stock, and ignore sales in the meantime.
             let form = if is_from_list {
                 ProductForm::default()
             } else {
@@ -190,9 +192,10 @@ async fn save_product(
 }
 
 impl ProductForm {
-    /// The form for a product. Price and quantity are changed in the list, which notices what has
-    /// happened in the meantime.
+    /// The form for editing a product. It has no price and quantity: staff change those in the
+    /// product list, whose forms detect concurrent changes.
     fn from_product(product: Product) -> ProductForm {
+        // The cache puts the picture's path into `image_url` if the product has no image.
         let has_image = product.image_url != product.picture;
         ProductForm {
             name: product.name,
@@ -209,8 +212,8 @@ impl ProductForm {
         }
     }
 
-    /// The paths to choose from, with their labels. Programs may have given the product another
-    /// one.
+    /// The paths of the pictures to choose from, with their labels. They include the product's
+    /// current picture, which a client of the API may have set to any path.
     fn pictures(&self) -> Vec<(&str, &str)> {
         let mut paths: Vec<&str> = PICTURES.to_vec();
         if !self.picture.is_empty() && !paths.contains(&self.picture.as_str()) {

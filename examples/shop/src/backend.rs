@@ -107,6 +107,7 @@ impl Backend {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         if let Some(key) = call.idempotency_key {
+            // Only orders have idempotency keys, and the key is the ID of the order.
             let key = HeaderValue::from_str(key);
             let key =
                 key.map_err(|_| Problem::invalid("order_id", "this is not the ID of an order"))?;
@@ -125,6 +126,8 @@ impl Backend {
             // `reported` parses the error, unless it came from elsewhere, such as the balancer.
             status => Err(match Problem::reported(&response) {
                 Some(problem) => problem,
+                // The service has no instance, so the balancer has answered itself, or has asked
+                // another service, which does not know the path.
                 None if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED]
                     .contains(&status) =>
                 {

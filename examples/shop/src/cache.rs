@@ -83,7 +83,7 @@ impl GoodsCache {
         Some((products.get(id)?.clone(), stock.get(id)?.clone()))
     }
 
-    /// All items in the order of their names.
+    /// All items in the order of their IDs.
     pub(crate) fn items(&self) -> Result<Vec<Item>, Problem> {
         let (products, stock) = self.documents()?;
         let items = products

@@ -65,6 +65,7 @@ async fn get_product(
     State(catalogue): State<Catalogue>,
     Path(id): Path<String>,
 ) -> Result<ResponseWithCacheStatus<Item>, Problem> {
+    // The cache fails until it has been loaded, which counts as a miss.
     if let Some(item) = catalogue.goods.item(&id).unwrap_or_default() {
         return Ok(([(X_CACHE, "hit")], Json(item)));
     }

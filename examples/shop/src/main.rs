@@ -103,6 +103,7 @@ async fn main() -> ExitCode {
 
 async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Result<()> {
     if matches!(command, Command::All { .. }) {
+        // The services cannot share a port, so let the system choose one for each.
         args.listen.set_port(0);
     }
 

@@ -37,9 +37,9 @@ use crate::token::{User, Verifier};
 const PLACE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause after the store has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Orders in a history. The page with them says so.
+/// The most orders that `GET /orders` returns. The storefront's page of orders states this number.
 const HISTORY_MAX: u32 = 50;
-/// The field of a problem if the key belongs to another order.
+/// The `field` of the `Problem` that is returned if the idempotency key belongs to another order.
 pub(crate) const KEY_FIELD: &str = "Idempotency-Key";
 const KEY_BYTES_MAX: usize = 64;
 
@@ -48,7 +48,7 @@ const KEY_BYTES_MAX: usize = 64;
 struct NewOrder {
     user_id: String,
     products: Vec<Wish>,
-    /// The price that the customer has seen.
+    /// The price that the customer has seen. `None` accepts any price.
     total_price: Option<Cents>,
 }
 
@@ -205,7 +205,8 @@ struct PendingSale {
 }
 
 impl PendingSale {
-    /// Checks that there is enough for the item at this position of an order.
+    /// Checks that there is enough for the item at this position of an order. `found` is `None` if
+    /// the product does not exist.
     fn new(
         index: usize,
         item: &Wish,
@@ -250,8 +251,8 @@ impl NewOrder {
 }
 
 impl Orders {
-    /// Places an order, at most once for each name. It tries again when somebody else has bought
-    /// the same product, and when the outcome is unknown.
+    /// Places an order, at most once for each `name`, which is `USER/ORDER`. It tries again when
+    /// somebody else has bought the same product, and when the outcome is unknown.
     async fn place(&self, name: &str, request: &NewOrder) -> Result<Order, Problem> {
         let mut retry_guard = None;
         let mut may_be_placed = false;
@@ -272,6 +273,8 @@ impl Orders {
                 Err(problem) if problem.status == StatusCode::GATEWAY_TIMEOUT => {
                     may_be_placed = true
                 }
+                // This error would tell the client that nothing has changed, but an earlier attempt
+                // may have placed the order.
                 Err(problem)
                     if may_be_placed && problem.status == StatusCode::SERVICE_UNAVAILABLE =>
                 {
@@ -283,9 +286,9 @@ impl Orders {
         }
     }
 
-    /// Most orders need no reads, because the goods in memory are current. The transaction checks
-    /// that. None if they are not, or if they do not allow the order: only the store can tell for
-    /// sure.
+    /// Tries to place an order with the goods in memory, which saves the reads for most orders.
+    /// Returns `None` if the transaction's conditions fail, or if the goods in memory do not allow
+    /// the order: they may be stale, so only the store can tell for sure.
     async fn place_from_memory(
         &self,
         name: &str,
@@ -402,6 +405,8 @@ impl Orders {
         }
     }
 
+    /// Returns the goods of one order to the stock, and marks the order as cancelled. Does nothing
+    /// if the task is no longer queued, because another instance has done it.
     async fn restock_order(&self, task: &Document<QueuedTask>) -> Result<(), Problem> {
         loop {
             let (current_task, order) =
@@ -411,6 +416,7 @@ impl Orders {
             if !is_due {
                 return Ok(());
             }
+            // Only the order records which goods were taken, so without it there is nothing to do.
             let Some(order) = order else {
                 return Ok(());
             };

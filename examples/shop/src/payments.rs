@@ -113,6 +113,7 @@ impl Payments {
             let listed: HashSet<i64> = due.values().map(|task| task.revision).collect();
             started.retain(|revision| listed.contains(revision));
 
+            // Returning goods to the stock is left to the service `orders`.
             for task in due.values().filter(|task| task.value.task != Task::Return) {
                 if started.insert(task.revision) {
                     let payments = Arc::clone(self);
@@ -153,7 +154,9 @@ impl Payments {
         .await;
     }
 
-    /// Stores the outcome of a task, unless another leader has already done so.
+    /// Stores the outcome of a task, unless it is already stored or this instance no longer leads.
+    /// `status` is `None` for a declined payment, which leaves the status as it is. `next` replaces
+    /// the task, and is `None` if the order needs no more work.
     async fn store_outcome(
         &self,
         task: &Document<QueuedTask>,

@@ -224,7 +224,8 @@ fn ignore_already_exists<T>(result: Result<T, Error>) -> Result<(), Error> {
     }
 }
 
-/// Only `root` can write these keys: the services' own permissions begin at `services/NAME/`.
+/// Writes the keys `services/NAME`, which tell the balancer who may serve each of the `PATHS`. Only
+/// `root` can write these keys: the services' own permissions begin at `services/NAME/`.
 async fn reserve_paths(store: &Client) -> Result<(), DocumentError> {
     let reservations = Documents::new(store, "services/");
     let puts = PATHS
@@ -241,6 +242,7 @@ async fn add_staff(store: &Client, password: &str) -> anyhow::Result<()> {
     let staff = Account {
         user_id: new_id(),
         email: "staff@example.com".to_owned(),
+        // The password file may start with a byte order mark, which nobody types at the login.
         password_hash: hash_password(password.trim_start_matches('\u{feff}'))?,
         is_staff: true,
     };
@@ -285,6 +287,7 @@ mod tests {
     fn a_password_file_is_never_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("root");
+        // This is "s3" and a line break in UTF-16, with a byte order mark.
         std::fs::write(&file, b"\xff\xfes\x003\0\r\0\n\0").unwrap();
         assert_eq!(read_or_create_password(dir.path(), "root").unwrap(), "s3");
 

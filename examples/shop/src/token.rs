@@ -36,7 +36,7 @@ pub(crate) struct User {
 struct Claims {
     #[serde(flatten)]
     user: User,
-    /// Seconds since 1970.
+    /// When the token expires, in seconds since 1970.
     exp: u64,
 }
 

@@ -31,6 +31,7 @@ pub(crate) const MALFORMED_REQUEST: &str =
     "the form or the address is not valid, and nothing has changed: go back and try again";
 
 const SVG: &str = "image/svg+xml";
+/// The name, content type and contents of each static file.
 const FILES: [(&str, &str, &str); 13] = [
     ("style.css", "text/css", include_str!("../assets/style.css")),
     (
@@ -91,7 +92,7 @@ pub(crate) type Cookies = Vec<HeaderValue>;
 pub(crate) struct PageFrame {
     /// The host that answered.
     pub(crate) host: Arc<str>,
-    /// The name of the user.
+    /// The name of the user, if somebody is logged in.
     pub(crate) username: Option<String>,
     /// True if the login could not be checked.
     pub(crate) is_login_unknown: bool,
@@ -143,7 +144,8 @@ impl WebContext {
 
     /// A problem as a page.
     fn problem_page(&self, visitor: &Visitor, problem: Problem) -> Response {
-        let frame = self.frame(visitor, 0);
+        let cart_quantity = 0;
+        let frame = self.frame(visitor, cart_quantity);
         let message = to_sentence(&problem.message);
         (problem.status, render(&ProblemPage { frame, message })).into_response()
     }
@@ -230,9 +232,9 @@ pub(crate) async fn page_middleware(
         }
 
         let mut set_cookies = response.headers().get_all(SET_COOKIE).iter();
-        // Unless the visitor has just logged in or out.
-        let is_login = set_cookies.any(|cookie| cookie.as_bytes().starts_with(b"access="));
-        if is_login {
+        // Refreshed tokens must not overwrite the cookies of a login or logout in this request.
+        let has_token_cookies = set_cookies.any(|cookie| cookie.as_bytes().starts_with(b"access="));
+        if has_token_cookies {
             response
         } else {
             with_cookies(response, cookies)
@@ -254,7 +256,7 @@ pub(crate) async fn page_middleware(
 }
 
 /// The problem that a handler has returned, or that axum has found: it rejects unreadable forms and
-/// queries in plain text, and wrong methods without any.
+/// queries with a plain text response, and wrong methods with an empty one.
 fn take_problem(response: &mut Response) -> Option<Problem> {
     let content_type = response.headers().get(CONTENT_TYPE);
     let is_plain = content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/plain"));
@@ -334,7 +336,7 @@ pub(crate) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
 }
 
 /// The header that sets a cookie, or deletes it if the value is empty. Scripts cannot read it, and
-/// other sites cannot use it.
+/// other sites cannot use it. `None` if the value is not allowed in a header.
 pub(crate) fn set_cookie(name: &str, value: &str) -> Option<HeaderValue> {
     let age_s = if value.is_empty() {
         0
@@ -346,6 +348,7 @@ pub(crate) fn set_cookie(name: &str, value: &str) -> Option<HeaderValue> {
         .ok()
 }
 
+/// The cookies that store both tokens. Empty tokens delete the cookies.
 fn token_cookies(access: &str, refresh: &str) -> Cookies {
     let both = [set_cookie("access", access), set_cookie("refresh", refresh)];
     both.into_iter().flatten().collect()

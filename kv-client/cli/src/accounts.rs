@@ -437,6 +437,7 @@ impl Session {
         }
     }
 
+    /// Confirms that authentication was enabled or disabled. `message` ends with a line break.
     fn show_auth_change(&self, header: Header<'_>, message: &str) -> CommandResult {
         self.show(OutputFormats::new(
             || json::header_only(header),
@@ -557,6 +558,8 @@ fn role_lines(role: &str, response: &AuthRoleGetResponse) -> String {
     out
 }
 
+/// The key or range of a permission, followed by `(prefix KEY)` if the range is exactly a prefix.
+/// A `range_end` of `ZERO_KEY` means that the range has no upper end.
 fn format_permitted_keys(permission: &Permission) -> String {
     let Permission { key, range_end, .. } = permission;
     let range = format_range(key, range_end);

@@ -8,6 +8,8 @@ use kv_client::internals::ZERO_KEY;
 use kv_process::{errln, words::count};
 use kv_proto::etcdserverpb::{RequestOp, TxnResponse, request_op::Request, response_op::Response};
 
+/// Whether a range is the whole keyspace. `ZERO_KEY` is the smallest key, and as `range_end` it
+/// means that there is no upper end.
 pub(crate) fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {
     key == ZERO_KEY && range_end == ZERO_KEY
 }
@@ -39,7 +41,8 @@ pub(crate) fn warn_of_deletion(key_count: Option<usize>) {
     );
 }
 
-/// For the other commands. `subject` is what applies to all keys.
+/// The warning for commands other than `del`. `subject` is what applies to all keys, such as "this
+/// permission".
 pub(crate) fn warn_of_empty_prefix(subject: &str) {
     errln!("warning: the prefix is empty, so {subject} applies to all keys in the store");
 }

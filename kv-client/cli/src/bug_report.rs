@@ -24,8 +24,8 @@ use super::{
     overview::STALE_AFTER_MS,
 };
 
-/// What is saved of a cluster's state. Others, such as the busiest prefixes, can have the names of
-/// keys.
+/// The fields of a cluster's state that are saved. Other fields, such as the busiest prefixes, are
+/// left out because they can contain the names of keys.
 const REPORTED_FIELDS: [&str; 12] = [
     "cluster_id",
     "reported_by",
@@ -41,7 +41,7 @@ const REPORTED_FIELDS: [&str; 12] = [
     "timeline",
 ];
 
-/// The cluster as one endpoint sees it, and why.
+/// The diagnostics that one endpoint has returned, or the error of the request.
 struct EndpointView {
     endpoint: String,
     result: Result<Diagnostics, Error>,
@@ -58,7 +58,8 @@ impl Session {
     pub(super) async fn save_report(&self, file: &Path) -> CommandResult {
         let mut views = self.fetch_views(self.endpoints.clone()).await;
 
-        // Only a member that is cut off knows its side of the links.
+        // Ask the remaining members directly. One that is cut off from its peers may still be
+        // reachable from here, and no other member can relay its observations.
         let missing_urls: BTreeSet<String> = missing_members(&views)
             .map(|(_, url)| url)
             .filter(|url| !self.endpoints.contains(url))
@@ -124,7 +125,7 @@ impl Session {
         let client = self.global.connect_for_diagnosis(config)?;
 
         let cluster = fetch_document(&client, "v1/cluster").await?;
-        // An earlier release has none.
+        // Earlier releases do not serve this document, so an error leaves it empty.
         let evidence = fetch_document(&client, "v1/cluster/evidence")
             .await
             .unwrap_or_default();

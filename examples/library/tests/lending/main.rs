@@ -17,6 +17,9 @@ use serde_json::{Value, json};
 
 mod page;
 
+/// The TTL of the lease with which the service for books reserves a copy.
+const RESERVATION_TTL_S: i64 = 600;
+
 struct Library {
     url: String,
     http: reqwest::Client,
@@ -26,8 +29,8 @@ struct Library {
 }
 
 impl Library {
-    /// Starts a store, a balancer, and these parts of the library, which lends books for so many
-    /// days.
+    /// Starts a store, a balancer, and one process of `library` for each subcommand in `parts`.
+    /// Loans are due after `days` days.
     async fn open(parts: &[&str], days: u32) -> Library {
         let library = Path::new(env!("CARGO_BIN_EXE_library"));
         let quorate = programs::build_sibling(library, "quorate");
@@ -102,6 +105,7 @@ impl Library {
         }
     }
 
+    /// Adds a user or a book, and returns its ID.
     async fn add(&self, path: &str, body: Value) -> String {
         let (status, added) = self.send("POST", path, body).await;
         assert_eq!(status, 201, "{added}");
@@ -146,6 +150,7 @@ impl Library {
         .await
     }
 
+    /// Returns the status of the response and its error message, which is empty on success.
     async fn borrow(&self, user: &str, book: &str) -> (u16, String) {
         let request = json!({"user_id": user, "book_id": book});
         let (status, response) = self.send("POST", "/loans", request).await;
@@ -179,7 +184,7 @@ async fn check_concurrent_reservations(library: &Library, book: &str) {
 }
 
 /// Requests have stopped halfway: one after its reservation, one whose reservation has ended since,
-/// and one while returning a book.
+/// and one while returning a book. `unreserved` is the ID of a book that nobody has reserved.
 async fn check_interrupted_loans_are_finished(library: &Library, unreserved: &str) {
     let eve = library.add("/users", json!({"name": "Eve"})).await;
     let reserved = library.add_book("Kim").await;
@@ -214,7 +219,7 @@ async fn check_interrupted_loans_are_finished(library: &Library, unreserved: &st
     let with_keys = false;
     for lease in leases {
         let response = library.store.lease_time_to_live(lease, with_keys).await;
-        if response.unwrap().granted_ttl == 600 {
+        if response.unwrap().granted_ttl == RESERVATION_TTL_S {
             library.store.lease_revoke(lease).await.unwrap();
         }
     }
@@ -228,7 +233,7 @@ async fn check_unfinished_loan_is_not_reported_as_failed(library: &Library) {
     let book = library.add_book("Erewhon").await;
     assert_eq!(library.reserve(&book, "d").await, 204);
 
-    // Reserve the path for a service that has no instances.
+    // Make the balancer route `/books` to a service that has no instances.
     let documents: Documents<Value> = Documents::new(&library.store, "");
     let path_reservation = json!({"path": "/books"});
     documents
@@ -329,7 +334,7 @@ async fn check_lending_rules(library: &Library) {
         .await;
     assert_eq!(loans.as_array().unwrap().len(), 5);
 
-    // Books are lent for no days here.
+    // The loan period is 0 days here, so every loan is overdue at once.
     let (_, overdue) = library.send("GET", "/loans/overdue", Value::Null).await;
     assert_eq!(overdue, loans);
     assert_eq!(loans[0]["overdue"], true);
@@ -407,6 +412,7 @@ async fn a_search_finds_books_beyond_the_list() {
     let last = json!({"book_id": "1049", "title": "Volume 1049", "author": "Émile Zola", "copies": 3, "available": 2});
     assert_eq!(find("?q=emile+1049").await, (200, json!([last])));
 
+    // A request may have only one search, of up to 401 characters.
     for query in ["?q=a&q=b".to_owned(), format!("?q={}", "a".repeat(402))] {
         let (status, problem) = find(&query).await;
         assert_eq!((status, &problem["field"]), (422, &json!("q")), "{problem}");
@@ -459,7 +465,7 @@ async fn the_steps_of_the_readme_work() {
 
     let folder = dir.path().display();
     // With -m, programs in the background keep their standard input, and so notice the end of the
-    // test.
+    // test. The function `cargo` skips the README's build step, because the binaries exist.
     let preamble = format!("set -meuo pipefail; ip link set lo up; cd {folder}; cargo() {{ :; }}");
     let program = Program {
         binary: "unshare".into(),

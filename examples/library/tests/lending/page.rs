@@ -1,7 +1,8 @@
 //! The page of the library, in a real browser.
 //!
 //! `Browser::wait_for_element` waits for the element at an XPath, `act` also sends it a WebDriver
-//! command, and `run` executes JavaScript. The element `own` lists the loans of the selected user.
+//! command, `fill` fills in a form and submits it, and `run` executes JavaScript. The element `own`
+//! lists the loans of the selected user.
 
 use kv_client::Documents;
 use quorate_browser::{Browser, ENTER};
@@ -11,7 +12,7 @@ use crate::Library;
 
 const PHONE_WIDTH: u32 = 360;
 const MARKUP: &str = "<img src=x onerror=alert(1)> &amp; <b>";
-/// The browser's clock is 30 days ahead.
+/// Sets the browser's clock 30 days ahead. The page must compute due dates by the server's clock.
 const WRONG_CLOCK: &str = "const realNow = Date.now; Date.now = () => realNow() + 30 * 86_400_000";
 /// Loses the response to the next change, after the service has made it.
 const LOSE_RESPONSE: &str = "const ask = window.fetch;
@@ -82,6 +83,7 @@ async fn check_overdue_loan(library: &Library, browser: &Browser) {
     browser.press("Add a user").await;
     browser.fill("New user", &[("name", MARKUP)]).await;
     wait_for_text(browser, "catalogue", "No copy available").await;
+    // The texts of title, user and state follow each other without spaces.
     wait_for_text(browser, "overdue", "VilletteAdaOverdue").await;
     press_book_button(browser, "Borrow Villette").await;
     wait_for_text(browser, "message", "All copies are taken").await;
@@ -175,6 +177,7 @@ async fn check_failure_handling(library: &Library, browser: &Browser) {
     wait_for_text(browser, "message", "may or may not have worked").await;
     wait_for_text(browser, "own", "Villette").await;
 
+    // Make the balancer route `/books` to a service that has no instances.
     let services: Documents<Value> = Documents::new(&library.store, "services/");
     services
         .create("other", json!({"path": "/books"}))

@@ -21,6 +21,8 @@ const NAME_CHARS_MAX: usize = 80;
 const DESCRIPTION_CHARS_MAX: usize = 1000;
 /// The longest URL of an image.
 const URL_BYTES_MAX: usize = 2000;
+/// The longest path of a picture.
+const PICTURE_BYTES_MAX: usize = 200;
 /// The longest text to search for, in characters.
 const SEARCH_CHARS_MAX: usize = 200;
 /// The most pieces of a product.
@@ -125,8 +127,9 @@ impl Filter {
     }
 }
 
-/// The value of a field after staff have entered `new` on a page that has shown `expected`. What
-/// they left alone stays as it is `current`. Fails if somebody else has changed it as well.
+/// The value of a field after staff have entered `new` on a page that has shown `expected`. If they
+/// left the field alone, it keeps its `current` value. Fails if both they and somebody else have
+/// changed it. If `expected` is `None`, the result is always `new`.
 pub(crate) fn merge_edit<T>(
     field: &str,
     current: T,
@@ -213,7 +216,7 @@ impl Product {
         normalize(&self.name) == normalize(name)
     }
 
-    /// Checks what JSON cannot express.
+    /// Checks the lengths and characters of the text fields.
     pub(crate) fn validate(&self) -> Result<(), Problem> {
         validate_name(&self.name)?;
         if !is_valid_label(&self.category) {
@@ -226,7 +229,7 @@ impl Product {
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "/-_.".contains(c));
         let is_path = self.picture.starts_with('/') && !self.picture.starts_with("//");
-        if !is_path || !has_valid_chars || self.picture.len() > 200 {
+        if !is_path || !has_valid_chars || self.picture.len() > PICTURE_BYTES_MAX {
             let message = "expected a path such as /pictures/shirt.svg";
             return Err(Problem::invalid("picture", message));
         }
@@ -253,8 +256,8 @@ impl Product {
 }
 
 impl Stock {
-    /// The stock as staff have counted it. `expected` is what they took for the old stock, so that
-    /// sales in the meantime are not lost.
+    /// The stock as staff have counted it. `expected` is the quantity that their page showed, so
+    /// that sales in the meantime are not lost. If it is `None`, the stock is overwritten.
     pub(crate) fn with_quantity(
         self,
         quantity: u32,

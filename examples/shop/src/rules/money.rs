@@ -67,6 +67,7 @@ impl Cents {
                 return Err(message.to_owned());
             }
         };
+        // In `1.299` or `1,299`, the only separator could also be meant as a decimal mark.
         if decimal_mark.is_none() && whole.matches(['.', ',']).count() == 1 {
             return Err(format!(
                 "{text} is ambiguous: write {digits} for thousands, or use at most two decimals"

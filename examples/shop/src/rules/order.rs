@@ -26,8 +26,8 @@ use super::money::{self, Cents};
 pub(crate) const LINES_MAX: usize = 50;
 /// The most pieces of a product in an order.
 pub(crate) const PIECES_MAX: u32 = 1000;
-/// A payment that takes longer is delayed.
-const PAYMENT_TIME: TimeDelta = TimeDelta::seconds(3);
+/// If an order is still unpaid after this time, the customer is told that payments are delayed.
+const PAYMENT_DELAY_THRESHOLD: TimeDelta = TimeDelta::seconds(3);
 
 /// An order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ impl Status {
     /// What it means for a customer whose order is of this age.
     pub(crate) fn explanation(self, age: TimeDelta) -> &'static str {
         match self {
-            Status::New if age > PAYMENT_TIME => {
+            Status::New if age > PAYMENT_DELAY_THRESHOLD => {
                 "Payments are delayed at the moment. Your order is safe: we keep the goods for you, and you need not do anything."
             }
             Status::New => "We are processing your payment.",

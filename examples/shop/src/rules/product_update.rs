@@ -28,7 +28,7 @@ pub(crate) struct Delivery {
     expected_price: Option<Cents>,
 }
 
-/// Staff see the message beside the field.
+/// Parses a quantity, with a plainer error message than serde's: staff see it beside the field.
 fn deserialize_quantity<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u32>, D::Error> {
     Option::deserialize(input)
         .map_err(|_| D::Error::custom("expected a number of pieces, such as 20"))
@@ -48,7 +48,7 @@ impl Delivery {
         Ok(product_id_from_name(&self.name))
     }
 
-    /// The product after this delivery; `existing` is the one with the same ID.
+    /// The product after these changes; `existing` is the one with the same ID.
     pub(crate) fn apply_to_product(&self, existing: Option<&Product>) -> Result<Product, Problem> {
         let mut product = match existing {
             Some(existing) => self.update_existing(existing)?,
@@ -73,8 +73,8 @@ impl Delivery {
             product.description = description.trim().replace("\r\n", "\n");
         }
         if let Some(url) = self.image_url.as_deref().map(str::trim) {
-            // A client that sends back what it has read has not chosen an image, which would hide
-            // the next picture.
+            // A product without an image is served with its picture as `image_url`. If a client
+            // sends that back, it is not stored, because it would hide a later change of picture.
             product.image_url = if url == product.picture { "" } else { url }.to_owned();
         }
 
@@ -83,6 +83,7 @@ impl Delivery {
     }
 
     fn update_existing(&self, existing: &Product) -> Result<Product, Problem> {
+        // Different names, such as `C++ shirt` and `C# shirt`, can map to the same ID.
         if !existing.has_name(&self.name) {
             let message = format!(
                 "this is too similar to \"{}\": choose another name",
@@ -95,6 +96,8 @@ impl Delivery {
         if let Some(price) = self.price {
             product.price = merge_edit("price", existing.price, self.expected_price, price)?;
         }
+        // A request with `expected_price` comes from a page that may be out of date, so it must not
+        // undo changes to these fields.
         if self.expected_price.is_none() {
             product.name.clone_from(&self.name);
             product.category = self.category.clone().unwrap_or(product.category);
@@ -103,7 +106,7 @@ impl Delivery {
         Ok(product)
     }
 
-    /// The stock after this delivery.
+    /// The stock after these changes. `existing` is `None` for a new product.
     pub(crate) fn apply_to_stock(&self, existing: Option<Stock>) -> Result<Stock, Problem> {
         match self.quantity {
             Some(quantity) => existing

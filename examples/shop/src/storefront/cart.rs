@@ -23,7 +23,8 @@ pub(crate) struct Cart {
 }
 
 impl Cart {
-    /// The cart of a request; empty if there is none, or if somebody has tampered with it.
+    /// The cart of a request; empty if the cookie is missing or malformed. The cookie has the form
+    /// `ORDER_ID.PRODUCT=QUANTITY&PRODUCT=QUANTITY`. Without an order ID, the cart gets a new one.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Cart {
         let text = cookie(headers, COOKIE_NAME).unwrap_or_default();
         let (order_id, pairs) = match text.split_once('.') {
@@ -91,7 +92,8 @@ impl Cart {
         existing.map_or(0, |item| item.quantity)
     }
 
-    /// The cookie that stores the cart, or deletes it if it is empty.
+    /// The cookie that stores the cart, or deletes it if it is empty. `None` if the cookie is not a
+    /// valid header value.
     pub(crate) fn cookie(&self) -> Option<HeaderValue> {
         set_cookie(COOKIE_NAME, &self.cookie_value())
     }

@@ -66,7 +66,8 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
 
     let pages = Router::new()
         .route("/", get(show_home))
-        // Pages that answer a form can be loaded again.
+        // The paths that receive forms also answer GET, because they remain in the browser's
+        // address bar after an error.
         .route("/cart", get(show_cart).post(add_to_cart))
         .route("/cart/quantity", get(show_cart).post(set_quantities))
         .route("/checkout", get(show_cart).post(check_out))
@@ -178,7 +179,7 @@ async fn show_home(
     if context.headers.contains_key(COOKIE) {
         return Ok(render(&home));
     }
-    // All visitors without a login and a cart see the same. The balancer asks for it only once a
+    // All visitors without a login and a cart see the same page, so the balancer may cache it for a
     // second.
     let cache_headers = [(CACHE_CONTROL, "max-age=0, s-maxage=1"), (VARY, "cookie")];
     Ok((AppendHeaders(cache_headers), render(&home)).into_response())
@@ -215,7 +216,8 @@ struct AddToCartForm {
 
 #[derive(Debug, Deserialize)]
 struct CartQuery {
-    /// What has just happened to the cart.
+    /// Selects a notice: `update` if quantities have just changed, and `checkout` if they have
+    /// changed during a checkout, which then bought nothing.
     after: Option<String>,
 }
 
@@ -245,7 +247,7 @@ async fn add_to_cart(
 
     let filter: Filter = serde_urlencoded::from_str(&form.from).unwrap_or_default();
     // The fragment keeps the visitor's place. It is encoded, because IDs can have letters of any
-    // script.
+    // script. The encoder takes only pairs, so the ID gets an empty name, whose `=` is removed.
     let id = serde_urlencoded::to_string([("", form.product_id.as_str())]).unwrap_or_default();
     let location = format!(
         "/?{}#product-{}",
@@ -300,6 +302,7 @@ impl PageContext {
     fn cart_with_quantities(&self, items: &[Wish]) -> Result<Cart, Problem> {
         let mut cart = self.cart();
         for entry in items {
+            // A product that is no longer sold can still be removed.
             if entry.quantity > 0 {
                 self.check_product(&entry.product_id)?;
             }
@@ -393,7 +396,8 @@ async fn check_out(
     };
 
     if cart.items != stored.items {
-        // Nobody pays a total that no page has shown.
+        // The form has changed quantities. Show the cart again, so that nobody pays a total that no
+        // page has shown.
         let next = if cart.items.is_empty() {
             "/cart?after=update"
         } else {
@@ -443,6 +447,7 @@ async fn show_order(context: PageContext, Path(id): Path<String>) -> Result<Resp
     if context.visitor.user.is_none() {
         return Ok(Redirect::to("/account").into_response());
     }
+    // The ID becomes part of a URL below, and no order has other characters in its ID.
     if !id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
         return Err(Problem::not_found("such order"));
     }
@@ -469,7 +474,7 @@ struct AccountForm {
     username: String,
     password: String,
     email: String,
-    /// The page to go to afterwards.
+    /// The page to go to afterwards: `cart` for the cart, and anything else for the home page.
     next: String,
 }
 

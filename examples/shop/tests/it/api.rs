@@ -74,7 +74,7 @@ async fn programs_can_buy() {
     let (_, history) = shop.get("/orders", Some(&ada)).await.unwrap();
     assert_eq!(history[0], shipped);
 
-    // The provider declines large amounts.
+    // The provider declines amounts above €1000, and the shoes return to the stock.
     let (_, declined) = shop
         .post("/orders", Some(&ada), ada.order(&[("leather-shoes", 9)]))
         .await
@@ -175,8 +175,8 @@ async fn check_idempotency_keys_are_per_customer(shop: &Shop, ada: &Customer) {
     }
 }
 
-/// Staff change the price on a page that is older than the last sale, and the quantity on one that
-/// is older than the last price.
+/// Staff can change the price on a page that shows an outdated quantity, and the quantity on a page
+/// that shows an outdated price. Changing the outdated field itself is a conflict.
 async fn check_price_and_quantity_are_independent(shop: &Shop) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
     let save = async |price: f64, quantity: u32, expected_quantity: u32| {
@@ -194,7 +194,7 @@ async fn check_price_and_quantity_are_independent(shop: &Shop) {
             .await;
     };
 
-    // There are 8, and not 9 as on the page.
+    // The stock is 8, but the page shows 9. The page shows the price 149 in all requests.
     assert_eq!(save(139.5, 9, 9).await.0, 200);
     wait_for_jacket(139.5, 8).await;
     assert_eq!(save(149.0, 20, 8).await.0, 200);
@@ -243,6 +243,7 @@ async fn check_cache_miss_reads_from_the_store(shop: &Shop) {
             .unwrap();
     }
 
+    // The instance is restarted automatically, and then cannot load its cache.
     shop.signal("catalogue-1", Signal::KILL);
     wait_for_cache_status(shop, "miss").await;
 }
@@ -312,12 +313,14 @@ async fn check_invalid_forms_change_nothing(shop: &Shop, ada: &Customer) {
         let orders = shop.get("/orders", Some(ada)).await.unwrap();
         (orders, shop.get("/products", ANONYMOUS).await.unwrap())
     };
+    // Wait until the catalogue shows the hat that the caller has bought, one of 50.
     shop.poll_until("/products/straw-hat", ANONYMOUS, |hat| {
         hat["quantity"] == 49
     })
     .await;
     let before = state().await;
 
+    // Sends a form with one straw hat in the cart, and expects an explanation and no new cookies.
     let assert_rejected =
         async |customer: &Customer, path: &str, form: &str, status: u16, expected_text: &str| {
             let response = shop
@@ -517,8 +520,8 @@ async fn check_rejected_requests_change_nothing(shop: &Shop) {
         );
     }
 
-    // Only slightly too large: a service that leaves much unread could close the connection before
-    // its response arrives.
+    // At 40 bytes per line, this is just above the limit of 512 KiB: a service that leaves much
+    // unread could close the connection before its response arrives.
     let huge = ada.order(&[("straw-hat", 1); 13_120]);
     let (status, problem) = shop.post("/orders", Some(&ada), huge).await.unwrap();
     assert!(status == 413 && problem["error"].is_string(), "{problem}");
@@ -562,6 +565,7 @@ async fn check_rejected_requests_change_nothing(shop: &Shop) {
         .unwrap();
     assert_eq!(status, 403);
 
+    // This is another name than that of the straw hat, but it maps to the same product ID.
     let similar = product("Straw hat++", json!(1), json!(1));
     let (status, problem) = shop
         .post("/admin/products", Some(&staff), similar)

@@ -107,7 +107,7 @@ async fn nothing_is_sold_or_charged_twice() {
         shop.register_customer("person").await,
     ];
 
-    // The first two groups are small, so that there are hats left at every failure.
+    // The first two groups of buyers are small, so that there are hats left at every failure.
     let mut confirmed = BTreeSet::new();
     let node = shop.leader_node().await;
     confirmed.extend(buy_while_killing(&shop, &customers, 0..16, &[&node]).await);
@@ -251,6 +251,7 @@ async fn shop_keeps_serving_while_a_service_is_down() {
     for name in ["orders-1", "orders-2", "accounts-1", "accounts-2"] {
         shop.signal(name, Signal::STOP);
     }
+    // With an invalid access token, the storefront must ask `accounts` to refresh it.
     let expired_customer = Customer {
         access_token: "expired".to_owned(),
         ..ada.clone()

@@ -29,12 +29,14 @@ pub(crate) async fn check_search(shop: &Shop) {
         assert_eq!((status, &ids[..]), (200, expected), "{query}");
     }
 
+    // A search may have up to 200 characters.
     let too_long = format!("/products?q={}", "x".repeat(201));
     let (status, problem) = shop.get(&too_long, ANONYMOUS).await.unwrap();
     assert_eq!((status, &problem["field"]), (422, &json!("q")));
 }
 
-/// Through the API and through each form of the staff page.
+/// An update changes only the fields that it names, whether it is sent through the API or through
+/// one of the three forms of the staff page.
 pub(crate) async fn check_updates_keep_omitted_fields(shop: &Shop) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
     let (_, mut scarf) = shop.get("/products/silk-scarf", ANONYMOUS).await.unwrap();

@@ -23,6 +23,7 @@ async fn request_id_traces_an_order_through_the_logs() {
                 .iter()
                 .all(|field| line[field].is_string());
             assert!(has_required_fields && line["host"] == name, "{line}");
+            // Health checks are not logged.
             assert_ne!(line["path"], "/readyz");
         }
     }
@@ -35,7 +36,7 @@ async fn request_id_traces_an_order_through_the_logs() {
 
 fn log_lines(shop: &Shop, name: &str) -> Vec<Value> {
     let log = shop.log(name);
-    // The last line may be written just now.
+    // The last line may be incomplete, because the process is still writing it.
     let complete = log
         .split_inclusive('\n')
         .filter(|line| line.ends_with('\n'));
@@ -51,7 +52,8 @@ fn readme_example(heading: &str) -> (&'static str, &'static str) {
     (parts[1].strip_prefix("sh").unwrap(), parts[3].trim())
 }
 
-/// Either instance of a service may do the work.
+/// The lines of the output without the numbers in names such as `orders-1`, because either instance
+/// of a service may do the work.
 fn strip_instance_numbers(output: &str) -> BTreeSet<String> {
     let lines = output.lines();
     lines
@@ -83,6 +85,7 @@ async fn check_readme_example(shop: &Shop) {
     assert!(output.status.success(), "{output:?}");
 
     let printed = String::from_utf8(output.stdout).unwrap();
+    // Every line that the README shows must be printed, in any order.
     let is_complete = strip_instance_numbers(expected).is_subset(&strip_instance_numbers(&printed));
     assert!(is_complete, "{printed}");
 }
@@ -92,6 +95,7 @@ async fn check_declined_order_keeps_request_id(shop: &Shop) {
     let ada = shop.register_customer("ada").await;
     let token = format!("Bearer {}", ada.access_token);
     let headers = [("authorization", &*token), ("x-request-id", "nine-pairs")];
+    // Nine pairs cost more than €1000, which the provider declines.
     let order = ada.order(&[("leather-shoes", 9)]);
     let placed = shop.send(reqwest::Method::POST, "/orders", &headers, order);
     assert_eq!(placed.await.unwrap().0, 201);

@@ -99,7 +99,7 @@ async fn people_can_buy() {
     visitor.wait_for_text("paid").await;
     visitor.wait_for_text("It is on its way to you").await;
 
-    // Only the page to which the checkout has led follows a redirect.
+    // The checkout has redirected to this page. A reload would have reset the count to 0.
     let redirects = "return performance.getEntriesByType('navigation')[0].redirectCount";
     assert_eq!(
         visitor.run(redirects).await,
@@ -212,6 +212,7 @@ async fn check_saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
 
 /// The description stays text, and an image from another server passes the content security policy.
 async fn check_description_and_image(staff: &Browser, visitor: &Browser, shop: &Shop) {
+    // For the browser, `localhost` is another server than `127.0.0.1`.
     let url = format!(
         "{}/pictures/hat.svg",
         shop.url.replace("127.0.0.1", "localhost")

@@ -17,6 +17,9 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The distance of the payment provider's port from the base port.
 const PROVIDER_PORT_OFFSET: u16 = 5;
 
+/// The number of sample products that the setup adds.
+const SAMPLE_PRODUCTS: usize = 12;
+
 /// The instances that `scripts/example shop` starts.
 pub(crate) const SERVICES: [&str; 13] = [
     "storefront-1",
@@ -139,7 +142,7 @@ impl Shop {
             return false;
         };
         let has_goods = match (status, goods["products"].as_array()) {
-            (200, Some(products)) => products.len() >= 12,
+            (200, Some(products)) => products.len() >= SAMPLE_PRODUCTS,
             (200, None) => return false,
             _ => false,
         };
@@ -151,8 +154,8 @@ impl Shop {
         };
         let can_log_in = status == 401;
 
-        // Requests go to the instances in turn. Each of them rejects a wrong token as soon as it
-        // has that key.
+        // Requests go to the two instances of `orders` in turn. Each of them rejects a wrong token
+        // with 401 as soon as it has that key.
         for _ in 0..2 {
             let headers = [("authorization", "Bearer wrong")];
             let response = self
@@ -279,7 +282,8 @@ impl Shop {
             .unwrap()
             .lines()
             .any(|socket| {
-                // The local address, the state (01 is "established"), and the bytes in both queues.
+                // Column 1 is the local address, column 3 the state (01 is "established"), and
+                // column 4 the bytes in the queues, as `SEND:RECEIVE`.
                 let columns: Vec<&str> = socket.split_whitespace().collect();
                 columns[1].ends_with(&port)
                     && columns[3] == "01"
@@ -354,6 +358,7 @@ impl Shop {
             .unwrap();
     }
 
+    /// The ID of the process of this name, or `None` if it is not running.
     pub(crate) fn pid(&self, name: &str) -> Option<i32> {
         let data_dir = self
             .dir
@@ -407,6 +412,7 @@ impl Shop {
     /// The name of the node that leads.
     pub(crate) async fn leader_node(&self) -> String {
         for node in 1..=3 {
+            // The client port of node N is 10 × N above the base port.
             let url = format!("http://127.0.0.1:{}/metrics", self.port + 10 * node);
             let metrics = self
                 .http

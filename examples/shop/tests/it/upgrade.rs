@@ -48,7 +48,8 @@ async fn check_recorded_responses(shop: &Shop, recordings: Vec<Value>) {
     }
 }
 
-/// Only the order that was not paid yet is charged, and a repeated order is still the same one.
+/// Only the order that was not paid yet is charged, and a repeated order is still the same one. In
+/// the old data, this customer's two orders have their status as their ID: `new` and `paid`.
 async fn check_no_double_charge(shop: &Shop) {
     let customer = log_in(shop, "customer-3").await;
     let token = format!("Bearer {}", customer.access_token);
@@ -79,7 +80,8 @@ async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
     assert_eq!(status, 200, "{tokens}");
     let customer = Customer::from_tokens(&tokens);
 
-    // A storefront that cannot check tokens yet would use up the refresh token.
+    // Poll without the refresh token: a storefront that cannot check access tokens yet would
+    // replace it with a new one.
     let visitor = Customer {
         refresh_token: String::new(),
         ..customer.clone()
@@ -109,6 +111,7 @@ async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
 
 async fn check_staff_can_change_a_price(shop: &Shop, password: &str) {
     let staff = shop.log_in("staff", password).await;
+    // The service answers an invalid token with 401 only once it has the key for checking tokens.
     wait_until("products can be changed", async || {
         let invalid_token = [("authorization", "Bearer wrong")];
         let response = shop.send(

@@ -16,11 +16,13 @@ use crate::exit::{Exit, Failure};
 /// Fails if only the operator can know which timeline is meant, and warns if the default passes
 /// over another lineage.
 pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), Failure> {
+    // If no timeline has the point, the restore itself reports that.
     let Some(chosen) = timeline_for(timelines, point) else {
         return Ok(());
     };
     let number = chosen.number;
 
+    // These are earlier timelines of other lineages, written by servers that `chosen` did not use.
     if let Some(other) = alternative_timelines(timelines, chosen, point).last() {
         return Err(Failure::new(
             Exit::Other,
@@ -31,6 +33,7 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
         ));
     }
 
+    // These are earlier timelines that `chosen` has left through a restore, recovery or rollback.
     if let Some(other) = superseded_timelines(timelines, chosen, point).last() {
         errln!(
             "warning: timeline {number} is the latest, but timeline {0} may have other writes, up to revision {1}; to restore those, pass --timeline {0}",
@@ -41,7 +44,8 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
     Ok(())
 }
 
-/// The timeline from which the newest point is restored without `--timeline`, if there is one.
+/// The timeline from which the newest point is restored without `--timeline`. That is the last one
+/// in the archive's order, or `None` if the operator must choose between it and another.
 pub(super) fn default_number(timelines: &[Timeline]) -> Option<u32> {
     let last = timelines.last()?;
     let is_unambiguous = last.conflicts().is_empty()

@@ -28,7 +28,7 @@ pub(super) struct LagCheck {
     required_revision: i64,
     max_lag: Duration,
     started_at: Instant,
-    /// How long the archive may take from then on.
+    /// How long after `started_at` the revision may still arrive in the archive.
     grace_period: Duration,
 }
 
@@ -70,6 +70,7 @@ impl LagCheck {
             let remaining = self.grace_period.saturating_sub(self.started_at.elapsed());
             sleep(remaining.min(POLL_INTERVAL)).await;
             timeline = choose_timeline(archive, read_flags).await?;
+            // The sleep has used up the grace period, so that was the last read.
             if remaining <= POLL_INTERVAL {
                 break;
             }
@@ -92,8 +93,8 @@ impl LagCheck {
         Err(Failure::new(Exit::Other, message, hint))
     }
 
-    /// Passes on what the leader reports. Changes of leases, users and roles have no revision, so
-    /// only the leader can tell that they wait.
+    /// Warns if the leader reports a lag above `max_lag`. Changes of leases, users and roles have
+    /// no revision, so only the leader can tell that they have not been uploaded yet.
     pub(super) async fn warn_of_reported_lag(&self, client: &Client) {
         let report = client.cluster_with_copies().await.ok();
         let Some(archive) = report.and_then(|(_, copies)| copies.archive) else {

@@ -39,9 +39,11 @@ pub(crate) async fn restore_from_cluster_lineage(
         .find(|lineage| copies.history == Some(format!("{:x}", lineage.id)))
         .cloned();
 
-    // The last revision of a timeline that the cluster has had too.
+    // The last revision of a timeline that the cluster has had too: `i64::MAX` if they have not
+    // diverged, and `None` if they are unrelated.
     let last_shared_revision = |timeline: &Timeline| match timeline.lineage() {
         Some(lineage) => cluster_lineage.as_ref()?.last_shared_revision(lineage.id),
+        // Timelines of old releases record no lineage, so only the cluster ID can be compared.
         None => {
             let cluster_id = u64::from_str_radix(&cluster.cluster_id, 16).ok();
             (timeline.cluster_id() == cluster_id).then_some(i64::MAX)

@@ -31,7 +31,8 @@ impl MissingWrites {
             reasons.push(MissingWrites::LostSegments { timeline });
         }
 
-        // An upcoming timeline becomes the default for restores once it has a full backup.
+        // An upcoming timeline becomes the default for restores once it has a full backup. If its
+        // lineage differs, the revisions cannot be compared, so it may always have later writes.
         if let Some(next) = upcoming_timeline(timelines)
             && (lineage_id(next) != lineage_id(selected)
                 || last_revision(next) > last_revision(selected))

@@ -282,7 +282,8 @@ fn format_remarks(timeline: &Timeline, spans: &[Span], default_number: Option<u3
     remarks
 }
 
-/// Describes where a timeline's history forked from another, with a trailing comma.
+/// Describes where a timeline's lineage forked from its parent, with a trailing comma. Empty if it
+/// has no parent in this archive.
 fn describe_origin(timeline: &Timeline, listing: &[(Vec<Span>, Timeline)]) -> String {
     let fork = timeline
         .lineage()

@@ -174,6 +174,7 @@ pub(super) async fn restore_point(
 /// Says so if the archive ends before the point that was asked for, or is known to lack writes
 /// after its end.
 fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restored) {
+    // Warn only if the restore has reached the end of the default timeline, which is the last one.
     let Some(timeline) = timelines.last() else {
         return;
     };
@@ -196,6 +197,8 @@ fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restore
     }
 }
 
+/// Converts the requested revision or time to a `Point`, using this machine's clock. `None` selects
+/// the newest point.
 pub(super) fn resolve_point(when: Option<When>) -> Result<Point, Failure> {
     let to_unix_ms = |time: SystemTime| {
         u64::try_from(

@@ -97,8 +97,8 @@ pub(super) async fn choose_timeline(
     Ok(timeline)
 }
 
-/// The position of the full backup to begin with. Fails if objects are known to be damaged from
-/// there on.
+/// The index of the full backup at which the check begins: the oldest if `check_all` is set. Fails
+/// if objects are known to be damaged from there on.
 pub(super) fn first_backup_index(
     timeline: &mut Timeline,
     check_all: bool,
@@ -107,7 +107,8 @@ pub(super) fn first_backup_index(
     let first_intact = timeline.first_intact_backup_index();
     let has_backup_after_damage = !check_all && timeline.has_backup_after_damage();
     if !has_backup_after_damage && !timeline.problems.is_empty() {
-        // Objects that are missing come last, and may have been healed.
+        // Report the first problem. Missing objects are listed last, and a later full backup may
+        // have made them harmless.
         return Err(timeline.problems.swap_remove(0).into());
     }
 
@@ -123,6 +124,7 @@ pub(super) fn first_backup_index(
     Ok(if check_all {
         0
     } else {
+        // Start with the second newest backup, so that the result can be compared with the newest.
         timeline.backups.len().saturating_sub(2).max(first_intact)
     })
 }
@@ -265,8 +267,8 @@ pub(super) async fn fetch_header(client: &Client) -> Result<ResponseHeader, Fail
     Ok(client.range(request).await?.header.unwrap_or_default())
 }
 
-/// Fails unless a cluster that is at `cluster_revision` had the restored keys at that revision. One
-/// with another ID can, such as a restored one.
+/// Fails unless the cluster, which is now at `cluster_revision`, had the restored keys at
+/// `revision`. Cluster IDs are not compared, because a restored cluster can have the same keys.
 pub(super) async fn compare_with_cluster(
     client: &Client,
     cluster_revision: i64,

@@ -53,7 +53,8 @@ impl SharedState {
             .inspect_err(|error| error.discard_rejected_token(&self.auth))
     }
 
-    /// Whether another one of `total` operations is to begin.
+    /// Counts another operation of this phase. Returns false if all `total` have been started, or
+    /// after Ctrl-C.
     fn claim_next(&self, total: u64) -> bool {
         self.started_ops.fetch_add(1, Ordering::Relaxed) < total
             && !self.is_interrupted.load(Ordering::Relaxed)
@@ -208,6 +209,8 @@ impl Worker {
             return self;
         }
 
+        // Queue the first request in advance. Opening the stream waits for the response headers,
+        // which etcd sends only with its first response.
         let (mut requests, request_stream) = mpsc::channel(1);
         let first = self.lease_ids[0];
         if requests
@@ -261,6 +264,8 @@ impl Worker {
         self
     }
 
+    /// Revokes all leases of the worker. It does not use `claim_next`, so that it also cleans up
+    /// after Ctrl-C.
     async fn revoke(mut self) -> Worker {
         for id in std::mem::take(&mut self.lease_ids) {
             self.shared.started_ops.fetch_add(1, Ordering::Relaxed);

@@ -100,6 +100,7 @@ impl KeyGenerator {
         })
     }
 
+    /// The key with this number. Leading digits that do not fit are dropped.
     pub(super) fn key(&self, mut number: u64) -> Bytes {
         let mut key = Vec::with_capacity(self.prefix.len() + self.digits);
         key.extend_from_slice(&self.prefix);
@@ -112,8 +113,8 @@ impl KeyGenerator {
         key.into()
     }
 
-    /// The ranges that contain `count` keys, starting with this number. Real data can have the same
-    /// prefix, followed by a digit, but hardly as many digits.
+    /// The key ranges that cover `count` numbers, starting with `first`. They are as narrow as
+    /// possible, because they are deleted, and real data can have the same prefix.
     pub(super) fn ranges(&self, first: u64, count: u64) -> Vec<(Bytes, Bytes)> {
         let Some(last_offset) = count.checked_sub(1) else {
             return Vec::new();
@@ -123,7 +124,8 @@ impl KeyGenerator {
         let from = self.key(first);
         let to = self.key(first + last_offset);
 
-        // The largest number with this many digits is followed by 0.
+        // Keys keep only the lowest digits of their number, so the numbers can wrap around to 0.
+        // Then they cover either all keys, or one range at each end.
         let digits = u32::try_from(self.digits).ok();
         match digits.and_then(|digits| 10_u64.checked_pow(digits)) {
             Some(capacity) if count >= capacity => {
@@ -168,12 +170,14 @@ pub(super) struct Pacer {
     total: u64,
     started: Instant,
     deadline: Option<Instant>,
+    /// The time between requests. `None` sends them as fast as possible.
     interval: Option<Duration>,
     stopped: AtomicBool,
 }
 
 impl Pacer {
-    /// Starts now. Ends after a number of requests or after a duration.
+    /// Starts now. Ends after `duration`, or after `total` requests if that is `None`. `rate` is in
+    /// requests per second, and `None` means no limit.
     pub(super) fn start(total: u64, duration: Option<Duration>, rate: Option<u64>) -> Pacer {
         let started = Instant::now();
         Pacer {
@@ -201,7 +205,8 @@ impl Pacer {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// How many numbers have been given out, at least one for each request.
+    /// An upper bound on the number of requests so far. It also counts the calls of `next` that
+    /// returned `None`.
     pub(super) fn issued_count(&self) -> u64 {
         self.next_number.load(Ordering::Relaxed)
     }

@@ -4,7 +4,7 @@
 //! The generator is designed to share a machine with the servers that it measures, so it uses
 //! little CPU: there are no locks or retries in the path of a request, values are created in
 //! advance, and each client has its own histogram. Errors are counted; failed requests are not
-//! retried.
+//! retried, except when `bench kube` creates pods.
 
 mod args;
 mod kube;

@@ -121,6 +121,7 @@ impl KvReport {
             seconds,
             ..
         } = self;
+        // These loads have no plain reads, to which the consistency would apply.
         let consistency_note = if ["put", "create"].contains(load) {
             String::new()
         } else {
@@ -246,6 +247,7 @@ pub(super) fn summarize_latencies(
     elapsed: Duration,
 ) -> ReportRow {
     let ops = latencies.histogram.len();
+    // The histogram rounds up, so a quantile could otherwise exceed the exact maximum.
     let quantile = |q| {
         us_to_ms(
             latencies

@@ -156,6 +156,8 @@ impl<'a> KvLoad<'a> {
         drop(interrupt_task);
 
         if args.clean {
+            // `bench create` writes keys from a random number on. `--fill` and all other loads use
+            // the numbers below `--key-count`.
             if let KeyOrder::Sequential(first) = plan.order {
                 delete_keys(global, &plan.keys, first, plan.pacer.issued_count()).await?;
             }
@@ -263,6 +265,7 @@ pub(crate) async fn run_workload(
 
     let writes = &results.writes;
     Ok(Some(Performance {
+        // The last write can end before the duration is over, which must not raise the rate.
         writes_per_s: writes.histogram.len() as f64 / elapsed.max(workload.duration).as_secs_f64(),
         max_latency: Duration::from_micros(writes.max_us),
         latency_stddev: Duration::from_secs_f64(writes.histogram.stdev() / 1e6),
@@ -350,7 +353,7 @@ pub(super) async fn join_clients(
     (started.elapsed(), results)
 }
 
-/// Shows a progress bar, but only on a terminal.
+/// Shows a progress bar, but only on a terminal. If `total` is `None`, it shows a spinner.
 pub(super) fn progress_bar(name: &'static str, total: Option<u64>) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();

@@ -124,7 +124,7 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
     exit_status(report.is_total_failure())
 }
 
-/// Creates one client per connection. Each starts with another endpoint.
+/// Creates `count` clients. Each tries a different endpoint first, which spreads their connections.
 pub(super) fn create_clients(global: &Global, count: u32) -> Result<Vec<Client>, Failure> {
     let config = global.config();
     let mut clients = Vec::new();
@@ -275,6 +275,8 @@ async fn run_watcher(
                 }
                 Some(Ok(_)) => {}
                 Some(Err(_)) | None => {
+                    // The watch has failed or timed out. That counts as at least one missing event,
+                    // even if the number of puts is not known yet.
                     let missing = expected.unwrap_or(0).saturating_sub(count).max(1);
                     return WatcherStats { lag, missing };
                 }

@@ -127,8 +127,8 @@ impl<'a> KubeBench<'a> {
         let watchers = Watchers::start(global, args).await?;
 
         let (total, duration) = match (args.duration, args.rate) {
-            // Updates that are late at the end are still sent. Without them, a server would look
-            // better the more it lags.
+            // Convert the duration to a number of updates, so that those that are late at the end
+            // are still sent. Without them, a server would look better the more it lags.
             (Some(duration), Some(rate)) => {
                 ((duration.as_secs_f64() * rate as f64).round() as u64, None)
             }
@@ -317,7 +317,8 @@ impl<'a> KubeBench<'a> {
         ))
     }
 
-    /// Prints the results of a phase that any error ends.
+    /// Prints the results of a get, list or compact phase, which has processed `count` of `unit`.
+    /// There are no error counts, because the first error ends such a phase.
     fn report_reads(
         &self,
         load: &'static str,
@@ -375,7 +376,9 @@ impl InterruptHandler {
                     Some(Some(Ok(client_results))) => results.merge(&client_results),
                     // A panic is a bug in this program and must not look like a result.
                     Some(Some(Err(error))) => std::panic::resume_unwind(error.into_panic()),
+                    // All clients have ended.
                     Some(None) => break,
+                    // The user has pressed Ctrl-C.
                     None => writer.pacer.stop(),
                 },
                 _ = tick.tick(), if !bar.is_hidden() => bar.set_position(writer.completed.load(Relaxed)),

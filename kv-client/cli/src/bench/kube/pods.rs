@@ -9,10 +9,12 @@ use bytes::Bytes;
 
 use super::sample::{FieldKind, SECONDS_BYTES, Sample};
 
+/// The number of pods of each workload, such as a deployment or a job.
 const REPLICAS: u64 = 20;
 /// This many workloads create their pods at once, so that consecutive writes are not more alike
 /// than others.
 const CONCURRENT_WORKLOADS: u64 = 50;
+/// The number of namespaces over which the workloads of one kind are spread.
 const NAMESPACES_PER_KIND: u64 = 128;
 /// The largest number of nodes that Kubernetes supports.
 const NODES: u64 = 5_000;
@@ -21,15 +23,19 @@ const EPOCH_S: u64 = 1_760_000_000;
 const PERIOD_S: u64 = 90 * 24 * HOUR_S;
 const HOUR_S: u64 = 3_600;
 
+/// A pod takes up to this many times as long to start as its sample did.
+const START_SLOWDOWN_MAX: u64 = 20;
+
 /// The characters of generated names in Kubernetes.
 const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 const LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
 const HEX: &[u8; 16] = b"0123456789abcdef";
-/// Has no factor in common with the number of suffixes, so that 14 million consecutive pods have
-/// different ones.
+/// The distance between the name suffixes of consecutive pods. It has no factor in common with the
+/// number of suffixes, so that 14 million consecutive pods have different ones.
 const SUFFIX_STEP: u64 = 8_868_113;
 
 pub(super) struct PodGenerator {
+    /// For each kind of workload, a pod that is not ready and one that is.
     samples: [[Sample; 2]; 4],
     prefix: String,
     /// Whether values are random bytes of the same length.
@@ -47,6 +53,7 @@ impl PodGenerator {
 
     /// The key and value of a pod. It is ready in odd versions, each time with a new container.
     pub(super) fn generate(&self, number: u64, version: u64) -> (Bytes, Bytes) {
+        // Consecutive pods take turns among a group of workloads, until each has all its replicas.
         let workload = number / (REPLICAS * CONCURRENT_WORKLOADS) * CONCURRENT_WORKLOADS
             + number % CONCURRENT_WORKLOADS;
         let kind = workload % self.samples.len() as u64;
@@ -89,11 +96,13 @@ struct PodIdentity {
     number: u64,
     version: u64,
     workload: u64,
+    /// The kind of workload, as an index into the samples.
     kind: u64,
 }
 
 impl PodIdentity {
-    /// Replaces the sample's text.
+    /// Overwrites the sample's text with this pod's value of the field, which has the same length.
+    /// Pods get the same value if they pass the same `scope`, such as their workload.
     fn write_field(&self, field_kind: FieldKind, text: &mut [u8]) {
         let rng_for = |scope| SplitMix64::from_seeds([field_kind as u64, scope]);
         match field_kind {
@@ -120,14 +129,15 @@ impl PodIdentity {
         }
     }
 
-    /// The seconds since 1970 of a step of the pod's start, or of its latest change.
+    /// A time in seconds since 1970. `age_s` is how long after its creation the sample reached a
+    /// step of its start. `None` selects the time of the pod's latest change.
     fn timestamp_s(&self, age_s: Option<u64>) -> u64 {
         let mut rng = SplitMix64::from_seeds([self.number]);
         let created = EPOCH_S
             + SplitMix64::from_seeds([self.workload]).next() % PERIOD_S
             + rng.next() % HOUR_S;
         match age_s {
-            Some(age_s) => created + age_s * (1 + rng.next() % 20),
+            Some(age_s) => created + age_s * (1 + rng.next() % START_SLOWDOWN_MAX),
             None => {
                 created
                     + self.version * HOUR_S
@@ -137,6 +147,7 @@ impl PodIdentity {
     }
 }
 
+/// Writes a protobuf varint of exactly `SECONDS_BYTES` bytes, so that the pod keeps its length.
 fn write_seconds_varint(seconds: u64, varint: &mut [u8]) {
     for (index, byte) in varint.iter_mut().enumerate() {
         *byte = (seconds >> (7 * index)) as u8 | 0x80;
@@ -144,7 +155,7 @@ fn write_seconds_varint(seconds: u64, varint: &mut [u8]) {
     varint[SECONDS_BYTES - 1] &= 0x7f;
 }
 
-/// Writes the lowest digits of a number, and keeps hyphens.
+/// Writes the lowest digits of a number, the least significant first, and keeps hyphens.
 fn write_digits<const BASE: usize>(mut number: u64, digits: &[u8; BASE], text: &mut [u8]) {
     for byte in text.iter_mut().filter(|byte| **byte != b'-') {
         *byte = digits[(number % BASE as u64) as usize];

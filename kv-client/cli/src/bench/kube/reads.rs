@@ -25,7 +25,8 @@ const READS_PER_TXN: u64 = 128;
 pub(super) struct PodReader<'a> {
     client: &'a Client,
     args: &'a KubeArgs,
-    /// The revision of the list that is running.
+    /// The revision of the list that is running, which must not be compacted. `None` between lists,
+    /// and until the first page has arrived.
     list_revision: Cell<Option<i64>>,
 }
 

@@ -160,10 +160,12 @@ fn find_strings(pod: &[u8]) -> Vec<StringField> {
 
 fn find_timestamps(pod: &[u8]) -> Vec<TimestampField> {
     let decode_seconds = |mut bytes: &[u8]| read_varint(&mut bytes) as u64;
+    // The first byte of a timestamp is the tag of its seconds.
     let [created, started] =
         [CREATED, STARTED].map(|path| decode_seconds(&find_field(pod, path)[1..]));
 
-    // A timestamp has 8 bytes: field 1 with the seconds, and field 2 with no nanoseconds.
+    // A timestamp is encoded as its length (8), the tag of field 1 (8), the seconds, the tag of
+    // field 2 (0x10), and the nanoseconds (0).
     let windows = pod.windows(SECONDS_BYTES + 4).enumerate();
     windows
         .filter(|(_, bytes)| matches!(bytes, [8, 8, .., 0x10, 0]))
@@ -171,6 +173,7 @@ fn find_timestamps(pod: &[u8]) -> Vec<TimestampField> {
             let time = decode_seconds(&bytes[2..]);
             TimestampField {
                 offset: offset + 2,
+                // Times after the pod's start stand for its latest change.
                 age_s: (time <= started).then(|| time - created),
             }
         })
@@ -191,7 +194,8 @@ pub(super) fn find_field<'a>(pod: &'a [u8], path: &[usize]) -> &'a [u8] {
     path.iter()
         .fold(&pod[MAGIC.len()..], |mut message, number| {
             loop {
-                // Pods have only varints, and fields with a length.
+                // Pods have only varints, and fields with a length. For a varint field, `length`
+                // is its value, so reading it skips the field.
                 let tag = read_varint(&mut message);
                 let length = read_varint(&mut message);
                 let field_number = tag >> 3;

@@ -72,6 +72,7 @@ impl PodWriter {
         'pods: while let Some((number, due)) = self.pacer.next().await {
             for _ in 0..CREATE_ATTEMPTS {
                 let (key, value) = self.pods.generate(first_number + number, FIRST_VERSION);
+                // Any response is enough: if the comparison has failed, the pod already exists.
                 if self
                     .write(&connection, key, value, ABSENT_REVISION, due, &mut results)
                     .await
@@ -121,7 +122,8 @@ impl PodWriter {
         results
     }
 
-    /// Sends one transaction, and counts it.
+    /// Sends one transaction, and counts it. Returns `None` after an error or a timeout, but the
+    /// response if only the comparison has failed.
     async fn write(
         &self,
         connection: &Connection,
