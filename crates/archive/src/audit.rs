@@ -43,7 +43,8 @@ pub enum AuditResult {
 pub struct Auditor {
     /// The backup whose next segment is known to continue it.
     verified_backup: Option<String>,
-    /// Merging has found damage before this segment, see [`Archive::merge_from`].
+    /// The first segment after the last damage that merging has found, or 0 if it has found none.
+    /// See [`Archive::merge_from`].
     pub intact_from: u64,
 }
 
@@ -60,6 +61,8 @@ impl Auditor {
         retention: Duration,
     ) -> Result<AuditResult, ArchiveError> {
         let (mut backups, _) = archive.list_backups(head.timeline).await?;
+        // A backup from an earlier span does not lead to `head`, because changes are missing in
+        // between.
         let last_backup = backups
             .pop()
             .filter(|backup| backup.span >= head.header.span);
@@ -72,6 +75,8 @@ impl Auditor {
             .await?;
         let objects = without_redundant(listing);
 
+        // A listing can miss objects that are being merged, so only a read proves that the head is
+        // gone.
         let last_listed = objects.last().map(|object| object.last);
         if last_listed < Some(head_sequence) && !archive.contains_head(head).await? {
             let name = log_object_name(head.timeline, head_sequence, head_sequence);
@@ -103,7 +108,8 @@ impl Auditor {
         let backup_age = Duration::from_millis(now_ms.abs_diff(backup.unix_ms));
         let is_backup_old = backup_age >= BACKUP_INTERVAL_MAX.min(retention / 2);
         let has_new_changes = head.header.to.index > backup.position.index;
-        // After a change of the flags, everything from now on is to be protected by the new ones.
+        // After a change of the encryption keys, a new backup lets the new keys alone restore all
+        // later points.
         let has_new_recipients = backup.recipients != archive.recipients.fingerprint;
 
         Ok(AuditResult::Restorable {
@@ -124,6 +130,7 @@ impl Auditor {
         if let Some(damage) = archive.missing_backup_error(backup) {
             return Err(damage);
         }
+        // Damage matters only in the segments that a restore from this backup replays.
         if self.intact_from > backup.after + 1 {
             let damaged_sequence = self.intact_from - 1;
             return Err(archive.damage_error(
@@ -147,7 +154,8 @@ impl Auditor {
         let base_segment = archive.log(head.timeline, backup.after).next().await;
         let is_linked = match base_segment {
             Ok(segment) => segment.is_some_and(|segment| segment.hash == backup.after_hash),
-            // A restore begins with the next segment.
+            // A restore does not read that segment, so it is enough if the next one continues the
+            // backup.
             Err(ArchiveError::Damaged { .. }) => archive
                 .log_after(head.timeline, backup)
                 .next()

@@ -84,7 +84,8 @@ impl BackupInfo {
     }
 }
 
-/// What is wrong with a backup whose object has this size.
+/// What is wrong with a backup whose object has this size, or does not exist if that is `None`. An
+/// object that is too long is left to the hash check.
 fn size_defect(backup: &BackupInfo, stored_bytes: Option<u64>) -> Option<&'static str> {
     match stored_bytes {
         None => Some("is missing"),
@@ -103,6 +104,7 @@ impl Archive {
         let prefix = format!("{timeline:04}/backup");
         let mut backups = Vec::new();
         let mut problems = Vec::new();
+        // Every name begins with a padded revision, so all of them sort after this.
         let start_after = "0";
         let objects = self.list(&prefix, start_after).await?;
 
@@ -132,7 +134,8 @@ impl Archive {
             }
         }
 
-        // The replacement for a lost backup can have the same contents as the lost one.
+        // A lost backup and its replacement can have the same position. The one that is present
+        // sorts last, so that it counts as the newer one.
         backups.sort_by_key(|backup| {
             (
                 backup.span,
@@ -159,9 +162,9 @@ impl Archive {
         log
     }
 
-    /// Whether readers get this segment, and can continue from it. A late writer can have put it
-    /// under a name that merging or retention had freed, and no restore could continue a backup
-    /// that names it.
+    /// Whether readers get the segment `head`, and any segment after it continues it. A deposed
+    /// leader may have uploaded its head under a name that merging or retention had freed. Readers
+    /// ignore such a segment, so no restore could continue a backup that refers to it.
     pub(crate) async fn contains_head(&self, head: &Head) -> Result<bool, ArchiveError> {
         let mut log = self.log(head.timeline, head.header.sequence);
         let read = async {
@@ -175,10 +178,11 @@ impl Archive {
         }
     }
 
-    /// Uploads a full backup that was taken after `head` had been uploaded.
+    /// Uploads a full backup that was taken after `head` had been uploaded. `taken_at` is its
+    /// position, and its time in milliseconds since 1970.
     ///
     /// # Errors
-    /// Those of the pieces, and [`ArchiveError::Store`].
+    /// Those of `chunks`, and [`ArchiveError::Store`].
     pub async fn put_backup(
         &self,
         head: &Head,
@@ -211,7 +215,8 @@ impl Archive {
         }
 
         let is_encrypted = !self.recipients.is_empty();
-        // With an earlier time, a restore could take it for a point before its own revisions.
+        // If the backup had an earlier time than its revisions, a restore to a time between the two
+        // would include writes from after that time.
         let unix_ms = unix_ms.max(head.header.clock.latest_ms);
         let timeline = head.timeline;
         let extension = if is_encrypted { "db.age" } else { "db" };

@@ -59,7 +59,8 @@ pub struct Archive {
     /// Bytes of all downloads so far.
     received_bytes: Arc<AtomicU64>,
     deadline: Deadline,
-    /// Whether the store is that of a provider, with [`RetryPolicy::Brief`].
+    /// Whether `store` is a cloud provider's client with [`RetryPolicy::Brief`]. It is false if the
+    /// retries are already extended, and for local or simulated stores, which do not retry.
     has_brief_retries: bool,
     /// The age public keys to which uploads are encrypted.
     pub(crate) recipients: Recipients,
@@ -331,6 +332,7 @@ impl Archive {
     /// [`ArchiveError::Store`].
     pub async fn size_of(&self, name: &str) -> Result<Option<u64>, ArchiveError> {
         let path = self.path(name);
+        // The root of a bucket is not an object.
         if path.as_ref().is_empty() {
             return Ok(None);
         }
@@ -375,7 +377,7 @@ impl Archive {
             return Err(error);
         }
 
-        // The store may take minutes to join the parts.
+        // The store may take minutes to join the parts, so it gets as long as for uploading one.
         self.deadline
             .await_upload(PART_BYTES, upload.complete())
             .await??;
@@ -401,6 +403,7 @@ impl Archive {
                 // Some stores insist that all parts but the last have one size.
                 let rest = unsent.split_off(unsent.len().min(PART_BYTES));
                 let part = std::mem::replace(&mut unsent, rest);
+                // Concurrent parts share the bandwidth, so the deadline allows for all of them.
                 in_flight.push(self.deadline.await_upload(
                     CONCURRENT_PARTS_MAX * part.len(),
                     upload.put_part(PutPayload::from(part)),

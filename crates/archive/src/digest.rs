@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use kv_core::{Record, Revision};
 
 /// A hash of the keys that exist, with their values, revisions and leases. It does not depend on
-/// compaction. Takes about 60 bytes of memory for each key.
+/// compaction. It maps the hash of each key to the hash of its current state, which takes about 60
+/// bytes of memory for each key.
 #[derive(Debug, Default)]
 pub struct Digest(HashMap<[u8; 16], u128>);
 

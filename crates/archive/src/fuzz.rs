@@ -59,7 +59,8 @@ pub fn segment(input: &[u8]) {
     check_object(object.into());
 }
 
-/// One segment and two, as parts; one whose payload is compressed already; and a whole object.
+/// The initial inputs for fuzzing: the parts of one segment, the parts of two segments, the parts
+/// of a segment whose payload is already compressed, and an encoded object with two segments.
 pub fn seeds() -> Vec<Vec<u8>> {
     let first = sample_header_and_payload(0, String::new());
     let compressed = compress(&first[1]);
@@ -77,7 +78,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Returns the number of segments that a reader of the log gets.
+/// Stores the object in an archive, and checks that a log reader returns only an unbroken chain of
+/// its segments. Returns the length of that chain.
 fn check_object(object: Bytes) -> usize {
     let archive = in_memory_archive();
     let mut rest = object.clone();
@@ -190,6 +192,7 @@ fn encode_segment(header: &[u8], payload: &[u8]) -> Bytes {
 
 /// The header and the uncompressed payload of a segment.
 fn sample_header_and_payload(sequence: u64, previous: String) -> [Vec<u8>; 2] {
+    // Revision 1 is the empty store, and each segment has two revisions.
     let changes = sample_changes(2 + 2 * sequence.cast_signed());
     let header = Header {
         cluster_id: changes.cluster_id,

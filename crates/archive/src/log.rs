@@ -71,7 +71,8 @@ pub(crate) fn first_missing_range(objects: &[LogObject], sequence: u64) -> Optio
 }
 
 impl Archive {
-    /// The objects that have a segment, or later ones. There may be earlier ones among them.
+    /// Lists the objects that contain segment `sequence` or later ones. The result may also include
+    /// earlier objects.
     pub(crate) async fn list_log_objects(
         &self,
         timeline: u32,
@@ -104,8 +105,8 @@ impl Archive {
         }
     }
 
-    /// Reads a timeline from a segment on that ends before a revision, or else from its beginning.
-    /// Finds it by bisection.
+    /// Reads a timeline, starting at a segment that ends before `revision`, or at the first segment
+    /// if there is none. The start is found by bisection.
     ///
     /// # Errors
     /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
@@ -136,8 +137,9 @@ pub struct LogReader {
     archive: Archive,
     timeline: u32,
     next_sequence: u64,
-    /// The hash of the last segment.
+    /// The hash that the next segment must name as its predecessor. With `None`, any is accepted.
     pub(crate) previous_hash: Option<String>,
+    /// The cached listing of the timeline's objects, in order.
     pub(crate) objects: Vec<LogObject>,
     /// The object that is being read, and what is left of it.
     current_object: Option<(LogObject, Bytes)>,
@@ -224,12 +226,14 @@ impl LogReader {
                 .objects
                 .partition_point(|object| object.last < sequence);
             match self.objects.get(index) {
+                // A fresh listing has nothing this late, so the log ends here.
                 None if attempt > 0 => return Ok(None),
                 Some(&object) if object.first <= sequence => {
                     if let Some(bytes) = self.archive.get(&object.name(self.timeline)).await? {
                         return Ok(Some((object, bytes)));
                     }
                 }
+                // The listing is stale, or has missed an object that is being merged.
                 _ => {}
             }
         }

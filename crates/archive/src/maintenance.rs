@@ -31,6 +31,8 @@ fn saturating_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// How far an object has been merged: 0 for fewer than `FAN_IN` segments, 1 for fewer than its
+/// square, and `TOP_LEVEL` for more, or if the object is already large.
 fn merge_level(object: &LogObject) -> usize {
     match (object.last - object.first + 1) as usize {
         _ if object.bytes >= FULL_OBJECT_BYTES => TOP_LEVEL,
@@ -61,6 +63,8 @@ fn next_merge_run(objects: &[LogObject]) -> Option<&[LogObject]> {
             })
             .count();
 
+        // Fewer than `FAN_IN` objects are merged only if waiting cannot add any: the run has
+        // reached a limit, or an object of a higher level follows it.
         let cannot_grow = count < run.len()
             || rest
                 .first()
@@ -114,6 +118,8 @@ impl<'a> ExpiredObjects<'a> {
     ) -> Option<ExpiredObjects<'a>> {
         let current = find_timeline(timelines, head)?;
         let cutoff_ms = now_ms.saturating_sub(saturating_millis(retention));
+        // The newest backup from before the cutoff stays, because the oldest retained point is
+        // restored from it.
         let kept_index = current.backups.iter().rposition(|backup| {
             backup.is_present()
                 && head
@@ -134,7 +140,8 @@ impl<'a> ExpiredObjects<'a> {
             .copied()
             .collect();
 
-        // Another timeline may have what this one has lost.
+        // Other timelines expire only if this one is that of a primary and lacks no object from the
+        // kept backup on. Otherwise they may have data that this one lacks.
         let is_intact_primary =
             head.header.source.is_none() && current.first_intact_backup_index() <= kept_index;
         let mut expired_timelines = Vec::new();
@@ -239,7 +246,8 @@ impl Archive {
                 Ok(())
             };
             if let Err(error) = read.await {
-                // Another leader may have merged it meanwhile.
+                // The object is lost only if readers still use it. If another leader has merged it
+                // meanwhile, the archive is intact, and only this attempt has failed.
                 let is_lost = matches!(error, ArchiveError::Damaged { .. })
                     && without_redundant(self.list_log_objects(timeline, object.first).await?)
                         .contains(object);
@@ -267,7 +275,8 @@ impl Archive {
     ) -> Result<(), ArchiveError> {
         let timelines = self.timelines().await?;
 
-        // A backup without a description may also have lost it, and be the only one.
+        // A backup without a description may be complete, and have lost its description. So such
+        // backups are deleted only if the timeline has a usable one.
         if find_timeline(&timelines, head)
             .is_some_and(|timeline| timeline.backups.iter().any(BackupInfo::is_present))
         {
@@ -275,6 +284,7 @@ impl Archive {
             self.delete_unfinished(head.timeline, cutoff_ms).await?;
         }
 
+        // Reading the object store's clock costs a write, so first check by the local clock.
         if ExpiredObjects::find(&timelines, head, now_ms, retention).is_none() {
             return Ok(());
         }
@@ -320,6 +330,7 @@ impl Archive {
         for number in expired.timelines {
             // Keep the `successor` object, which fences the timeline's cluster if it returns.
             for prefix in ["backup", "log"].map(|prefix| format!("{number:04}/{prefix}")) {
+                // Every name begins with a padded number, so all of them sort after this.
                 let start_after = "0";
                 let objects = self.list(&prefix, start_after).await?;
                 let names = objects
@@ -332,7 +343,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Deletes backups from before a time whose description was never written.
+    /// Deletes the backups that were uploaded before `before_ms` and have no description.
     async fn delete_unfinished(&self, timeline: u32, before_ms: u64) -> Result<(), ArchiveError> {
         let prefix = format!("{timeline:04}/backup");
         let start_after = "0";

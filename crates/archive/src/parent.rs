@@ -8,7 +8,8 @@ use kv_core::internals::Lineage;
 use kv_process::private;
 use serde::{Deserialize, Serialize};
 
-/// Release 0.1.2 expects any name with this beginning in a data directory.
+/// The name begins with `identity.`, because release 0.1.2 accepts any file with that prefix in a
+/// data directory.
 const FILE_NAME: &str = "identity.parent";
 
 /// What a restored cluster continues.

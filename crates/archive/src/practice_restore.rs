@@ -25,6 +25,7 @@ pub fn superseded_timelines<'a>(
         .collect()
 }
 
+/// Whether a timeline may have the point. Only a revision beyond its head is ruled out.
 fn may_contain(timeline: &Timeline, point: Point) -> bool {
     match (point, &timeline.head) {
         (Point::Revision(revision), Some(head)) => revision <= head.to.revision,

@@ -53,8 +53,8 @@ fn build_s3_store(
     retries: RetryPolicy,
 ) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
     let mut builder = AmazonS3Builder::new().with_client_options(with_ca_bundle(client)?);
-    // A bucket with Object Lock refuses uploads without a checksum. Amazon's tools know the same
-    // exception.
+    // A bucket with Object Lock refuses uploads without a checksum, but some servers reject SHA-256
+    // checksums. As in Amazon's tools, this variable turns them off.
     if non_empty_env_var("AWS_REQUEST_CHECKSUM_CALCULATION")
         .is_none_or(|mode| !mode.eq_ignore_ascii_case("when_required"))
     {
@@ -189,7 +189,7 @@ fn is_http_endpoint(text: &str) -> bool {
         })
 }
 
-/// The variables with a prefix that the library knows, without the white space around their values.
+/// The variables that begin with `prefix` and that `object_store` knows, with their values trimmed.
 /// An empty one counts as not set.
 fn parse_settings<K: FromStr>(
     prefix: &str,
@@ -214,6 +214,7 @@ fn parse_settings<K: FromStr>(
 /// Checks that a value has the format that the name of its variable implies.
 fn validate_setting(name: &str, value: &str) -> Result<(), ArchiveError> {
     let name_has_any = |words: &[&str]| words.iter().any(|word| name.contains(word));
+    // A name with `_USE_` is a switch, such as `AZURE_USE_FABRIC_ENDPOINT`.
     let expects_url = name_has_any(&["_ENDPOINT", "_BASE_URL", "_FULL_URI", "_AUTHORITY_HOST"])
         && !name.contains("_USE_");
     let expects_path_or_document = name_has_any(&[
@@ -231,6 +232,7 @@ fn validate_setting(name: &str, value: &str) -> Result<(), ArchiveError> {
     } else if name_has_any(&["_REGION", "_ACCOUNT_NAME"]) {
         (is_host_name(value), "a name of letters, digits and hyphens")
     } else if expects_path_or_document {
+        // These never become part of a URL or a header, so they may contain any character.
         return Ok(());
     } else {
         let is_printable = value

@@ -47,6 +47,7 @@ impl Point {
         }
     }
 
+    /// Whether the backup contains nothing from after this point, so a restore can start from it.
     fn is_at_or_after(self, timeline: &Timeline, backup: &BackupInfo) -> bool {
         let unix_ms = TimelineClock::new(timeline)
             .corrected_time_ms((backup.position.revision, backup.unix_ms));
@@ -86,6 +87,9 @@ pub fn timeline_for(timelines: &[Timeline], point: Point) -> Option<&Timeline> {
         .rfind(|timeline| has_begun_by(timeline, point))
 }
 
+/// Whether a timeline has a full backup at or before the point. A damaged timeline without an
+/// intact backup also counts, so that a restore reports the damage instead of taking an earlier
+/// timeline.
 fn has_begun_by(timeline: &Timeline, point: Point) -> bool {
     let is_start_unknown = !timeline.problems.is_empty()
         && timeline.first_intact_backup_index() == timeline.backups.len();
@@ -129,6 +133,8 @@ impl Archive {
             .await?;
         let restored = restored.ok_or_else(|| self.too_early_error(timelines))?;
 
+        // A time after the end of this timeline may belong to the next one, even if it precedes the
+        // first backup there.
         let Point::Time(unix_ms) = point else {
             return Ok(restored);
         };
@@ -233,12 +239,14 @@ impl Archive {
             }
             Err(damage @ ArchiveError::Damaged { .. }) => Some(damage.to_string()),
             Err(error) => return Err(error),
+            // `UpTo` accepts the last point before a gap.
             Ok(_) if matches!(point, Point::UpTo(_)) => None,
             Ok(gap) => gap,
         };
 
         let failure = match point {
-            // Only changes of leases and users can be behind it.
+            // The target revision was reached. Any damage or gap after it can hide only changes of
+            // leases and users, so the restore succeeds.
             Point::Revision(revision) | Point::UpTo(revision)
                 if revision == restored.reached.revision =>
             {
@@ -264,7 +272,7 @@ impl Archive {
         Ok(restored)
     }
 
-    /// Adds segments up to the point. Returns the gap that is in the way, if there is one.
+    /// Adds segments up to the point. If a gap prevents that, returns its description.
     async fn replay(
         &self,
         timeline: &Timeline,
@@ -285,7 +293,7 @@ impl Archive {
         let later_objects = timeline.objects.iter().filter(|object| object.last > after);
         let mut done_bytes = 0;
         let total_bytes = later_objects.map(|object| object.bytes).sum();
-        // An archive that is being written has no end.
+        // Stop at the last listed segment, because a running cluster keeps adding more.
         let last_sequence = timeline.objects.last().map_or(0, |object| object.last);
 
         for sequence in after + 1..=last_sequence {
@@ -301,6 +309,7 @@ impl Archive {
             // A backup that was taken just after a gap bridges it.
             if begins_span && segment_end.revision > restored.reached.revision {
                 let (_, target_ms) = point.upper_bounds();
+                // The state at the target time is already known, so the gap does not matter.
                 if (restored.backup.unix_ms..=restored.reached.unix_ms).contains(&target_ms) {
                     return Ok(None);
                 }
@@ -346,10 +355,11 @@ impl Restored {
             .authors
             .last()
             .map(|last| self.clock.corrected_time_ms((last.revision, last.unix_ms)));
-        // A standby uploads a revision when it gets it, and the primary may have had later ones by
-        // then.
-        let is_complete = !is_past_point && segment.header.source.is_none();
-        let complete_ms = is_complete.then(|| {
+        // The state is known up to the time in the header only if the whole segment was applied,
+        // and a primary wrote it. A standby uploads a revision when it gets it, and its primary may
+        // have had later ones by then.
+        let is_header_time_reached = !is_past_point && segment.header.source.is_none();
+        let header_ms = is_header_time_reached.then(|| {
             self.clock
                 .corrected_time_ms((changes.to.revision, segment.header.unix_ms))
                 .min(unix_ms)
@@ -360,8 +370,10 @@ impl Restored {
             unix_ms: self
                 .reached
                 .unix_ms
-                .max(complete_ms.or(last_write_ms).unwrap_or(0)),
+                .max(header_ms.or(last_write_ms).unwrap_or(0)),
         };
+        // `compacted` dates from when the segment was read from the cluster, so it can describe a
+        // compaction that happened after the point.
         if !is_past_point && changes.compacted <= self.reached.revision {
             self.compacted_revision = self.compacted_revision.max(changes.compacted);
         }
@@ -426,9 +438,10 @@ impl Restored {
 
     /// Not generic, so that it is compiled here: the command line is optimized for size.
     fn write_to(&self, out: &mut dyn Write, progress: Progress<'_>) -> Result<(), ArchiveError> {
+        let unknown_term = 0;
         let state = etcd::State {
             compacted: self.compacted_revision,
-            applied: (self.backup.position.index, 0),
+            applied: (self.backup.position.index, unknown_term),
             metadata: self.metadata.entries(),
         };
 

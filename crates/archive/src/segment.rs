@@ -33,7 +33,7 @@ pub struct Header {
     pub cluster_id: u64,
     /// The segment's number in its timeline.
     pub sequence: u64,
-    /// The first segment of its span: no change is missing from that one on.
+    /// The number of the first segment since the last gap: no change is missing from that one on.
     pub span: u64,
     /// The hash of the segment before it.
     pub previous: String,
@@ -45,11 +45,12 @@ pub struct Header {
     pub to_ms: Option<u64>,
     /// The time up to which the archive is complete with it, in milliseconds since 1970.
     pub unix_ms: u64,
-    /// What the cluster was a standby of.
+    /// The cluster that the writer followed or was fenced by. `None` if the writer was a primary,
+    /// or if the segment ends before the writer's newest revision.
     pub source: Option<Source>,
     /// Whether the payload needs a key.
     pub is_encrypted: bool,
-    /// Absent until all members run 0.1.3.
+    /// The identity of the cluster that wrote it. Absent until all members run 0.1.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) writer: Option<WriterIdentity>,
     /// The newest timeline that the cluster has seen while it was the primary, see

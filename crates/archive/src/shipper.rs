@@ -46,7 +46,8 @@ pub trait Cluster: Sync {
         None
     }
 
-    /// The terms of the applied log, which includes all changes returned so far.
+    /// The Raft terms of the applied log, which includes all changes returned so far; `None` if
+    /// they are unknown.
     #[doc(hidden)]
     fn terms(&self) -> Option<LogTerms> {
         None
@@ -132,8 +133,8 @@ impl Shipper {
         self.head = None;
     }
 
-    /// Notes that a timeline exists. The next segment then shows that this cluster has outlived its
-    /// beginning.
+    /// Notes that a timeline exists. The next segment records its number, which tells a restore
+    /// that this cluster kept running after that timeline began.
     #[doc(hidden)]
     pub fn observe_timeline(&mut self, number: u32) {
         self.newest_timeline = self.newest_timeline.max(number);
@@ -148,6 +149,8 @@ impl Shipper {
             Some(head) => self.upload_next_segment(&head, cluster).await,
             None => match self.attach_to_timeline(cluster).await? {
                 Continuity::Continues => Ok(Shipped::Some),
+                // Only a primary needs a new history after a rollback. A standby uploads nothing
+                // until it is promoted.
                 Continuity::RolledBack if read_current_state(cluster).await?.source.is_none() => {
                     let timeline = self
                         .same_id_timeline
@@ -200,6 +203,8 @@ impl Shipper {
             return Ok(Shipped::Some);
         }
 
+        // A change of the cluster's role, identity, known timelines or encryption is recorded even
+        // if no data has changed.
         let writer_state = |header: &Header| {
             (
                 header.source,
@@ -251,7 +256,8 @@ impl Shipper {
                 Err(error) => return Err(error),
             };
 
-            // Without a writer, nothing tells an earlier timeline from that of an earlier cluster.
+            // A timeline that names no writer may be that of an earlier cluster with the same ID,
+            // so it is considered only if it is the newest one with that ID.
             let newest_with_id = *self.same_id_timeline.get_or_insert(timeline);
             if timeline != newest_with_id && header.writer.is_none() {
                 continue;
@@ -299,12 +305,15 @@ impl Shipper {
                 Err(ArchiveError::Damaged { .. }) => None,
                 segment => segment?.map(|segment| segment.header),
             };
+            // An unreadable segment ends the search with what has been proven so far.
             let Some(header) = header else { break };
 
             let evidence = compare_with_segment(cluster, &header).await?;
             if evidence == Evidence::Confirms {
                 shared_revision = header.to.revision;
             }
+            // If the evidence is inconclusive, as after a compaction, a later segment may still
+            // confirm a shared revision.
             candidates = if evidence == Evidence::Contradicts {
                 earlier
             } else {
@@ -314,6 +323,8 @@ impl Shipper {
         Ok(shared_revision)
     }
 
+    /// Fails if this leader would add unencrypted objects to an archive that `is_encrypted`, unless
+    /// the operator has turned encryption off.
     fn check_encryption(
         &self,
         cluster: &impl Cluster,
@@ -397,6 +408,8 @@ impl Shipper {
         };
 
         let to_ms = changes.time_of(changes.to.revision);
+        // If the cluster has later revisions, the archive is complete only up to the time of the
+        // last one in this segment.
         let unix_ms = match to_ms {
             Some(to_ms) if !changes.are_current() => to_ms,
             _ => changes.read_ms,
@@ -408,6 +421,8 @@ impl Shipper {
             clock.observe(stamp);
         }
 
+        // `source` is set only in changes that are current, so only those can show that the cluster
+        // is a primary. 0 leaves `newest_seen` as it is.
         let seen_as_primary = if changes.source.is_none() && changes.are_current() {
             self.newest_timeline
         } else {
@@ -477,6 +492,8 @@ fn may_begin_beside(cluster: &impl Cluster, header: &Header, other: &Timeline) -
         (Some(lineage), Some(other_lineage)) => lineage.may_descend_from(other_lineage),
         (_, Some(_)) => cluster.is_descendant(),
         (_, None) => {
+            // A timeline without a readable head may be this cluster's own, which it cannot
+            // continue.
             cluster.is_descendant()
                 || (other.head.is_none()
                     && other.cluster_id().is_none_or(|id| id == header.cluster_id))
@@ -557,6 +574,7 @@ fn compare_logs(cluster: &impl Cluster, header: &Header) -> Option<Evidence> {
     Some(cluster.terms()?.check_contains(header.log_end?))
 }
 
+/// Decides how a cluster relates to the timeline whose newest segment has this header.
 async fn check_continuity(
     cluster: &impl Cluster,
     header: &Header,
@@ -564,6 +582,8 @@ async fn check_continuity(
     cluster.catch_up().await?;
     let evidence = compare_with_segment(cluster, header).await?;
     let end = read_current_state(cluster).await?.to;
+    // Only a later epoch matters here. A cluster in an earlier one lacks the segment's revisions,
+    // which `evidence` already shows.
     let is_same_epoch =
         Epoch::from_revision(end.revision) <= Epoch::from_revision(header.to.revision);
     let identity =
@@ -577,7 +597,8 @@ async fn check_continuity(
             return Ok(Continuity::RolledBack);
         }
         (local, Some(writer)) => local.is_some_and(|local| identity(&local) == identity(writer)),
-        // If this cluster had written the segment, the header would name it as the writer.
+        // This cluster names itself in every segment with revisions after `since`. So a segment
+        // without a writer can belong to its history only if it ends by that revision.
         (Some(local), None) if evidence == Evidence::Inconclusive => {
             header.to.revision <= local.lineage.since
         }

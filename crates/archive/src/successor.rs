@@ -33,12 +33,15 @@ pub enum Successor {
 }
 
 impl Successor {
-    /// How a cluster at this revision and with this source has to be fenced, if it has to.
+    /// The source that a cluster with this revision and source must adopt to be fenced; `None` if
+    /// it needs no change.
     pub fn fence(self, revision: i64, source: Option<Source>) -> Option<Source> {
         match self {
             Successor::Waiting { cluster_id, token } => {
                 let fence = Source::fenced(cluster_id, token);
-                // `cutover` is 0 unless this cluster is itself taking over from its source.
+                // A primary is always fenced. A cluster whose source is already the successor needs
+                // the token of this attempt, which the successor waits for. It is left alone if it
+                // has diverged, or is itself taking over, which a nonzero `cutover` shows.
                 let needs_fence = source.is_none_or(|current| {
                     current != fence
                         && current.cluster_id == cluster_id
@@ -47,8 +50,8 @@ impl Successor {
                 });
                 needs_fence.then_some(fence)
             }
-            // A cluster that has been built again from its successor can have the same ID as
-            // before.
+            // Only a primary from before the takeover is fenced. A cluster that was rebuilt from
+            // its successor can have the old ID, but it has a later revision.
             Successor::Forced {
                 cluster_id,
                 revision: takeover_revision,
@@ -108,7 +111,7 @@ impl Archive {
             .map(|fence| fence.successor))
     }
 
-    /// Like [`Archive::successor`].
+    /// Like [`Archive::successor`], but also returns the primary term that the fence applies to.
     #[doc(hidden)]
     pub async fn read_fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
         let name = successor_object_name(timeline);
@@ -125,7 +128,7 @@ impl Archive {
         }
     }
 
-    /// Names the successor of a timeline, or none.
+    /// Names the successor of a timeline. `None` removes the current one.
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
@@ -141,7 +144,7 @@ impl Archive {
         self.set_fence(timeline, fence).await
     }
 
-    /// Like [`Archive::set_successor`].
+    /// Like [`Archive::set_successor`], but can limit the fence to one primary term.
     #[doc(hidden)]
     pub async fn set_fence(&self, timeline: u32, fence: Option<Fence>) -> Result<(), ArchiveError> {
         match fence {

@@ -23,7 +23,7 @@ pub struct Timeline {
     pub backups: Vec<BackupInfo>,
     /// The header of its newest segment, unless that is damaged.
     pub head: Option<Header>,
-    /// The cluster that has replaced its own by force.
+    /// The ID of the cluster that has replaced this timeline's cluster by force, if any.
     pub replaced_by: Option<u64>,
     /// Damage that was noticed without reading everything.
     pub problems: Vec<ArchiveError>,
@@ -100,7 +100,8 @@ impl Timeline {
         &self.conflicts
     }
 
-    /// The position of the first backup from which no object is known to be missing.
+    /// The index of the first backup from which no object is known to be missing, or the number of
+    /// backups if there is none.
     #[doc(hidden)]
     pub fn first_intact_backup_index(&self) -> usize {
         self.backups
@@ -123,6 +124,7 @@ impl Timeline {
             .iter()
             .filter(|backup| !backup.is_present())
             .count();
+        // `problems` has one entry for each missing backup, and at most one for missing segments.
         if missing_range.is_some() {
             missing_count += 1;
         }
@@ -157,6 +159,7 @@ impl Archive {
     #[doc(hidden)]
     pub async fn timeline_numbers(&self) -> Result<Vec<u32>, ArchiveError> {
         let prefixes = self.list_prefixes().await?;
+        // The directory of a timeline is named by its number, padded to four digits.
         let timeline_names = prefixes.iter().filter(|name| name.len() == 4);
         let mut numbers: Vec<u32> = timeline_names
             .filter_map(|name| name.parse().ok())

@@ -19,8 +19,8 @@ use kv_core::{
 
 use crate::{Archive, ArchiveError, Successor, Timeline};
 
-/// The start of a history that is only an earlier name of another, see [`has_failed_back`]. It
-/// sorts before all timeline numbers.
+/// The `history_start` of a timeline whose history continues under another ID, see
+/// [`has_failed_back`]. It sorts before all timeline numbers.
 const FAILED_BACK_START: u32 = 0;
 
 impl Archive {
@@ -55,7 +55,7 @@ impl Archive {
     }
 
     /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was
-    /// meant to replace.
+    /// meant to replace. Without a `lineage`, the epoch alone decides.
     #[doc(hidden)]
     pub async fn replace_ancestors(
         &self,
@@ -63,6 +63,9 @@ impl Archive {
         lineage: Option<&Lineage>,
         epoch: Epoch,
     ) -> Result<(), ArchiveError> {
+        // Only a forced promotion replaces timelines. None has happened in the first epoch, and a
+        // restored cluster has only inherited its epoch. A lineage that may have another ID does
+        // not show how it began.
         let is_restored = lineage.is_some_and(|lineage| {
             !lineage.may_have_another_id()
                 && !lineage.ancestors.first().is_some_and(|fork| fork.is_forced)
@@ -254,6 +257,8 @@ fn are_in_conflict(a: &Timeline, b: &Timeline, starts: &BTreeMap<u32, u32>) -> b
         return false;
     }
 
+    // The later history supersedes the earlier one if it descends from it and the earlier cluster
+    // has stopped, or if it has replaced it by force.
     let has_kept_running = earlier
         .head
         .as_ref()
@@ -266,7 +271,8 @@ fn are_in_conflict(a: &Timeline, b: &Timeline, starts: &BTreeMap<u32, u32>) -> b
         )
 }
 
-/// Whether a cluster in an epoch has replaced that of a timeline by force.
+/// Whether a cluster with the lineage `successor` in `epoch` has replaced the timeline's cluster by
+/// force. If either lineage is unknown, the epochs alone decide.
 fn is_replaced(timeline: &Timeline, successor: Option<&Lineage>, epoch: Epoch) -> bool {
     let is_earlier = timeline
         .head
@@ -305,6 +311,7 @@ mod tests {
                 incarnation: 1,
                 lineage,
             }),
+            // Both clusters have kept running after the second timeline began.
             newest_seen: 2,
             clock: Default::default(),
             log_end: None,

@@ -265,6 +265,7 @@ impl<F: ReadAt> Database<F> {
                 if bucket.key == "key" {
                     let (revision, record) = parse_record(&entry)?;
                     totals.revision = revision.main;
+                    // An entry without a key only marks a revision that etcd skipped on purpose.
                     if !record.key().is_empty() {
                         visit(revision, &record);
                     }
@@ -274,6 +275,7 @@ impl<F: ReadAt> Database<F> {
         Ok(totals)
     }
 
+    /// The index of the last applied log entry; 0 if the database records none.
     fn applied_index(&self) -> Result<u64, BackupError> {
         for entry in self.entries("meta") {
             let mut entry = entry?;
@@ -339,8 +341,11 @@ impl<F: ReadAt> Database<F> {
         Ok(metadata)
     }
 
-    /// `revision` is that of users and roles.
-    fn leases_users_and_roles(&self, revision: u64) -> Result<Vec<MetadataEntry>, BackupError> {
+    /// `auth_revision` is the version number that etcd keeps for all users and roles.
+    fn leases_users_and_roles(
+        &self,
+        auth_revision: u64,
+    ) -> Result<Vec<MetadataEntry>, BackupError> {
         let mut metadata = Vec::new();
         for entry in self.entries("lease") {
             let lease = decode::<StoredLease>(&entry?.value)?;
@@ -354,7 +359,7 @@ impl<F: ReadAt> Database<F> {
 
         for entry in self.entries("authUsers") {
             let user = decode::<StoredUser>(&entry?.value)?;
-            metadata.push(MetadataEntry::Auth(user_from_stored(user, revision)?));
+            metadata.push(MetadataEntry::Auth(user_from_stored(user, auth_revision)?));
         }
         for entry in self.entries("authRoles") {
             metadata.push(MetadataEntry::Auth(role_from_stored(decode(
@@ -382,9 +387,9 @@ impl<F: ReadAt> Database<F> {
     fn auth_settings(&self) -> Result<Settings, BackupError> {
         let (is_enabled, revision) = self.auth_status()?;
 
-        // All members of the new cluster must choose the same secret. Only the whole file reveals
-        // it: the hash of the backup is in logs. The cluster adds a random salt before it signs
-        // tokens.
+        // All members of the new cluster must choose the same secret, so it is derived from the
+        // file. The prefix makes it differ from the hash of the backup, which appears in logs. The
+        // cluster adds a random salt before it signs tokens.
         let secret = if is_enabled {
             let hasher = Sha256::new_with_prefix("quorate tokens");
             let digest = FileDigest::new(self.reader.file(), hasher, self.reader.size_bytes());
@@ -410,7 +415,7 @@ fn decode_utf8(bytes: &Bytes) -> Result<String, BackupError> {
         .map_err(|_| BackupError::Damaged("the name of a user or role is not text"))
 }
 
-fn user_from_stored(user: StoredUser, revision: u64) -> Result<AuthMetadata, BackupError> {
+fn user_from_stored(user: StoredUser, auth_revision: u64) -> Result<AuthMetadata, BackupError> {
     Ok(AuthMetadata::User {
         name: decode_utf8(&user.name)?,
         user: User {
@@ -419,7 +424,7 @@ fn user_from_stored(user: StoredUser, revision: u64) -> Result<AuthMetadata, Bac
                 .map(PasswordHash),
             no_password: user.options.is_some_and(|options| options.no_password),
             roles: user.roles.into_iter().collect(),
-            credentials_revision: revision,
+            credentials_revision: auth_revision,
         },
     })
 }
@@ -683,6 +688,8 @@ mod tests {
     fn damage_is_detected() {
         let mut file = write_backup(&State::default(), &[]);
         let end = file.len() - 1;
+        // The first offset is unused space in a meta page, so only the hash covers it. The second
+        // is in the hash itself.
         for offset in [5000, end] {
             file[offset] ^= 1;
             let result = Database::open(&file[..]).and_then(|database| database.check());

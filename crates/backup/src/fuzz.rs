@@ -8,7 +8,8 @@ use crate::{
     etcd::Database,
 };
 
-/// Reads the input as a backup, first unchanged, then with a valid end.
+/// Reads the input as an etcd database and as a backup of release 0.1. For the latter, it then
+/// tries again with valid padding and a valid hash.
 ///
 /// # Panics
 /// If the reader is inconsistent.

@@ -41,7 +41,8 @@ impl Founder {
     /// If the file cannot be read.
     pub fn load(dir: &Path) -> io::Result<Option<Founder>> {
         let file = Founder::file(dir);
-        // Whoever uses the directory reports why it cannot be read.
+        // `exists` is also false if the directory cannot be read. The code that opens the directory
+        // reports that error.
         if !file.exists() {
             return Ok(None);
         }

@@ -77,6 +77,7 @@ impl Encoder {
 
     /// Returns the last bytes of the file.
     pub fn finish(mut self) -> Vec<u8> {
+        // Four zero bytes end the frames, and more of them fill the block.
         let length = (self.bytes + 4).next_multiple_of(BLOCK_BYTES) - self.bytes;
         let mut trailer = self.track_output(vec![0; length as usize]);
         trailer.extend_from_slice(&self.hasher.finalize());
@@ -119,6 +120,7 @@ impl<R: Read> Decoder<R> {
         let magic = decoder
             .read_and_hash(MAGIC.len())
             .map_err(|error| match error {
+                // A file that is shorter than the magic is not a backup at all.
                 BackupError::Damaged(_) => BackupError::Foreign,
                 other => other,
             })?;

@@ -50,8 +50,8 @@ pub struct PendingRestore {
 }
 
 impl PendingRestore {
-    /// Whether a directory is unfinished. One with a store is not: an earlier release ignores the
-    /// mark, and may have served from it since.
+    /// Whether a directory is unfinished. One that already has a `store` is not: an earlier release
+    /// ignores the mark, and may have served from the directory since.
     ///
     /// # Errors
     /// When the directory cannot be examined.
@@ -171,7 +171,8 @@ fn has_unfinished_attempt(dir: &Path) -> Result<bool, BeginRestoreError> {
 /// Opens the mark, or creates it, and keeps other attempts out.
 fn lock_partial_file(dir: &Path, exists: bool) -> Result<File, BeginRestoreError> {
     let path = dir.join(PARTIAL_FILE);
-    // The owner of the directory must not make root write to another file.
+    // Refuse a symbolic link, with which the owner of the directory could make root write to
+    // another file.
     if exists && !path.symlink_metadata()?.is_file() {
         return Err(BeginRestoreError::NotEmpty);
     }
@@ -182,7 +183,7 @@ fn lock_partial_file(dir: &Path, exists: bool) -> Result<File, BeginRestoreError
         .create_new(!exists)
         .mode(0o600)
         .open(&path)?;
-    // Some file systems have no locks.
+    // Other errors are ignored, because some file systems have no locks.
     if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
         return Err(BeginRestoreError::InUse);
     }

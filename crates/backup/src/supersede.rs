@@ -39,8 +39,9 @@ pub fn supersedes(
     );
     let older_end = older_origin.terms.and_then(|terms| terms.end());
     let (Some(terms), Some(end)) = (newer_origin.terms, older_end) else {
-        // Earlier releases record no terms. If their backups needed a proof, a cluster that
-        // compacts would keep all of them.
+        // Earlier releases record no terms, and a compaction removes the times, so there may be no
+        // proof. It is then enough that nothing contradicts, or such backups could never be
+        // deleted.
         return Ok(time_evidence != Evidence::Contradicts);
     };
 

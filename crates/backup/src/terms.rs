@@ -17,7 +17,7 @@ pub struct Term {
     pub number: u64,
     /// The index of its first known entry.
     pub first_index: u64,
-    /// Drawn by its leader. Leaders before release 0.1.4 have none.
+    /// A random number that its leader chose. Leaders before release 0.1.4 choose none.
     pub id: Option<u64>,
 }
 
@@ -65,6 +65,7 @@ impl LogTerms {
             .iter()
             .rfind(|term| term.first_index <= end.index)
         else {
+            // The entry is older than all terms that are still known.
             return Evidence::Inconclusive;
         };
         if local_term.number != end.term.number {

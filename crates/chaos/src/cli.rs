@@ -306,6 +306,7 @@ fn build_schedule(fault: Scenario, args: &Args, capabilities: Capabilities, seed
 fn build_load(fault: Scenario, args: &Args, seed: u64) -> LoadConfig {
     let (default_clients, mix) = match fault {
         Scenario::Busy => (64, RequestMix::Writes),
+        // The check of sets needs a cluster that has lost no writes.
         Scenario::LoseCluster => (12, RequestMix::WithoutSets),
         _ => (12, RequestMix::Everything),
     };
@@ -439,6 +440,7 @@ async fn set_up_frontend(
         Scenario::LoseCluster => {
             cluster.omit_frontend("lose-cluster is expected to lose the latest writes")
         }
+        // In an upgrade, `--binary` applies only to the nodes.
         Scenario::Upgrade => cluster.include_frontend(Build::Current, dir).await?,
         _ => cluster.include_frontend(Build::Initial, dir).await?,
     }
@@ -522,6 +524,7 @@ fn choose_capabilities(
     }
 
     ensure!(possible.includes(required), "{}", skip_reasons.join("; "));
+    // A temporary cluster makes every kind of partition by dropping packets.
     let partitioning = match required.partitioning {
         PartitionSupport::Unsupported => PartitionSupport::Unsupported,
         PartitionSupport::Nodes | PartitionSupport::Packets => PartitionSupport::Packets,
@@ -577,6 +580,7 @@ fn create_data_dir(dir: &Path) -> anyhow::Result<()> {
 
 fn run_length(fault: Scenario, args: &Args) -> RunLength {
     match (args.seconds, fault) {
+        // An upgrade can happen only once. For `busy`, `--seconds` is the length of its one round.
         (_, Scenario::Upgrade | Scenario::Busy) => RunLength::Rounds(1),
         (Some(seconds), _) => RunLength::Time(Duration::from_secs(seconds)),
         (None, Scenario::Soak) => RunLength::Time(Duration::from_secs(60)),

@@ -28,9 +28,9 @@ pub(crate) struct ClusterLoss {
     revision: u64,
 }
 
-/// Destroys the cluster, ends the workload, and restores the cluster. Its keys are added to the
-/// history as a read at their revision, so the checkers compare them with what the lost cluster had
-/// then.
+/// Destroys the cluster, ends the workload, and restores the cluster. The restored keys are added
+/// to the history as a read at the restored revision, so that the checkers compare them with what
+/// the lost cluster had then.
 pub(crate) async fn destroy_and_restore(
     cluster: &mut Cluster,
     workload: Workload,
@@ -82,7 +82,7 @@ async fn wait_for_load(recorder: &Recorder, start_ns: u64) {
 }
 
 impl ClusterLoss {
-    /// Checks for how long before the loss writes were acknowledged that are missing now.
+    /// Checks that the oldest missing write was acknowledged at most `allowed` before the loss.
     pub(crate) fn check(self, history: &[Record], allowed: Duration) -> Check {
         let missing: Vec<u64> = history
             .iter()
@@ -121,6 +121,7 @@ impl ClusterLoss {
 
         let is_write = match &response.reply {
             Reply::Put | Reply::CompareAndSet { succeeded: true } => true,
+            // The workload's transactions write only if they have comparisons, and those hold.
             Reply::Txn(txn) => {
                 txn.succeeded
                     && matches!(&record.request, Request::Txn(request) if !request.compares.is_empty())

@@ -107,6 +107,7 @@ async fn poll_findings(
     }
 }
 
+/// The findings that one node reports; `None` if it does not answer.
 async fn fetch_findings(url: String, recorder: &Recorder) -> Option<Vec<StatusFinding>> {
     let mut config = client_config([&url]);
     config.dial_timeout = POLL_INTERVAL;
@@ -171,6 +172,8 @@ fn expected_diagnosis(kind: &FaultKind) -> Option<(&'static [&'static str], Vec<
             strobe: false,
             ..
         } => (&["clock-skew"], vec![&victim.node]),
+        // `disk-slow` needs log writes of more than 0.2 s, which the fault with freezes of 100 ms
+        // does not cause.
         FaultKind::SlowDisk {
             victim,
             frozen_ms: 500..,
@@ -199,6 +202,7 @@ fn is_healthy(name: &String, kind: &FaultKind, nodes: usize, affected: &[&String
                 .collect();
             nodes - cut_peers.len() > nodes / 2
         }
+        // An empty list means that all nodes are affected.
         _ => !affected.is_empty() && !affected.contains(&name),
     }
 }
@@ -231,6 +235,8 @@ fn check_fault_findings(
     // The status must report the fault in time.
     let first_match = fault.diagnosis.iter().find(|finding| {
         let mut named = finding.culprits.iter().chain(&finding.suspects);
+        // For a partition or packet loss, a finding may name any of the affected nodes. For other
+        // faults, it must blame exactly the victim.
         let names_affected_nodes = match fault.fault.kind {
             FaultKind::Partition { .. } | FaultKind::Loss { .. } => {
                 named.all(|name| affected.is_empty() || affected.contains(&name))

@@ -29,7 +29,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// In a smaller cluster, a guest is not made a voter: killing the run, and with it the guest, could
 /// cost the quorum.
 const NODES_FOR_VOTING_GUEST_MIN: usize = 3;
-/// As a percentage of lost packets: links that are not cut lose none.
+/// The `loss_percent` with which only cut links drop packets.
 const NO_RANDOM_LOSS: u8 = 0;
 
 /// The node affected by a fault.
@@ -404,6 +404,7 @@ async fn kill_and_restart(
     cluster.wait_until_serving().await?;
 
     let outage = killed_at.elapsed();
+    // In a demo, the fault has not lasted for its planned duration yet.
     tokio::time::sleep(timer.duration().saturating_sub(outage)).await;
     timer.wait_for_load().await;
     Ok(outage)
@@ -501,6 +502,9 @@ async fn add_and_remove_voting_guest(
     cluster.remove_guests().await
 }
 
+/// Freezes the archive's server, and kills and restarts the leader. A given `leader` is killed
+/// while the server is still frozen. With `None`, the server continues first, and whichever node
+/// leads then is killed.
 async fn pause_archive(
     cluster: &mut Cluster,
     leader: Option<&Victim>,
@@ -556,6 +560,8 @@ async fn count_elections(
     Ok(cluster.elections().await?.since(before))
 }
 
+/// Shifts a node's wall clock by `offset_s` during the fault. With `strobe`, the clock alternates
+/// between that offset and the correct time.
 async fn move_clock(
     cluster: &mut Cluster,
     node: &str,

@@ -28,8 +28,8 @@ pub(super) struct TimelineGap<'a> {
 }
 
 impl<'a> TimelineGap<'a> {
-    /// `None` unless `restored` has reached the end of its timeline before its time, and another
-    /// cluster has taken over.
+    /// `None` unless `restored` has reached the end of its timeline before the target time
+    /// `unix_ms`, and another cluster has taken over.
     pub(super) fn detect(
         timeline: &Timeline,
         restored: &Restored,
@@ -48,6 +48,8 @@ impl<'a> TimelineGap<'a> {
             .skip(1)
             .chain(upcoming_timeline(timelines))
             .find(|other| !timeline.conflicts.contains(&other.number))?;
+        // A new lineage records where it began. Otherwise the next cluster has continued from the
+        // end of this timeline.
         let lineage_id = timeline.lineage().map(|lineage| lineage.id);
         let takeover_revision = match next_timeline.lineage() {
             Some(lineage) if Some(lineage.id) != lineage_id => lineage.since,
@@ -91,13 +93,17 @@ impl<'a> TimelineGap<'a> {
             Err(ArchiveError::Damaged { .. }) => return Err(too_early_error()),
             restored => restored?,
         };
+        // If revisions after the backup precede the target time, a fast clock has stamped the
+        // backup, and the restored state is the right one.
         if restored.reached.revision > revision {
             restored.reached.unix_ms = self.target_ms;
             return Ok(Some(restored));
         }
 
         let may_have_changed = match run_blocking(|| self.last_change_ms(&restored))? {
+            // The backup also has the writes of the earlier cluster. Only later ones count.
             Some(changed_ms) => changed_ms > self.previous_end.unix_ms,
+            // No write is recorded up to that time, but a compaction may have removed some.
             None => restored.compacted_revision > self.takeover_revision,
         };
         if may_have_changed {

@@ -9,6 +9,8 @@ use kv_core::{Command, Put};
 
 use crate::{Fixture, source::SourceCluster};
 
+/// The time at which the second cluster starts. Its revisions 2, 3 and 4 follow 10, 20 and 30 ms
+/// later.
 const SUCCESSOR_START_MS: u64 = 2_000_000;
 const OLD_END_REVISION: i64 = 11;
 

@@ -105,6 +105,7 @@ impl ObjectStore for FlakyStore {
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
         match self.draw_fault() {
+            // The second draw makes this fault six times rarer than the others.
             0 if self.draw_fault() < 4 => timeout_error(),
             _ => self.objects.get_opts(path, options).await,
         }

@@ -17,8 +17,9 @@ use crate::{Fixture, source::SourceCluster};
 
 const LINEAGE_ID: u64 = 11;
 const FORK_LINEAGE_ID: u64 = 12;
-/// The revision of the disk images, and the last one of the cluster before they are put back.
+/// The revision of the disk images to which the tests roll the cluster back.
 const IMAGE_REVISION: i64 = 4;
+/// The cluster's last revision before the rollback.
 const LOST_END_REVISION: i64 = 14;
 
 fn bootstrap_identity(incarnation: u64, lineage_id: u64, since: i64) -> Option<WriterIdentity> {
@@ -29,7 +30,7 @@ fn bootstrap_identity(incarnation: u64, lineage_id: u64, since: i64) -> Option<W
 }
 
 impl Fixture {
-    /// A cluster has got its configuration at [`IMAGE_REVISION`], and has archived everything up to
+    /// A cluster that got its identity at [`IMAGE_REVISION`], and has archived everything up to
     /// [`LOST_END_REVISION`].
     async fn with_history() -> Fixture {
         let seed = 0;
@@ -87,7 +88,7 @@ impl Fixture {
 #[tokio::test]
 async fn history_bootstrapped_twice_is_treated_as_a_fork() {
     // The cluster ID, the incarnation, `since`, the writes before the first upload, and whether
-    // those are compacted.
+    // those are compacted. The original cluster has the ID 7 and the incarnation 1.
     for case @ (cluster_id, incarnation, since, writes, is_compacted) in [
         (7, 2, IMAGE_REVISION, 0, false),
         (7, 2, IMAGE_REVISION, 10, false),
@@ -154,6 +155,7 @@ async fn promoted_standby_with_the_original_cluster_id_continues_the_history() {
     let mut fixture = Fixture::with_history().await;
     assert_eq!(fixture.source.store.revision(), LOST_END_REVISION);
     let writer = fixture.source.writer.as_mut().unwrap();
+    // After a failover and a failback, a rebuilt cluster with the original ID is the primary.
     writer.incarnation = 2;
     writer.lineage.promotions = 2;
 
@@ -239,6 +241,7 @@ async fn the_only_backups_are_kept_although_their_descriptions_are_lost() {
     }
     let backups = fixture.list_objects("0001/backup").await;
 
+    // By then, backups without a description are old enough to count as unfinished uploads.
     fixture.source.now_ms = u64::MAX / 2;
     fixture.expire(&head).await;
 

@@ -106,6 +106,7 @@ impl Fixture {
         while leader.step(&self.source).await.unwrap() != Shipped::All {}
 
         let head = leader.head().unwrap();
+        // With these values, a backup is not due merely because of the age of the last one.
         let now_ms = 0;
         let retention = Duration::MAX;
         let (_, is_backup_due) = self
@@ -118,8 +119,8 @@ impl Fixture {
         }
     }
 
-    /// What `archive verify --all` does: no gap is an error, and none is between two backups of a
-    /// span.
+    /// Restores from each backup up to the next one, as `archive verify --all` does. A restore may
+    /// stop early at a gap, but only if the two backups are in different spans.
     async fn verify_backup_chain(&self, timeline: &Timeline) {
         let dir = tempfile::tempdir().unwrap();
         let spans = self.archive.spans(timeline).await.unwrap();
@@ -227,6 +228,7 @@ fn comparable_metadata(metadata: &SharedMetadata) -> Vec<MetadataEntry> {
     entries.retain_mut(|entry| match entry {
         MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
             settings.valid_from = 0;
+            // Revision 1 means that the settings were never changed.
             settings.revision > 1
         }
         _ => true,

@@ -36,8 +36,8 @@ pub(crate) struct SourceCluster {
 }
 
 impl SourceCluster {
-    pub(crate) fn new(bytes_max: usize) -> SourceCluster {
-        SourceCluster::with_cluster_id(FIRST_CLUSTER_ID, bytes_max)
+    pub(crate) fn new(read_bytes_max: usize) -> SourceCluster {
+        SourceCluster::with_cluster_id(FIRST_CLUSTER_ID, read_bytes_max)
     }
 
     pub(crate) fn with_cluster_id(cluster_id: u64, read_bytes_max: usize) -> SourceCluster {
@@ -90,6 +90,7 @@ impl SourceCluster {
         });
     }
 
+    /// Advances the clock by 10 ms, applies the command, and records the resulting state.
     pub(crate) fn apply(&mut self, command: Command) {
         self.now_ms += 10;
         let index = self.store.applied().map_or(1, |point| point.index + 1);
@@ -118,6 +119,8 @@ impl SourceCluster {
                 key_digest: digest.finish(),
                 metadata: SharedMetadata::default(),
             });
+        // Leases and roles change without a new revision, so the latest ones replace those
+        // recorded.
         recorded.metadata = self
             .store
             .with_state(|state| SharedMetadata::of(state.metadata()));

@@ -3,7 +3,7 @@
 //! bbolt's own check covers the use of pages and the order of keys. It passes files on which a
 //! later write panics, so this adds what rebalancing, spilling and the freelist assume. It shares
 //! no code and no constant with the writer or the reader, and `tests/system/etcdctl/backups.rs`
-//! also runs it on files of etcd.
+//! also runs it on files of etcd. The offsets below follow the layout in `bolt/mod.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,8 @@ const NO_FREELIST: usize = usize::MAX;
 
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
+const BUCKET_HEADER_BYTES: usize = 16;
+const KEY_BYTES_MAX: usize = 32_768;
 
 // The kinds of pages.
 const BRANCH: usize = 1;
@@ -48,6 +50,7 @@ pub(crate) fn check(file: &[u8]) -> CheckResult<BTreeMap<String, Pairs>> {
         file,
         page_bytes: meta.page_bytes,
         page_count: meta.pages,
+        // The two meta pages.
         used: [0, 1].into(),
     };
     if meta.freelist != NO_FREELIST {
@@ -72,8 +75,8 @@ pub(crate) fn check(file: &[u8]) -> CheckResult<BTreeMap<String, Pairs>> {
         );
     }
 
-    let is_complete = meta.freelist == NO_FREELIST || walker.used.len() == meta.pages;
-    require!(is_complete, "a page is neither used nor free");
+    let has_no_leak = meta.freelist == NO_FREELIST || walker.used.len() == meta.pages;
+    require!(has_no_leak, "a page is neither used nor free");
     Ok(buckets)
 }
 
@@ -191,10 +194,14 @@ impl<'a> PageWalker<'a> {
     }
 
     fn visit_bucket(&mut self, value: &'a [u8]) -> CheckResult<Vec<Element<'a>>> {
-        require!(value.len() >= 16, "a bucket without a header");
+        require!(
+            value.len() >= BUCKET_HEADER_BYTES,
+            "a bucket without a header"
+        );
         match read_le(value, 0, 8)? {
+            // The root page 0 marks an inline bucket, whose only page follows the header.
             0 => {
-                let (is_leaf, entries) = parse_elements(&value[16..])?;
+                let (is_leaf, entries) = parse_elements(&value[BUCKET_HEADER_BYTES..])?;
                 require!(is_leaf, "an inline bucket is a branch");
                 Ok(entries)
             }
@@ -272,6 +279,7 @@ fn parse_elements(page: &[u8]) -> CheckResult<(bool, Vec<Element<'_>>)> {
         kind == BRANCH || kind == LEAF,
         "neither a leaf nor a branch"
     );
+    // bbolt panics if it has to write a page with this many elements.
     require!(count < 0xFFFF, "too many elements");
     let is_leaf = kind == LEAF;
 
@@ -285,9 +293,10 @@ fn parse_elements(page: &[u8]) -> CheckResult<(bool, Vec<Element<'_>>)> {
             (0, field(0)?, field(1)?, 0, read_le(page, offset + 8, 8)?)
         };
 
+        // The only flag is 1, which marks a bucket.
         require!(flags <= 1, "unknown flags");
         require!(
-            (1..=32_768).contains(&key_bytes),
+            (1..=KEY_BYTES_MAX).contains(&key_bytes),
             "a key of {key_bytes} bytes"
         );
         require!(offset + position >= data_end, "elements overlap");

@@ -217,7 +217,8 @@ impl<F: ReadAt> Reader<F> {
 /// A page to visit.
 enum PageLocation {
     Page(u64),
-    /// The only page of a small bucket, which is a part of its entry.
+    /// The only page of a small bucket, which is a part of its entry. `None` if the entry is too
+    /// short, which is reported when the page is read.
     Inline(Option<Bytes>),
 }
 
@@ -266,6 +267,7 @@ impl<'a, F: ReadAt> BucketEntries<'a, F> {
             return Err(damage_error("its pages overlap"));
         }
 
+        // The kind and the count follow the page ID.
         let mut header = page.get(8..12).ok_or(damage_error("a page is too short"))?;
         let kind = header.get_u16_le();
         let count = usize::from(header.get_u16_le());

@@ -51,6 +51,7 @@ fn read_database(file: &[u8]) -> Result<BTreeMap<String, Pairs>, crate::error::B
     Ok(buckets)
 }
 
+/// One or two buckets with random entries. A few values are longer than a page.
 fn arbitrary_buckets() -> impl Strategy<Value = BTreeMap<String, Pairs>> {
     let bytes = |max| prop::collection::vec(any::<u8>(), 0..max);
     let value = prop_oneof![19 => bytes(300), 1 => bytes(9000)];
@@ -120,7 +121,7 @@ fn page_that_points_to_itself_is_rejected() {
     assert!(read_database(&file).is_err());
 }
 
-/// Entries of these lengths, with ascending keys of at least two bytes.
+/// Entries with these lengths of key and value. The keys ascend, and need at least two bytes.
 fn pairs_with_lengths(lengths: impl IntoIterator<Item = (usize, usize)>) -> Pairs {
     let mut pairs = Pairs::new();
     for ((key_bytes, value_bytes), number) in lengths.into_iter().zip(0_u16..) {
@@ -188,7 +189,7 @@ proptest! {
     }
 }
 
-/// A bucket with this many leaves.
+/// A bucket with this many leaves: each value is so large that it gets a leaf to itself.
 fn bucket_with_leaves(count: usize, key_bytes: usize) -> BTreeMap<String, Pairs> {
     [(
         "key".to_owned(),
@@ -199,8 +200,9 @@ fn bucket_with_leaves(count: usize, key_bytes: usize) -> BTreeMap<String, Pairs>
 
 #[test]
 fn every_number_of_leaves_keeps_the_invariants_of_bbolt() {
-    // A branch holds 123 revisions, or three of the longest names of users. 82 of those make four
-    // levels of branches.
+    // A branch holds 123 keys of 17 bytes, the length of a revision, so these counts are around one
+    // and two full branches. It holds three keys of 1024 bytes, the longest name of a user, so 82
+    // such leaves make four levels of branches.
     let revisions = (122..=125).chain(246..=248).map(|count| (count, 17));
     for (count, key_bytes) in revisions.chain((0..=83).map(|count| (count, 1024))) {
         let buckets = bucket_with_leaves(count, key_bytes);
@@ -215,6 +217,7 @@ fn every_number_of_leaves_keeps_the_invariants_of_bbolt() {
 
 #[test]
 fn leaves_of_several_pages_keep_the_invariants_of_bbolt() {
+    // Enough values of 2 to 5 kB that the writer begins to make larger leaves.
     let lengths = (0..4 * write::LEAVES_PER_DOUBLING).map(|number| (17, 2000 + number * 7 % 3000));
     let buckets = [("key".to_owned(), pairs_with_lengths(lengths))].into();
     let file = write_database(&buckets);
@@ -227,6 +230,7 @@ fn leaves_of_several_pages_keep_the_invariants_of_bbolt() {
 
 #[test]
 fn a_large_database_is_little_larger_than_its_entries() {
+    // A Kubernetes pod takes about 2800 bytes, and its key is a revision of 17 bytes.
     const PODS: u64 = 2_000_000;
     let mut outline = BucketOutline::default();
     for _ in 0..PODS {
@@ -263,6 +267,7 @@ fn invariant_checker_detects_each_kind_of_corruption() {
         (element(4, 0), 2, "unknown flags"),
         (element(4, 0) + 4, 0, "overlap"),
         (element(4, 0) + 8, 0, "a key of 0 bytes"),
+        // The branch has three elements, so its first key begins where a fourth would be.
         (element(10, 3) + 99, b'a', "not the first key"),
         (element(10, 3), 9, "out of order"),
     ];

@@ -5,8 +5,8 @@
 //! ([`BucketWriter`]). Memory only holds one key per leaf.
 //!
 //! The leaves of a large bucket span several pages, as bbolt's own do if their entries are large.
-//! That keeps the list of leaves short, and the file small: a single page has room for one pod of
-//! 2.8 kB, and the rest of it would be empty.
+//! That keeps the list of leaves short, and the file small: a single page has room for one
+//! Kubernetes pod of 2.8 kB, and the rest of it would be empty.
 
 use super::{
     BRANCH, BUCKET_FLAG, BUCKET_HEADER_BYTES, ELEMENT_BYTES, FREELIST, LEAF, MAGIC, META,
@@ -171,6 +171,7 @@ impl BucketWriter {
         };
 
         let mut leaves = outline.leaves;
+        // An empty bucket still needs a root page.
         if leaves.is_empty() {
             leaves.push((Box::default(), PAGE_HEADER_BYTES));
         }
@@ -340,6 +341,8 @@ impl PageBuilder {
             let data_offset = field
                 .first_chunk()
                 .map_or(0, |bytes| u32::from_le_bytes(*bytes));
+            // In the file, a position counts from its own element, so it also covers the elements
+            // from this one on.
             let relative_offset = data_offset + ((count - index) * ELEMENT_BYTES) as u32;
             field.copy_from_slice(&relative_offset.to_le_bytes());
             page.extend_from_slice(&element);

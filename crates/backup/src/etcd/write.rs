@@ -251,6 +251,7 @@ impl State {
                     leases.push((id.to_be_bytes().to_vec(), lease.encode_to_vec()));
                 }
                 MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
+                    // A cluster has a secret for its tokens only while authentication is enabled.
                     auth.push((
                         b"authEnabled".to_vec(),
                         vec![u8::from(settings.secret.is_some())],

@@ -101,8 +101,8 @@ impl Cluster {
             .as_u64()
             .context("the archive lists no revision")?;
 
-        // An upload may still have been on its way, so that the newest point would not be the same
-        // for all.
+        // All nodes restore this explicit revision. An upload may still be on its way, so the
+        // newest point could differ between them.
         let target = revision.to_string();
         for node in &mut self.nodes {
             let dir = node.as_local_mut()?.data_dir.display().to_string();

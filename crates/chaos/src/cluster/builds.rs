@@ -16,7 +16,7 @@ impl Cluster {
         self.wait_until_serving().await
     }
 
-    /// Starts a second cluster of the first build, which follows this one.
+    /// Starts a standby of this cluster, with the build that the initial nodes started with.
     pub(crate) async fn start_standby(&self) -> anyhow::Result<Cluster> {
         let mut launcher = self.node_launcher()?.for_standby(self.client_urls())?;
         let nodes = launcher.start_initial_nodes()?;

@@ -88,8 +88,8 @@ impl ComposeProject {
 
     /// Starts one more container of a service.
     pub(super) fn scale_up(&self, service: &str) -> anyhow::Result<Container> {
-        // Compose would start a stopped container again, or the new one would continue with its
-        // data.
+        // This fails if a container is stopped: Compose would start that one again, or the new one
+        // would continue with its data.
         let before = self.running_containers(service)?;
 
         let scale = format!("{service}={}", before.len() + 1);

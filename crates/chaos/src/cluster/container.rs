@@ -34,8 +34,8 @@ impl Container {
         run(&["docker", "inspect", "--format", format, &self.id])
     }
 
-    /// In images of earlier releases, which lack `instance-name`, a server has the host name of its
-    /// container.
+    /// The name under which the container's server runs. Images of earlier releases lack the
+    /// command `instance-name`, and their servers use the host name.
     pub(super) fn instance_name(&self) -> anyhow::Result<String> {
         run(&["docker", "exec", &self.id, "instance-name"])
             .or_else(|_| self.inspect("{{.Config.Hostname}}"))
@@ -174,6 +174,7 @@ fn published_address(bindings: &serde_json::Value, port: u16) -> Option<SocketAd
         .ok()
         .filter(|port| *port != 0)?;
 
+    // A port that is published on all addresses is reached through the loopback address.
     let ip = binding["HostIp"].as_str()?.parse::<IpAddr>().ok();
     let ip = ip.filter(|ip| !ip.is_unspecified());
     Some(SocketAddr::new(

@@ -82,7 +82,8 @@ fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Offsets of all bytes that are not zero, because segments are preallocated.
+/// Offsets of all bytes that are not zero. Log segments are preallocated with zeros, and damage to
+/// that unused space would test nothing.
 fn nonzero_offsets(bytes: &[u8]) -> impl Iterator<Item = u64> {
     let used = bytes.iter().enumerate().filter(|(_, byte)| **byte != 0);
     used.map(|(offset, _)| offset as u64)

@@ -31,6 +31,7 @@ pub(crate) struct Demo {
     /// The first of the ports for guests, each of which has two.
     first_guest_port: u16,
     pid: sysinfo::Pid,
+    /// The flags of the demo's nodes that guests need as well.
     shared_flags: Vec<String>,
 }
 
@@ -167,6 +168,7 @@ impl Demo {
         process.start()?;
 
         let local = LocalNode {
+            // Numbers determine the addresses in a temporary cluster. A guest needs none.
             number: 0,
             peer_url,
             data_dir,

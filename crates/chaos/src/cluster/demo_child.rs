@@ -154,6 +154,7 @@ pub(super) fn flag_value(arguments: &[String], flag: &str) -> Option<String> {
         .cloned()
 }
 
+/// The name of the balancer or web app with this command line; `None` for other processes.
 fn server_name(arguments: &[String]) -> Option<String> {
     match arguments.get(1)?.as_str() {
         "balancer" => Some(BALANCER.to_owned()),

@@ -28,14 +28,14 @@ impl Cluster {
     }
 
     /// Starts a stopped initial member without its data, and waits until it has exited, as it must
-    /// while another member remembers it.
+    /// while another member remembers it. Does nothing for a member that was added later.
     pub(crate) async fn check_start_fails_without_data(
         &mut self,
         name: &str,
     ) -> anyhow::Result<()> {
         let local = self.node_mut(name)?.as_local_mut()?;
-        // Only an initial member would get its old ID again. A node that was added later would wait
-        // for a leader to admit it.
+        // Only an initial member would get its old ID again. A node that was added later has
+        // `--initial-cluster-state existing`, and would wait for a leader to admit it.
         if local
             .process
             .program

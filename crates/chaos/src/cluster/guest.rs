@@ -33,7 +33,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a guest, and waits until it serves requests. Returns its name.
+    /// Starts a guest, and waits until it serves requests. Returns its name. With `is_voter`, it is
+    /// also promoted; otherwise that is left to autopilot.
     pub(crate) async fn add_guest(&mut self, is_voter: bool) -> anyhow::Result<String> {
         let members = self.members().await?;
         let prior_member_ids: Vec<u64> = members.iter().map(|member| member.id).collect();
@@ -56,6 +57,8 @@ impl Cluster {
         self.nodes.push(node);
 
         if let Err(error) = self.wait_until_serving().await {
+            // A guest that has exited is a failure of the cluster. A slow one only leaves the run
+            // undecided, which `HarnessError` expresses.
             if self.node_mut(&name)?.state == RunState::Down {
                 return Err(error);
             }
@@ -81,9 +84,9 @@ impl Cluster {
         Ok(name)
     }
 
-    /// Makes a member a voter. Autopilot leaves it a learner if the number of voters would become
-    /// even. The leader is right to refuse that while the member is behind, which it can remain on
-    /// an overloaded machine.
+    /// Makes a member a voter, because autopilot leaves it a learner if the number of voters would
+    /// become even. The leader rightly refuses while the member is behind, which can last on an
+    /// overloaded machine, so a failure only leaves the run undecided.
     async fn promote(&self, id: u64) -> anyhow::Result<()> {
         let client = self.client()?;
         retry_member_change(|| async {

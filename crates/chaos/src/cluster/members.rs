@@ -36,6 +36,7 @@ impl Cluster {
     async fn add_member(&self, peer_url: &str) -> anyhow::Result<()> {
         let client = self.client()?;
         retry_member_change(|| async {
+            // An earlier attempt may have succeeded although it returned an error.
             if self
                 .members()
                 .await?
@@ -128,6 +129,7 @@ impl Cluster {
     /// fault hits a healthy cluster.
     pub(crate) async fn wait_until_healthy(&mut self) -> anyhow::Result<()> {
         self.wait_until_serving().await?;
+        // The user's cluster may have learners that are meant to stay learners.
         if !self.is_temporary() {
             return Ok(());
         }

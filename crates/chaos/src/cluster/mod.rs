@@ -191,6 +191,7 @@ impl Cluster {
     /// A client with all nodes as endpoints.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         let mut config = client_config(self.nodes.iter().map(|node| &node.client_url));
+        // A membership change has time for at least three attempts.
         config.request_timeout = member_change::MEMBER_CHANGE_TIMEOUT / 3;
         Ok(Client::new(config)?)
     }
@@ -290,6 +291,7 @@ impl Cluster {
         node.with_context(|| format!("there is no node {name}"))
     }
 
+    /// Sends the current client URLs of the nodes to all receivers from `endpoints`.
     fn publish_endpoints(&self) {
         let endpoints = self.nodes.iter().map(|node| Endpoint {
             name: node.name.clone(),

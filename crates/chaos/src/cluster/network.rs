@@ -92,6 +92,7 @@ impl Network {
                 .map(|from| format!("ip saddr {} drop", address(from)))
                 .collect();
             if loss_percent > 0 {
+                // Packets from the bridge are those of the clients, which lose none.
                 let from_nodes = format!("ip saddr != {}", address(BRIDGE_HOST_NUMBER));
                 rules.push(format!(
                     "{from_nodes} numgen random mod 100 < {loss_percent} drop"

@@ -77,7 +77,8 @@ pub(crate) struct Node {
 /// The user of all clients in this process, for clusters with authentication.
 static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
 
-/// Sets the user of all clients that are created from now on.
+/// Sets the user of all clients that are created from now on. Only the first user counts, and
+/// `None` changes nothing.
 pub(crate) fn set_credentials(user: Option<Credentials>) {
     if let Some(user) = user {
         CREDENTIALS.get_or_init(|| user);
@@ -151,6 +152,7 @@ impl Node {
         waited: Duration,
         serializable: bool,
     ) -> Result<(), String> {
+        // Short timeouts notice a recovery quickly, but an overloaded node may never meet them.
         let client = if waited < SLOW_TIMEOUT {
             self.client.clone()
         } else {

@@ -175,6 +175,8 @@ impl NodeLauncher {
         self.layout.set_drop_rules(cut_links, loss_percent)
     }
 
+    /// Starts a node's process. With `is_added`, it joins an existing cluster instead of
+    /// bootstrapping one.
     fn start(&self, node: &mut Node, members: &Members, is_added: bool) -> anyhow::Result<()> {
         let name = node.name.clone();
         let client_url = node.client_url.clone();

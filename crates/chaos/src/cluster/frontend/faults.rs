@@ -46,6 +46,7 @@ impl FrontendServers {
         let web_app = self.web_app_mut(name)?;
         web_app.server.terminate().await?;
 
+        // A web app that restarts by itself may be back before the balancer is seen to drop it.
         if !web_app.server.restarts_automatically() {
             let address = web_app.address.clone();
             self.wait_until_unused(&address).await?;
@@ -98,7 +99,7 @@ impl FrontendServers {
         self.balancer.start()?;
         self.check_balancer_address()?;
 
-        // The return of the clients is part of the fault.
+        // The fault also covers the time in which the clients reconnect.
         timer.wait_for_duration_and_load().await;
         Ok(())
     }
@@ -111,6 +112,8 @@ impl FrontendServers {
         Ok(())
     }
 
+    /// Fails if the balancer's container has restarted with other URLs, because the clients keep
+    /// using the original ones.
     fn check_balancer_address(&self) -> anyhow::Result<()> {
         if let ServerRuntime::Container(container) = &self.balancer.runtime {
             let message = "the balancer has restarted with another address: publish its three ports on fixed ports of the host";

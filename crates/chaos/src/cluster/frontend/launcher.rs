@@ -12,8 +12,11 @@ use crate::cluster::node::credentials;
 /// The URLs of a balancer's listeners.
 #[derive(PartialEq, Eq)]
 pub(super) struct BalancerUrls {
+    /// For clients of the store.
     pub(super) client: String,
+    /// For browsers, whose requests go to the web apps.
     pub(super) http: String,
+    /// For the stats page and the health probes.
     pub(super) stats: String,
 }
 

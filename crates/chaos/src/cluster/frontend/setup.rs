@@ -66,6 +66,7 @@ impl FrontendServers {
         let balancer = Server::new(BALANCER, ServerRuntime::Demo(child));
 
         let mut web_apps = Vec::new();
+        // The balancer has this flag only if the demo runs web apps.
         if arguments
             .iter()
             .any(|argument| argument.starts_with("--web-service"))
