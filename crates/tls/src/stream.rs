@@ -62,8 +62,8 @@ impl AsyncRead for Stream {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = ready!(with_inner_stream!(self, inner => inner.poll_read(cx, buf)));
-        // A server that rejects our certificate says so after the handshake. HTTP/2 only passes on
-        // the text of an error.
+        // A server that rejects our certificate says so after the handshake, so a read reports it.
+        // The error is reworded for users here, because HTTP/2 passes on only its text.
         Poll::Ready(read.map_err(|error| {
             if is_tls_error(&error) {
                 io::Error::new(error.kind(), explain(&error))

@@ -47,8 +47,9 @@ use crate::{
 use chain::CertificateChain;
 
 tokio::task_local! {
-    /// The name of the CA for which this task's handshake has failed. rustls' error has no room for
-    /// it, and with another error, the server would not be told the reason.
+    /// The name of the untrusted CA that made this task's handshake fail, for the error message.
+    /// rustls' `UnknownIssuer` cannot carry the name, and a custom error would not send the
+    /// `unknown_ca` alert to the server.
     pub(crate) static UNKNOWN_ISSUER: RefCell<Option<String>>;
 }
 
@@ -60,8 +61,8 @@ pub struct Allowed {
     pub common_names: Vec<String>,
     /// Allowed hosts, for which the certificate is valid.
     pub hosts: Vec<ServerName<'static>>,
-    /// Revoked certificates. Those of CAs without a list are accepted, and the lists do not expire,
-    /// as in etcd.
+    /// The file of revocation lists, or `None` to skip the check. As in etcd, certificates of CAs
+    /// without a list are accepted, and the lists do not expire.
     pub revoked: Option<RevocationFile>,
 }
 
@@ -154,6 +155,8 @@ impl TrustStore {
         })
     }
 
+    /// The validity period of the trusted certificate that expires last. `None` if no certificate
+    /// can be parsed.
     pub(crate) fn validity(&self, flag: &'static str) -> Option<Validity> {
         Validity::from_trusted(flag, &self.certificates)
     }
@@ -189,6 +192,7 @@ impl TrustStore {
         ) {
             Ok(()) => Ok(()),
             Err(webpki::Error::CertRevoked) => Err(CertificateError::Revoked.into()),
+            // A certificate that is itself in the trusted file needs no CA.
             Err(_) if self.certificates.contains(chain.leaf) => {
                 check_validity_and_purpose(chain.leaf, now, purpose)
             }
@@ -212,6 +216,7 @@ impl TrustStore {
             return CertificateError::UnknownIssuer.into();
         }
 
+        // The crypto library reports a CA key that is too short as a bad signature.
         let candidates = chain
             .intermediates
             .iter()
@@ -231,8 +236,8 @@ impl TrustStore {
     }
 }
 
-/// The certificates that the system trusts. The file in OpenSSL's variable is read like any other,
-/// and not by the library, which has no limit on its size.
+/// The certificates that the system trusts. The file that `SSL_CERT_FILE` names is read here,
+/// because `rustls_native_certs` would read it without a limit on its size.
 fn load_system_certificates() -> Result<Vec<CertificateDer<'static>>, TlsError> {
     const FILE_VARIABLE: &str = "SSL_CERT_FILE";
     let Some(file) = env::var_os(FILE_VARIABLE) else {
@@ -257,6 +262,7 @@ fn parse_certificate<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Cert
         .map(|(_, parsed)| parsed)
 }
 
+/// The common name of a certificate's issuer, or else the issuer's whole distinguished name.
 fn issuer_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let parsed = parse_certificate(certificate)?;
     let common_name = parsed.issuer().iter_common_name().last();
@@ -434,6 +440,7 @@ impl ServerCertVerifier for ServerVerifier {
         };
         let result = trusted.verify_chain(chain, Purpose::Server, now, &self.provider);
         if result == Err(CertificateError::UnknownIssuer.into()) {
+            // This fails only if the caller has not set up the variable to receive the name.
             let _ = UNKNOWN_ISSUER.try_with(|name| name.replace(issuer_name(leaf)));
         }
         result?;

@@ -32,7 +32,8 @@ pub enum DateProblem {
 }
 
 impl DateProblem {
-    /// The problem at `now_s`, and the seconds between then and the date in question.
+    /// The problem at `now_s`, and the seconds between then and the date in question. `None` if the
+    /// certificate is valid and not overdue for renewal.
     #[must_use]
     pub fn find(not_before: i64, not_after: i64, now_s: i64) -> Option<(DateProblem, u64)> {
         let notice_s = renewal_notice_s(not_before, not_after).max(NOTICE_S_MIN);
@@ -55,10 +56,10 @@ impl DateProblem {
     }
 }
 
-/// The period in which the file of a flag is of use, in seconds since 1970.
+/// The validity period of a certificate file, in seconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// The flag.
+    /// The command-line flag that names the file.
     pub flag: &'static str,
     /// The first second.
     pub not_before: i64,
@@ -66,12 +67,12 @@ pub struct Validity {
     pub not_after: i64,
 }
 
-/// The files of one side of connections, as they were last loaded.
+/// The state of the certificate files of a client or a server, as they were last loaded.
 #[derive(Debug, Clone, Default)]
 pub struct CertificateStatus {
     /// The validity periods of this side's own certificate and of the CAs that it trusts.
     pub validities: Vec<Validity>,
-    /// Why the files that are on the disk now cannot be used.
+    /// Why the files that are on the disk now cannot be used. `None` if the last load succeeded.
     pub failure: Option<String>,
 }
 

@@ -43,6 +43,7 @@ const CLIENT_FLAGS: Flags = Flags {
     client_auth: "",
 };
 
+/// The server's result: the client's certificate, or `None` if the server asks for none.
 type AcceptResult = io::Result<Option<PeerCertificate>>;
 
 /// Accepts one connection and sends a greeting.
@@ -59,6 +60,7 @@ async fn spawn_server(tls: ServerTls) -> (String, JoinHandle<AcceptResult>) {
     (address, accepted)
 }
 
+/// With a `trusted_ca`, the server requires client certificates.
 fn server_files(pair: &Pair, trusted_ca: Option<PathBuf>) -> ServerFiles {
     ServerFiles {
         cert: pair.cert.clone(),
@@ -456,6 +458,8 @@ async fn only_chosen_versions_and_cipher_suites_are_accepted() {
         };
         let (address, accepted) = spawn_server(ServerTls::load(files).unwrap()).await;
 
+        // For TLS 1.2, the client offers only ChaCha20. The server's choice of suites does not
+        // restrict TLS 1.3.
         let mut provider = default_provider();
         let chacha = cipher_suite(CHACHA).unwrap().0;
         provider
@@ -661,6 +665,7 @@ async fn revoked_certificates_are_rejected() {
         "its CA has no list"
     );
 
+    // This overwrites `list`. The server's certificate is added for the client's check below.
     ca.revoke(&[&alice, &bob, &pair]);
     let list_reloaded = async {
         while connect(&bob).await.0.is_ok() {
@@ -737,6 +742,7 @@ async fn sessions_are_resumed_only_without_client_certificates() {
                 .connect(socket, "localhost", Alpn::Http1)
                 .await
                 .unwrap();
+            // With TLS 1.3, the session ticket arrives after the handshake and must be read.
             stream.read_to_end(&mut Vec::new()).await.unwrap();
             assert_eq!(stream.get_ref().1.handshake_kind(), Some(expected));
         }
@@ -754,6 +760,7 @@ async fn renewed_files_are_reloaded() {
         ..
     } = fixture();
     let client_tls = client_files(&ca, None);
+    // This overwrites the files of `pair` with an expired certificate and its key.
     ca.issue(
         "server",
         Wanted {

@@ -98,7 +98,8 @@ impl Context {
     }
 }
 
-/// The balancer does this for every request, and `format!` pads each digit through a virtual call.
+/// Appends bytes as hexadecimal digits. This is faster than `format!`, which pads each digit
+/// through a virtual call, and the balancer needs it for every request.
 fn push_hex(text: &mut String, bytes: &[u8]) {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     text.extend(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
@@ -125,13 +126,15 @@ fn parse_traceparent(value: &str) -> Option<Context> {
     let span = next_hex_field(16)?;
     let flags = next_hex_field(2)?;
 
-    let is_complete = version != "00" || fields.next().is_none();
+    let has_valid_field_count = version != "00" || fields.next().is_none();
     let context = Context {
         trace: u128::from_str_radix(trace, 16).ok()?,
         span: u64::from_str_radix(span, 16).ok()?,
         flags: u8::from_str_radix(flags, 16).ok()? & (SAMPLED | RANDOM),
     };
-    (version != "ff" && context.trace != 0 && context.span != 0 && is_complete).then_some(context)
+    // The specification forbids version `ff` and IDs of zero.
+    (version != "ff" && context.trace != 0 && context.span != 0 && has_valid_field_count)
+        .then_some(context)
 }
 
 #[cfg(test)]

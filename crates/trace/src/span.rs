@@ -75,7 +75,8 @@ impl Span {
             .with_kind(SpanKind::Server)
             .start_with_context(&pipeline.tracer, &parent_context);
         if !span.is_recording() {
-            // A span that is never exported must not be the parent of others.
+            // A span that is never exported must not be the parent of others, so the context of the
+            // request is kept. Without one, a new trace is used, with the sampled flag cleared.
             return unrecorded_span(parent.unwrap_or_else(|| Context {
                 flags: 0,
                 ..Context::new()

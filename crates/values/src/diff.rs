@@ -11,7 +11,7 @@ use crate::{kubernetes, lines};
 
 /// Lines around a difference.
 const CONTEXT_LINES: usize = 2;
-/// Further lines of a difference are only counted.
+/// Once a diff is this long, further lines are only counted.
 const DIFF_BYTES_MAX: usize = 256 << 10;
 /// Values with many edits take quadratic time. After this time, the rest is reported as replaced,
 /// which is correct but longer.
@@ -27,10 +27,13 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
         .flatten()
         .all(|value| value.starts_with(b"{"));
     if old == new && is_json {
-        // The fields of a custom resource do not show all of its structure.
+        // Different custom resources can render as the same lines, such as `"a":1` and `"a":[1]`.
+        // Compare their JSON text instead.
         [old, new] = values.map(|value| value.map(lines::split_raw_value).unwrap_or_default());
     }
 
+    // Hide carriage returns if all lines end in CRLF. Otherwise they are shown, because they may be
+    // what has changed.
     if values.into_iter().flatten().all(has_only_crlf) {
         for line in old
             .iter_mut()
@@ -58,7 +61,7 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
     format!("({remark})\n")
 }
 
-/// If not, carriage returns are shown, because they may be what has changed.
+/// Whether a value is text in which every line break is CRLF.
 fn has_only_crlf(value: &[u8]) -> bool {
     lines::decode_text(value)
         .is_some_and(|text| !text.split("\r\n").any(|line| line.contains(['\r', '\n'])))
@@ -125,6 +128,8 @@ fn find_lookalike_lines<'a>(
     pairs.filter(|[old, new]| old != new).flatten().collect()
 }
 
+/// Renders the changed lines with their context, up to `DIFF_BYTES_MAX`. Lines that differ but
+/// would look the same are quoted.
 fn render_hunks(old: &[String], new: &[String]) -> String {
     let deadline = Some(Instant::now() + SEARCH_TIME_MAX);
     let edits = similar::capture_diff_slices_deadline(Algorithm::Myers, old, new, deadline);

@@ -20,8 +20,8 @@ const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 const DEPTH_MAX: usize = 16;
 /// Every line repeats its path, so a longer one is cut.
 const PATH_CHARS_MAX: usize = 160;
-/// A line takes a hundred times the memory of the smallest field, so a value with more is shown as
-/// bytes.
+/// A value with more lines is shown as bytes, because a line takes a hundred times the memory of
+/// the smallest field.
 const LINES_MAX: usize = 50_000;
 const TITLE_CHARS_MAX: usize = 300;
 
@@ -69,7 +69,8 @@ pub fn title(value: &[u8]) -> Option<String> {
     let title = match StoredObject::parse(value)? {
         StoredObject::Encrypted(description) => description,
         StoredObject::Protobuf { type_meta, body } => {
-            // See `FIELD_NAMES` for the field numbers of the metadata.
+            // See `FIELD_NAMES` for the field numbers of the metadata. A label is a map entry, with
+            // its key in field 1 and its value in field 2.
             let metadata = RawMessage::parse(body.bytes_field(1)).unwrap_or_default();
             let labels = metadata.repeated_field(11).filter_map(RawMessage::parse);
             let labels =
@@ -97,7 +98,8 @@ pub fn title(value: &[u8]) -> Option<String> {
     Some(plain(truncate_chars(&title, TITLE_CHARS_MAX)))
 }
 
-/// A line for each field, with its path, so that a changed line says by itself what it is.
+/// A line for each field, with its path, so that a changed line says by itself what it is. `None`
+/// if the value is not an object, or has more than `LINES_MAX` lines.
 pub(crate) fn render_fields(value: &[u8]) -> Option<Vec<String>> {
     let mut lines = FieldLines::default();
     match StoredObject::parse(value)? {
@@ -125,7 +127,9 @@ enum StoredObject<'a> {
     /// Holds a description of the encryption provider and key.
     Encrypted(String),
     Protobuf {
+        /// Field 1 of the envelope. Its own fields are 1 for `apiVersion` and 2 for `kind`.
         type_meta: RawMessage<'a>,
+        /// Field 2 of the envelope: the object itself.
         body: RawMessage<'a>,
     },
     Json(Value),
@@ -154,8 +158,8 @@ impl StoredObject<'_> {
             });
         }
 
-        // The API server sorts the fields, and writes no spaces. What people have written stays
-        // text.
+        // The API server sorts the fields and writes no spaces. Requiring that form keeps JSON that
+        // people have written from being rendered as an object.
         let has_object_prefix = [&br#"{"apiVersion":""#[..], br#"{"kind":""#]
             .iter()
             .any(|start| value.starts_with(start));
@@ -204,6 +208,7 @@ struct FieldLines(Vec<String>);
 impl FieldLines {
     fn push_text(&mut self, path: &str, text: &str) {
         let text = if text.is_empty() { "\"\"" } else { text };
+        // One line beyond the limit lets `render_fields` see that the limit was exceeded.
         let remaining_lines = (LINES_MAX + 1).saturating_sub(self.0.len());
         self.0.extend(
             text.split('\n')
@@ -232,6 +237,7 @@ impl FieldLines {
             literal => self.push_text(path, unquote(literal)),
         }
 
+        // The hidden field had to be read to consume its tokens. Now its lines are dropped.
         if path == MANAGED_FIELDS {
             self.0.truncate(earlier_lines);
         }
@@ -260,9 +266,10 @@ impl FieldLines {
         }
     }
 
+    /// Adds a field that holds text, a nested message or bytes. Without a schema, this is a guess.
     fn push_bytes_field(&mut self, path: &str, bytes: &[u8], depth: usize) {
-        // Some texts are also valid messages, but few of them begin with a control character, as
-        // fields 1 to 3 do.
+        // Some texts are also valid messages. A message that begins with field 1, 2 or 3 has a
+        // control character as its first byte, and few texts do.
         let is_text = as_text(bytes).is_some() && bytes.first().is_none_or(|first| *first >= b' ');
         if is_text || depth >= DEPTH_MAX {
             return self.push_text_or_base64(path, bytes);

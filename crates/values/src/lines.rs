@@ -8,7 +8,7 @@ use crate::kubernetes;
 
 /// A longer line is compared in pieces, so that an edit in minified JSON can be found.
 const LINE_BYTES_MAX: usize = 200;
-/// Bytes in a line of base64.
+/// Bytes in a line of base64. They take 76 characters, as in MIME.
 const BASE64_LINE_BYTES: usize = 57;
 /// Text has at most one byte in so many that is a control character or not UTF-8.
 const BYTES_PER_BINARY_BYTE_MIN: usize = 8;

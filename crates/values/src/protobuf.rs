@@ -48,7 +48,7 @@ impl<'a> RawMessage<'a> {
         })
     }
 
-    /// A field that has bytes; empty if it is missing.
+    /// A field that has bytes; empty if it is missing. As usual in protobuf, the last one counts.
     pub(crate) fn bytes_field(&self, number: u32) -> &'a [u8] {
         self.repeated_field(number).last().unwrap_or_default()
     }

@@ -39,6 +39,7 @@ fn main() -> io::Result<()> {
     }
 }
 
+/// Acts as the client: sends one entry at a time for `duration`, and prints the result.
 fn measure(duration: Duration) -> io::Result<()> {
     let (mut link, remote) = socket_pair()?;
     let mut leader = spawn_node("leader", remote.try_clone()?, remote)?;
@@ -81,6 +82,7 @@ fn run_leader() -> io::Result<()> {
 
     let mut log = Log::create()?;
     let mut confirmed_counts = [0, 0];
+    // The client ignores the value of the response byte.
     serve(0, |entry| {
         links
             .iter_mut()
@@ -89,6 +91,7 @@ fn run_leader() -> io::Result<()> {
 
         // Wait until either follower has stored the entry.
         while confirmed_counts.iter().all(|count| *count < log.entries) {
+            // Each byte is one confirmation, and holds the ID of the follower that sent it.
             let mut senders = [0; 64];
             match confirmations.read(&mut senders)? {
                 0 => return Err(io::Error::other("the followers have ended")),
@@ -180,7 +183,8 @@ fn wait_for_exit(child: &mut Child) -> io::Result<()> {
     }
 }
 
-/// The fields `cutime` and `cstime` of Linux, which counts in hundredths of a second.
+/// The CPU time of the child processes that have exited, in microseconds. Linux reports it in
+/// hundredths of a second, in the fields `cutime` and `cstime`.
 fn children_cpu_us() -> io::Result<f64> {
     let status = fs::read_to_string("/proc/self/stat")?;
     let fields = status
@@ -188,6 +192,7 @@ fn children_cpu_us() -> io::Result<f64> {
         .next()
         .unwrap_or_default()
         .split_whitespace();
+    // `cutime` is the 14th field after the name of the program, which ends with `)`.
     let ticks: Result<f64, _> = fields.skip(13).take(2).map(str::parse::<f64>).sum();
     Ok(ticks.map_err(io::Error::other)? * 1e4)
 }

@@ -69,7 +69,7 @@ mod tests {
         file.sync_data().unwrap();
 
         // Asking the cache starts readahead. If the disk is quick, or this thread is preempted,
-        // that read finds all pages cached.
+        // that read finds all pages cached. So the test tries several times.
         let has_missed_cache = (0..100).any(|_| {
             file.evict_from(0);
             assert!(file.read_vec_at(bytes.len() - 3, 3).unwrap() == bytes[3..]);

@@ -49,7 +49,7 @@ impl TailCache {
             .get(usize::try_from(index.checked_sub(first)?).ok()?)
     }
 
-    /// Drops entries above `last`.
+    /// Drops entries above `last`, or all entries if it is `None`.
     pub(crate) fn truncate_after(&mut self, last: Option<u64>) {
         while self
             .entries

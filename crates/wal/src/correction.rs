@@ -20,16 +20,19 @@ pub(crate) const SHORT_RECORD_BYTES: u32 = RECORD_HEADER_BYTES + MAX_STATE_BYTES
 const LENGTH_BITS: std::ops::Range<usize> = 32..64;
 
 /// Corrects the record at the start of `bytes`, which are at `offset` in their segment. Returns
-/// which byte has changed. `seed` is the initial value of that segment's checksums.
+/// which byte has changed, or `None` if no single bit could be corrected. `seed` is the initial
+/// value of that segment's checksums.
 pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option<usize> {
     let end = bytes.len().min(SHORT_RECORD_BYTES as usize);
     let bytes = &mut bytes[..end];
+    // A record begins with its checksum and its length, four bytes each.
     let length = u32_at(bytes.get(..8)?, 4).min(SHORT_RECORD_BYTES);
     let flipped_bit = bytes
         .get(..encoded_bytes(length) as usize)
         .and_then(|record| locate_flipped_bit(record, checksum(seed, offset, &record[4..])));
 
-    // With a wrong length, the checksum was computed from other bytes.
+    // A flipped bit in the length cannot be located, because the checksum was then computed from
+    // the wrong number of bytes. So each bit of the length is tried.
     flip_until_valid(bytes, LENGTH_BITS.chain(flipped_bit), |bytes| {
         ScannedRecord::parse(bytes, seed, offset).is_some()
     })
@@ -43,13 +46,14 @@ pub(crate) fn correct_header(segment: &mut [u8]) -> Option<usize> {
     let flipped_bit =
         locate_flipped_bit(checksummed, crc32c(&checksummed[4..])).map(|bit| magic_bits + bit);
 
+    // The checksum does not cover the magic bytes, so each of their bits is tried.
     flip_until_valid(block, (0..magic_bits).chain(flipped_bit), |block| {
         SegmentHeader::decode(block).is_ok_and(|header| header.encode() == block)
     })
 }
 
 /// The flipped bit that explains why the checksum in the first four `bytes` differs from
-/// `computed`, the checksum of the rest.
+/// `computed`, the checksum of the rest. `None` if they match, or no single bit explains it.
 fn locate_flipped_bit(bytes: &[u8], computed: u32) -> Option<usize> {
     let syndrome = u32_at(bytes, 0) ^ computed;
     if syndrome == 0 {

@@ -36,7 +36,8 @@ pub(crate) const RECORD_HEADER_BYTES: u32 = 24;
 /// Size of the position at the start of an entry's payload.
 pub(crate) const ENTRY_PREFIX_BYTES: u32 = 16;
 
-/// Largest vote or committed mark in bytes: both must fit into the header block of a segment.
+/// Largest vote or committed mark in bytes: both must fit into the header block of a segment. The
+/// committed mark is the caller's record of how far the log is committed.
 pub const MAX_STATE_BYTES: usize = 1024;
 /// The largest index of an entry, and the largest sequence number of the first record of a segment.
 /// It is low enough that no record of a segment can overflow 64 bits. At a million records per
@@ -86,7 +87,8 @@ pub(crate) fn entry_payload_bytes(entry_bytes: usize) -> u32 {
     ENTRY_PREFIX_BYTES + entry_bytes as u32
 }
 
-/// How far zeros reach at least after records that end at `end`, unless the segment ends first.
+/// The first page boundary after `end`. If the records end at `end`, the writer guarantees zeros
+/// from there to this boundary, unless the segment ends first.
 pub(crate) fn zeros_end(end: u32) -> u32 {
     (end + 1).next_multiple_of(PAGE_BYTES)
 }
@@ -130,6 +132,7 @@ impl RecordHeader {
 /// could give them the checksum and sequence number of a later segment.
 pub(crate) fn contains_fake_record(payload: &[u8]) -> bool {
     let (words, _) = payload.as_chunks::<8>();
+    // Records are aligned, so the kind and the magic bytes always start a word of eight bytes.
     words
         .iter()
         .any(|word| word[1..4] == RECORD_MAGIC && RecordKind::from_byte(word[0]).is_some())
@@ -149,6 +152,7 @@ pub(crate) fn checksum(seed: u32, offset: u32, rest: &[u8]) -> u32 {
 /// Where a record is written, and its position in the log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecordPlacement {
+    /// The result of `segment_checksum_seed` for the segment.
     pub(crate) seed: u32,
     pub(crate) offset: u32,
     pub(crate) durable: u32,
@@ -206,11 +210,12 @@ pub(crate) struct SegmentHeader {
     pub(crate) log_id: u64,
     pub(crate) segment: u32,
     pub(crate) segment_bytes: u32,
-    /// Where the records of the segment before end; 0 for the first segment.
+    /// Where the records of the segment before end; 0 for the first segment, and for one that a
+    /// repair has written.
     pub(crate) previous_end: u32,
     pub(crate) state: LogState,
-    /// Whether the file was another segment before. Earlier releases ignore this, and take what is
-    /// left from then for a torn write, which they overwrite with zeros.
+    /// Whether the file was another segment before. Earlier releases ignore this, and treat the old
+    /// records in the file as a torn write, which they overwrite with zeros.
     pub(crate) is_recycled: bool,
 }
 
@@ -219,6 +224,7 @@ pub(crate) struct SegmentHeader {
 pub(crate) struct LogState {
     /// Sequence number of the next record.
     pub(crate) next_sequence: u64,
+    /// The last entry, or `purged` if there is no entry.
     pub(crate) last: Option<Position>,
     pub(crate) purged: Option<Position>,
     pub(crate) vote: Option<Bytes>,
@@ -233,7 +239,9 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// Encodes the header block. In every format version, the checksum covers the whole block.
+    /// Encodes the header block. It has `MAGIC` in bytes 0..8, the checksum in 8..12, the format
+    /// version in 12..16, and then the fields. In every format version, the checksum covers the
+    /// whole rest of the block.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut block = Vec::with_capacity(HEADER_BLOCK_BYTES as usize);
         block.extend_from_slice(&MAGIC);
@@ -295,7 +303,8 @@ impl SegmentHeader {
     }
 }
 
-/// Reads the fields of a header block one after another.
+/// Reads the fields of a header block one after another. Each method returns `None` if the bytes
+/// are invalid. An optional field that is absent is `Some(None)`.
 struct HeaderReader<'a>(&'a [u8]);
 
 impl HeaderReader<'_> {

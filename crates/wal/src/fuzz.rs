@@ -61,6 +61,7 @@ fn disk_from_input(input: &[u8], should_fix_checksums: bool) -> SimDisk {
     let mut next_number = None;
     for piece in split_segments(input) {
         let mut file = expand_to_segment(piece);
+        // The first file is named after its header, and the others are numbered consecutively.
         let number = next_number.unwrap_or_else(|| read_u32_or_one(&file, SEGMENT_NUMBER_OFFSET));
         if should_fix_checksums {
             fix_checksums(&mut file);
@@ -180,6 +181,7 @@ fn expand_to_segment(piece: &[u8]) -> Vec<u8> {
     file
 }
 
+/// Reads a field of a header block. Falls back to 1 if the input is too short to have the field.
 fn read_u32_or_one(file: &[u8], offset: usize) -> u32 {
     let bytes = file.get(offset..).and_then(<[u8]>::first_chunk);
     bytes.map_or(1, |bytes| u32::from_le_bytes(*bytes))
@@ -251,6 +253,8 @@ fn read_contents(wal: &Wal) -> LogContents {
     }
 }
 
+/// Checks that a log either fails to open with an error, or has the same contents when it is opened
+/// again and keeps a new entry and vote.
 fn check_recovery(disk: &SimDisk) {
     let open = || Wal::open(disk.mount(), options());
     let (wal, _) = match open() {
@@ -295,6 +299,7 @@ fn check_recovery(disk: &SimDisk) {
     let reopened = read_contents(&wal);
     let results: Vec<io::Result<()>> = results.try_iter().collect();
     assert_eq!(results.len(), 2, "every request is answered");
+    // A write may fail only if the input has used up all segment or record numbers.
     if let Some(error) = results.into_iter().find_map(Result::err) {
         assert!(
             error.to_string().contains(NUMBERS_EXHAUSTED_MESSAGE),
@@ -324,12 +329,13 @@ mod tests {
         let is_recycled = |input: &Vec<u8>| {
             let file = expand_to_segment(split_segments(input).pop().unwrap());
             let header = SegmentHeader::decode(&file[..HEADER_BLOCK_BYTES as usize]);
+            // The seeds fill their payloads with `e`, so this finds old records in the last page.
             header.unwrap().is_recycled && file[SEGMENT_BYTES - 4096..].contains(&b'e')
         };
         assert!(seeds().iter().any(is_recycled));
     }
 
-    /// A log of one segment with these records.
+    /// A log of one segment with these records. `disk_from_input` must correct their checksums.
     fn single_segment_input(header: &SegmentHeader, records: &[(RecordKind, &[u8])]) -> Vec<u8> {
         let mut input = header.encode()[..HEADER_PREFIX_BYTES].to_vec();
         for (sequence, (kind, payload)) in (header.state.next_sequence..=u64::MAX).zip(records) {
@@ -360,6 +366,7 @@ mod tests {
                 .map(|_| ())
                 .unwrap_err()
                 .to_string();
+            // The message has the form "the log is damaged: LOCATION: REASON; ADVICE".
             let reason = text.split([':', ';']).nth(2).unwrap_or_default();
             reason.trim().to_owned()
         };

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-/// Maximum number of incidents kept. Older ones are dropped. A program without a node never takes
-/// any.
+/// Maximum number of incidents kept. Older ones are dropped, because a program without a node never
+/// calls `take_latest` to empty the list.
 const INCIDENTS_MAX: usize = 64;
 
 static INCIDENTS: Mutex<VecDeque<(PathBuf, String)>> = Mutex::new(VecDeque::new());
@@ -22,7 +22,8 @@ pub fn warn(path: &Path, message: String) {
     record(path, message);
 }
 
-/// Records an error that the caller passes on. Whoever gets it may only try again.
+/// Records an error without logging it. Use this for an error that is also returned, since the code
+/// that receives it might just retry and never report it.
 pub fn record(path: &Path, message: String) {
     let mut incidents = INCIDENTS.lock();
     if incidents.len() == INCIDENTS_MAX {
@@ -44,12 +45,12 @@ pub fn record_if_failed<T>(path: &Path, verb: &str, result: io::Result<T>) -> io
     })
 }
 
-/// Like [`Path::exists`], which takes any error for "no".
+/// Like [`Path::exists`], which takes any error for "no", but also records the error.
 pub fn exists(path: &Path) -> bool {
     record_if_failed(path, "examine", path.try_exists()).unwrap_or(false)
 }
 
-/// Takes the incidents below a directory, and describes the latest.
+/// Removes the incidents below a directory from the list, and describes the latest, if any.
 pub fn take_latest(dir: &Path) -> Option<String> {
     let mut latest = None;
     INCIDENTS.lock().retain(|(path, message)| {

@@ -141,7 +141,7 @@ impl LogIndex {
         Ok(())
     }
 
-    /// Removes entries above `last`. Returns whether there were any.
+    /// Removes entries above `last`, or all if it is `None`. Returns whether there were any.
     pub(crate) fn truncate_after(&mut self, last: Option<u64>) -> bool {
         let kept_count = match last {
             None => 0,
@@ -167,7 +167,8 @@ impl LogIndex {
         Ok(true)
     }
 
-    /// Removes entries up to `upto`, which can be beyond the last one.
+    /// Removes entries up to `upto`, which can be beyond the last one. Returns `false` if the log
+    /// was already purged that far.
     pub(crate) fn purge(&mut self, upto: Position) -> Result<bool, IndexError> {
         if !self.would_purge(upto)? {
             return Ok(false);
@@ -198,7 +199,8 @@ impl LogIndex {
         }
     }
 
-    /// For replay only: replaces the last purged position.
+    /// For replay only: replaces the last purged position, even with an earlier one. The replay
+    /// assumes this position at first, and corrects it as it reads truncations and purges.
     pub(crate) fn force_purged(&mut self, purged: Option<Position>) {
         let is_contiguous = purged.is_some_and(|purged| purged.index + 1 == self.first_index);
         assert!(

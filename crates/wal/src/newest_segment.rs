@@ -28,7 +28,7 @@ impl<D: Disk> NewestSegmentTracker<D> {
     fn update_marker(&self) -> io::Result<()> {
         let names = self.0.list()?;
         let newest = names.iter().filter_map(|name| parse_name(name)).max();
-        // Without the first segment, there is no log at all.
+        // Segment 1 needs no marker: if the only segment is lost, the whole log is missing.
         let Some(newest) = newest.filter(|newest| *newest > 1) else {
             return Ok(());
         };

@@ -101,7 +101,8 @@ impl Options {
         self.segment_bytes as u32
     }
 
-    /// Pause between removals of purged segments. There is none if the caller runs the writer.
+    /// Pause between removals of purged segments, so that batches do not wait behind a series of
+    /// them. There is none if the caller runs the writer.
     pub(crate) fn removal_pause(&self) -> Duration {
         match self.drive {
             Drive::Thread => Duration::from_millis(50),

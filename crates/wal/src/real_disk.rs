@@ -187,8 +187,9 @@ struct RealFile {
     file: File,
     /// The path under which the file was opened.
     path: PathBuf,
-    /// Whether the file had a link when it was opened for writing. Some file systems do not count
-    /// links.
+    /// Whether the file had a link when it was opened for writing. Only then does a link count of
+    /// zero show that it has been deleted, because some file systems do not count links. Always
+    /// `false` for a read-only file.
     had_link: bool,
     reclaimer: Arc<SpaceReclaimer>,
 }
@@ -220,11 +221,13 @@ impl RealFile {
 
 impl Drop for RealFile {
     fn drop(&mut self) {
-        let is_removed = self
+        // Closing the last handle of a removed file frees all of its space at once. A second handle
+        // keeps a large file open, so that the reclaimer can shrink it in steps.
+        let is_removed_and_large = self
             .metadata()
             .is_ok_and(|metadata| metadata.nlink() == 0 && metadata.len() > RECLAIM_STEP_BYTES);
         if self.had_link
-            && is_removed
+            && is_removed_and_large
             && let Ok(file) = self.file.try_clone()
         {
             self.reclaimer.reclaim(file);
@@ -241,7 +244,8 @@ impl DiskFile for RealFile {
         record_if_failed(&self.path, "read", self.file.read_exact_at(buffer, offset))
     }
 
-    /// Values and entries are read with this, also on threads that serve requests.
+    /// Threads that serve requests call this, so a read that misses the page cache goes through
+    /// `run_blocking`.
     fn read_vec_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
         let mut buffer = vec![0; bytes];
         if !read_cached(&self.file, &mut buffer, offset) {
@@ -266,7 +270,7 @@ impl DiskFile for RealFile {
         };
 
         record_if_failed(&self.path, "extend", allocated).inspect_err(|_| {
-            // The allocated part occupies the last free blocks of a full disk.
+            // Release what was allocated, or it would occupy the last free blocks of a full disk.
             if let Err(error) = self.file.set_len(0) {
                 tracing::warn!(%error, "cannot free a partly allocated segment");
             }

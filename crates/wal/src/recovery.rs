@@ -342,12 +342,14 @@ struct SegmentTail {
     nonzero_end: u32,
     /// Whether something was written after `end`, since the file became this segment.
     is_torn: bool,
+    /// Whether the last record is a durability mark.
     has_durability_mark: bool,
 }
 
 /// The result of replaying one segment.
 struct SegmentSummary {
     tail: SegmentTail,
+    /// The largest index of an entry in the segment. `None` if it has no entries.
     max_index: Option<u64>,
     /// Whether a payload contains bytes that look like a record header.
     has_fake_record: bool,
@@ -394,6 +396,7 @@ fn replay_segment(
                 }
 
                 tail.nonzero_end = trailing.nonzero_end;
+                // A recycled segment still holds old records, so nonzero bytes alone prove nothing.
                 tail.is_torn = if header.is_recycled {
                     trailing.has_records || !trailing.begins_with_zeros
                 } else {
@@ -402,6 +405,7 @@ fn replay_segment(
                 break;
             }
         };
+        // The durable offset never decreases, and never lies beyond the record that states it.
         if record.durable < tail.durable || record.durable > tail.end {
             return Err(damaged(tail.end, "a record contradicts the ones before it"));
         }

@@ -39,7 +39,8 @@ pub(crate) enum ReplayError {
 
 /// A log that is being replayed.
 pub(crate) struct LogReplay {
-    /// `index.purged` is the start of the first segment, as long as that is beyond `state.purged`.
+    /// `index.purged()` is the assumed purge: the last position before the oldest segment. It stays
+    /// ahead of `state.purged`, the purge that the records confirm, until that catches up.
     index: LogIndex,
     /// State according to the records, except for `last`, which is not updated.
     state: LogState,
@@ -98,6 +99,7 @@ impl LogReplay {
             }
             RecordKind::Vote => self.state.vote = Some(parse_state(record.payload)?),
             RecordKind::Committed => self.state.committed = Some(parse_state(record.payload)?),
+            // A truncation without a position removes all entries.
             RecordKind::Truncate if record.payload.is_empty() => self.truncate(None),
             RecordKind::Truncate => {
                 let last = parse_position(record.payload, "a truncation")?;
@@ -152,6 +154,7 @@ impl LogReplay {
         match self.index.purged() {
             // The purge ends in a deleted segment.
             Some(start) if start.index > upto.index => Ok(()),
+            // The purge confirms the assumed index, and supplies the term.
             Some(start) if start.index == upto.index => {
                 self.index.force_purged(Some(upto));
                 Ok(())
@@ -167,6 +170,7 @@ impl LogReplay {
     pub(crate) fn finish(self) -> Result<(LogIndex, LogState), ReplayError> {
         let start = self.index.purged();
         let purged = self.state.purged;
+        // Unless a record has confirmed the assumed purge, the earlier segments were lost.
         if index_of(start) != index_of(purged) {
             return Err(ReplayError::SegmentsMissing { upto: start });
         }

@@ -178,6 +178,7 @@ fn candidate_offsets(block: &[u8], block_start: u32, start: u32, sequence: u64) 
             Some(bytes) => {
                 let mut header_bytes = [0; RECORD_HEADER_BYTES as usize];
                 header_bytes.copy_from_slice(bytes);
+                // Every record between `start` and here takes at least the size of a header.
                 let possible_sequences =
                     sequence..=sequence + u64::from((offset - start) / RECORD_HEADER_BYTES);
                 if let Ok(header) = RecordHeader::parse(&header_bytes)

@@ -6,8 +6,9 @@
 //! leave them in any state.
 //!
 //! A sync of blocks that were never written also waits for the file system's journal, so a new
-//! segment is cleared ahead of the records, which doubles the bytes written. A recycled one needs
-//! no clearing. Its old records stay in the file, but their checksums are those of another segment.
+//! segment is cleared (filled with zeros) ahead of the records, which doubles the bytes written. A
+//! recycled one needs no clearing. Its old records stay in the file, but their checksums are those
+//! of another segment.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) bytes: u32,
     /// Largest index of any entry ever written to it. The segment can be deleted once the log is
-    /// purged up to there.
+    /// purged up to there. `None` if it has no entries.
     pub(crate) max_index: Option<u64>,
     /// See [`SegmentHeader::is_recycled`].
     pub(crate) is_recycled: bool,
@@ -70,7 +71,8 @@ impl SparePool {
         }
 
         self.remove_recycled(disk).map_err(WriteError::from_write)?;
-        // A new spare can only be the first one, and is replaced here.
+        // At most one spare is left: a newly allocated one, which always has the first name. It is
+        // replaced by a file of the required size.
         self.ready.clear();
         let name = SPARE_NAMES[0];
         remove_spare(disk, name).map_err(WriteError::from_write)?;
@@ -106,6 +108,7 @@ impl SparePool {
         let renamed = disk.rename(&file_name(segment.number), name);
         match renamed.map_err(WriteError::from_write) {
             Ok(()) => {}
+            // A rename can fail on a full disk. Deleting the file frees space instead.
             Err(WriteError::Full(_)) => return remove_segment(disk, segment.number),
             Err(WriteError::Fatal(error)) => return Err(error),
         }

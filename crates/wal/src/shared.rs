@@ -54,6 +54,7 @@ impl SharedLog {
                     }
                 }
                 (Driven::Full, _) => {
+                    // New requests do not end this wait, because the disk is still full.
                     let retry_at = Instant::now() + self.options.full_retry;
                     while !state.is_closing
                         && !self.wakeup.wait_until(&mut state, retry_at).timed_out()

@@ -67,6 +67,7 @@ pub(crate) struct SharedState {
     pub(crate) files: BTreeMap<u32, Arc<dyn DiskFile>>,
     pub(crate) counters: Counters,
     pub(crate) is_closing: bool,
+    /// Since when the writer has been waiting for disk space. `None` if it is not waiting.
     pub(crate) stalled_since: Option<Instant>,
     failure: Option<LogFailure>,
     queue: VecDeque<QueuedRequest>,
@@ -163,7 +164,7 @@ impl SharedState {
         });
     }
 
-    /// Whether a queued request has a callback.
+    /// Whether a caller is waiting for a queued request. A committed mark alone starts no batch.
     pub(crate) fn has_work(&self) -> bool {
         self.pending_callbacks > 0
     }

@@ -51,7 +51,9 @@ pub struct Wal {
 
 struct WalInner {
     shared: Arc<SharedLog>,
+    /// The writer's thread. `None` if the caller drives the writer, or once it has been joined.
     thread: Mutex<Option<JoinHandle<()>>>,
+    /// The ID of that thread. `None` if the caller drives the writer.
     thread_id: Option<ThreadId>,
 }
 
@@ -220,7 +222,7 @@ impl Wal {
     }
 
     /// Submits a request. `change` updates the state that callers see, and returns the records to
-    /// write.
+    /// write. A request without records is queued too, so that `done` follows earlier requests.
     fn submit(
         &self,
         bytes: usize,

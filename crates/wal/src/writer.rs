@@ -9,9 +9,9 @@
 //! FUA (`crates/wal/examples/floor.rs`).
 //!
 //! A *spare* is a file that is prepared to become the next segment. A *recycled* segment reuses the
-//! file of a purged one, so its old contents are *cleared* with zeros. A *durability mark* is an
-//! empty record which proves that the records before it were synced, and a *committed mark* stores
-//! Raft's commit position. The *watermark* notes in a separate file how far the log is durable.
+//! file of a purged one, and still holds its old records. A *durability mark* is an empty record
+//! which proves that the records before it were synced, and a *committed mark* stores Raft's commit
+//! position. The *watermark* notes in a separate file how far the log is durable.
 
 mod maintenance;
 
@@ -37,8 +37,8 @@ use crate::watermark::WatermarkWriter;
 
 /// Size of a write. A batch may need several writes before its sync.
 const WRITE_BYTES: usize = 4 << 20;
-/// The vote is written again after this many bytes, which shows that damage before it hides no
-/// later vote.
+/// The vote is written again after this many bytes. When a damaged log is salvaged, an intact
+/// repetition after the damage shows that the latest vote has not been lost.
 const REPEAT_VOTE_BYTES: u32 = 64 << 10;
 /// Interval between warnings about a full disk.
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -70,13 +70,14 @@ pub(crate) struct Writer {
     /// Oldest first; the last one is active.
     segments: VecDeque<Segment>,
     end: LogEnd,
-    /// Offset up to which the active segment is cleared.
+    /// Offset up to which zeros have been written ahead of the records in the active segment.
     cleared_end: u32,
     /// Offset in the active segment at which the vote was written last.
     last_vote_offset: u32,
     /// State of the log after the last encoded record.
     state: LogState,
     spares: SparePool,
+    /// When to try again to allocate a spare, after the disk was too full for one.
     spare_retry_at: Option<Instant>,
     /// Index up to which the log is durably purged.
     purged_index: Option<u64>,
@@ -84,10 +85,12 @@ pub(crate) struct Writer {
     last_removal_at: Option<Instant>,
     /// Encoded records, which are written at `end.written`.
     buffer: Vec<u8>,
+    /// A batch that could not be written, and is still to be retried or reported as failed.
     pending_batch: Option<BatchProgress>,
     syncs: u64,
     last_sync: Duration,
     stall_warned_at: Option<Instant>,
+    /// `None` if the log keeps no watermark.
     pub(crate) watermark: Option<WatermarkWriter>,
 }
 
@@ -225,6 +228,7 @@ impl Writer {
         self.flush()?;
         test_only_bug!("ack-before-sync" => return Ok(()));
         test_only_bug!("vote-not-synced" if crate::planted::are_votes(&progress.batch.records) => return Ok(()));
+        // Requests that change nothing have no records, and need no sync.
         if progress.encoded_count > 0 {
             self.sync()?;
         }
@@ -321,6 +325,7 @@ impl Writer {
             let file = &self.active_segment().file;
             file.write_all_at(&self.buffer, u64::from(self.end.written))
         };
+        // Remove any zeros that `write_with_zeros` has added, so that a retry sees only records.
         self.buffer.truncate(records_bytes);
         result.map_err(WriteError::from_write)?;
 
@@ -343,8 +348,12 @@ impl Writer {
         // The next batch changes the last page again, so it must not be cached in one unit with the
         // pages before it.
         let last_page = end - end % PAGE_BYTES;
-        let is_long = last_page >= start + PAGE_BYTES;
-        let split = if is_long { last_page } else { start };
+        let spans_several_pages = last_page >= start + PAGE_BYTES;
+        let split = if spans_several_pages {
+            last_page
+        } else {
+            start
+        };
         let (head, tail) = self.buffer.split_at((split - start) as usize);
         for (part, offset) in [(head, start), (tail, split)] {
             if !part.is_empty() {
@@ -418,6 +427,7 @@ impl Writer {
 
         {
             let mut state = shared.lock();
+            // Let readers find the segments that were started during this batch.
             for segment in self.segments.iter().rev() {
                 if state.files.contains_key(&segment.number) {
                     break;

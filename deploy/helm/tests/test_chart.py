@@ -21,6 +21,7 @@ PASSWORD = "a: $(secret)"
 
 
 def install(values):
+    """Renders the chart with a dry run of `helm install`, which needs no cluster."""
     command = [programs.helm(), "install", "--dry-run=client", "quorate", CHART, f"--set={values}"]
     return subprocess.run(
         command, env={"KUBECONFIG": "/dev/null"}, text=True, capture_output=True, check=False
@@ -72,6 +73,7 @@ class Values(unittest.TestCase):
         ).stdout
         rules = (ROOT / "deploy/observe/rules.yml").read_text()
         self.assertEqual(rendered.count("- alert:"), rules.count("- alert:"))
+        # The chart adds its cluster label to every job selector and every use of a recorded series.
         self.assertEqual(
             rendered.count('cluster="default/quorate"'),
             len(re.findall(r'job="|cluster:\w+:\w+ ', rules)),
@@ -109,6 +111,7 @@ class Values(unittest.TestCase):
 
         self.assertEqual(secret("auth.rbac.rootPassword=x"), secret("auth.rbac.rootPassword=x"))
         self.assertNotIn("immutable", secret("auth.rbac.rootPassword=x"))
+        # Without a configured password, the chart generates one. The replica count is irrelevant.
         self.assertIn("\nimmutable: true\n", secret("replicaCount=3"))
 
     def test_the_restore_from_an_archive_gets_its_point_and_the_credentials_of_the_nodes(self):
@@ -140,6 +143,7 @@ class Values(unittest.TestCase):
             "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=5"
         )
 
+        # Nodes, balancers, web apps and the backup job are 4 kinds of pods with 6 containers.
         for values in [all_pods, f"{all_pods},{own_mount}", f"{all_pods},{own_mount},{restore}"]:
             done = install(values)
             containers = done.stdout.split("imagePullPolicy:")[1:]
@@ -151,6 +155,8 @@ class Values(unittest.TestCase):
             self.assertEqual(done.stdout.count("{name: quorate-tmp, emptyDir: {}}"), 4)
 
     def test_at_every_size_the_founders_are_a_majority_and_know_all_pods(self):
+        # The founders are the pods that may bootstrap the cluster. There are at most 7 of them,
+        # which is a majority of up to 13 pods.
         for size in range(14):
             rendered = install(f"replicaCount={size}").stdout
             founders = int(re.search(r'^  count: "(\d+)"', rendered, re.MULTILINE)[1])
@@ -215,6 +221,7 @@ class Scripts(unittest.TestCase):
         }
 
     def url(self):
+        """Returns a URL with a newly reserved port, on which nothing listens yet."""
         return f"http://{HOST}:{self.processes.reserve_port()}"
 
     def run_program(self, *command, **env):
@@ -228,9 +235,11 @@ class Scripts(unittest.TestCase):
         )
 
     def script(self, name, **env):
+        """Runs one of the chart's shell scripts with these additional variables."""
         return self.run_program("sh", CHART / f"files/{name}.sh", **env)
 
     def start_node(self, name, peer_url, **more_flags):
+        """Starts a cluster of one node, points later commands at it, and returns its client URL."""
         url = self.env["ETCDCTL_ENDPOINTS"] = self.url()
         node = self.processes.add(name)
         flags = {
@@ -258,7 +267,7 @@ class Scripts(unittest.TestCase):
         return url
 
     def create_users(self, password):
-        """Returns what the script has printed until it was ready."""
+        """Runs users.sh with this password for all users, and returns what it has printed."""
         for user in ["root", "balancer", "webapp"]:
             (self.folder / "passwords" / user).write_text(password)
         ready = self.folder / "ready"
@@ -345,6 +354,7 @@ class Scripts(unittest.TestCase):
         self.start_node("first", self.url())
         self.run_program("quorate", "snapshot", "save", lost).check_returncode()
 
+        # The second node is a new, empty cluster, as if the first had lost its data.
         done = self.script(
             "backup",
             NODES=self.start_node("second", self.url()),
@@ -402,6 +412,7 @@ class Scripts(unittest.TestCase):
                 for line in self.script(script, POD_IP=address, **env).stdout.split()
             )
 
+        # Replace the binary with a script that prints the settings it is started with.
         program = self.folder / "bin/quorate"
         program.unlink()
         program.write_text("#!/bin/sh\nenv | sed -n s/^QUORATE_//p\n")
@@ -423,6 +434,7 @@ class Scripts(unittest.TestCase):
 
     def test_only_the_first_pods_may_found_a_cluster(self):
         def prepare(pod, founders, url):
+            """Without a URL, no node answers, and the script is stopped with status 124."""
             command = ["sh", CHART / "files/prepare.sh"]
             if url is None:
                 command = ["timeout", "3", *command]
@@ -439,6 +451,7 @@ class Scripts(unittest.TestCase):
 
         running_url = self.start_node("first", self.url())
         self.assertEqual(prepare("q-4", "3", running_url).returncode, 0)
+        # With one more pod, the founders would no longer be a majority.
         for pod, founders in [("q-1", "1"), ("q-5", "3")]:
             self.assertIn("Raise replicaCount", prepare(pod, founders, running_url).stderr)
 

@@ -5,7 +5,10 @@
 const TIMEOUT_MS = 30_000;
 const UNKNOWN_OUTCOME = "There was no answer, so this may or may not have worked. Check before you try again.";
 
-/** A request that did not succeed. `field` names the part of it that is wrong, if that is known. */
+/**
+ * A request that did not succeed. `field` names the part of it that is wrong, if that is known.
+ * `isUnknown` means that the request may have taken effect nevertheless.
+ */
 export class RequestError extends Error {
   constructor(message, { field, isUnknown = false } = {}) {
     super(message);

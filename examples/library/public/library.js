@@ -95,6 +95,7 @@ function updateAddress() {
 
 function selectUser(user) {
   Object.assign(state, { user, loans: null });
+  // Makes `load` ignore a pending response with the previous user's loans.
   latestAttempts.delete("loans");
   updateAddress();
   draw(state);
@@ -155,7 +156,8 @@ const normalizeText = (text) =>
   text.normalize("NFKD").replace(/\p{M}/gu, "").toUpperCase().replace(/[\s.,:;!?()'‘’"“”„«»‐–—-]+/g, " ").trim();
 
 async function checkBookIsNew(title, author) {
-  // The search would be refused, and would hide which field is too long.
+  // Skip the check for text that is too long. The search would be refused without naming the
+  // field, whereas the request to add the book names it.
   if ([title, author].some((text) => [...text].length > CHARS_MAX)) return;
 
   const found = await get(`/books?${new URLSearchParams({ q: `${title} ${author}` })}`);
@@ -173,6 +175,7 @@ async function checkUserIsNew(name) {
 
 /**
  * Shows a problem in a form, with the focus on the field that it is about. What was typed stays.
+ * A `problem` of null clears the previous one.
  */
 function showFormError(form, problem) {
   const notice = form.querySelector(".notice");
@@ -203,7 +206,7 @@ function bindDialogForm(button, dialog, save) {
   form.querySelector("button.quiet").onclick = () => dialog.close();
 
   form.oninput = ({ target }) => {
-    // The consent was for the previous text.
+    // The choice to add a duplicate anyway applied to the previous text.
     if (target.type === "text") form.elements.anyway.checked = false;
   };
 
@@ -217,7 +220,7 @@ function bindDialogForm(button, dialog, save) {
       dialog.close();
       form.reset();
     } catch (problem) {
-      // It may have been closed in the meantime.
+      // The user may have closed the dialog while the request was pending.
       if (!dialog.open) dialog.showModal();
       showFormError(form, problem);
     }
@@ -228,7 +231,7 @@ function bindDialogForm(button, dialog, save) {
 bindDialogForm(find("#add-book"), find("#new-book"), async ({ title, author, copies, anyway }) => {
   if (!anyway) await checkBookIsNew(title, author);
   await send("POST", "/books", { title, author, copies: Number(copies) });
-  // In a long list, or during another search, the new book would not be seen.
+  // In a long list, or during another search, the new book would not be seen, so search for it.
   searchFor(state.books?.length >= PAGE_SIZE || search.value ? title : "");
   return `“${bidiIsolate(title)}” has been added.`;
 });
@@ -262,7 +265,7 @@ find("#more").onclick = () => {
 };
 find("#user").onchange = ({ target }) => {
   selectUser(target.value);
-  // It was meant for the previous user.
+  // Clear the last message, which was meant for the previous user.
   find("#message").replaceChildren();
   loadLoans();
 };

@@ -19,7 +19,7 @@ export const formatCount = (count, one, many = `${one}s`) => `${count.toLocaleSt
 export const bidiIsolate = (text) => `\u2068${text}\u2069`;
 export const titleOf = (loan) => names.books.get(loan.book_id) ?? "A book";
 
-/** Screen readers read a text again whenever it is set. */
+/** Sets a text only if it differs, because screen readers read it again whenever it is set. */
 function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
@@ -33,6 +33,7 @@ function syncRows(list, items, idOf, template, update) {
   const rows = new Map([...list.children].map((row) => [row.dataset.id, row]));
   for (const [id, row] of rows) {
     if (wanted.has(id)) continue;
+    // Keep the keyboard focus nearby. Removing the row would reset it to the start of the page.
     if (row.contains(document.activeElement)) list.closest("section").focus({ preventScroll: true });
     row.remove();
   }
@@ -64,6 +65,7 @@ function describeDueDate(loan) {
 /** The same book always has the same colour. */
 const hue = (text) => [...text].reduce((sum, char) => (sum * 31 + char.codePointAt(0)) % 360, 0);
 
+/** `loan` is the current user's loan of this book, if there is one. */
 function drawBook(row, book, loan) {
   const [cover, state, button] = [".cover", ".state", "button"].map((part) => row.querySelector(part));
   cover.style.setProperty("--hue", hue(book.title));

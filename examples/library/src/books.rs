@@ -41,6 +41,7 @@ const COPIES_MAX: u32 = 100;
 const LIST_MAX: usize = 1000;
 /// The number of documents that are read at a time.
 const PAGE_SIZE: u32 = 1000;
+/// For `Documents::list`: start with the first document.
 const FROM_START: Option<&str> = None;
 
 /// Title, author and copies of the sample books.
@@ -209,7 +210,8 @@ impl Books {
         }
     }
 
-    /// Lends the reserved copy. Without a lease, it is taken until it is returned.
+    /// Lends the reserved copy. The update detaches the document from the reservation's lease, so
+    /// the copy stays taken until it is returned.
     async fn lend(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
         while let Some(mut copy) = self.find_copy_for_loan(id, loan_id).await? {
             if copy.value.is_lent {
@@ -230,6 +232,7 @@ impl Books {
     async fn release_copy(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
         while let Some(copy) = self.find_copy_for_loan(id, loan_id).await? {
             match self.copies.below(id).delete(copy).await {
+                // Another request has changed the document, or its lease has ended. Read it again.
                 Err(DocumentError::Changed(_)) => {}
                 deleted => return Ok(deleted?),
             }

@@ -64,6 +64,7 @@ impl CertificateChain<'_> {
             certificates
                 .try_for_each(|certificate| check_not_revoked(certificate, revocation_lists))
         };
+        // `check_revocation` replaces webpki's own check. See `check_not_revoked` for the reason.
         let builtin_revocation_check = None;
         EndEntityCert::try_from(&leaf.certificate)?
             .verify_for_usage(

@@ -31,8 +31,9 @@ use crate::{
     stand_in::StandIn,
 };
 
-/// The identifier of Ed25519, and what precedes such a key in PKCS #8 (RFC 8410).
+/// The algorithm identifier of Ed25519 (RFC 8410).
 const ED25519: &[u8] = b"\x30\x05\x06\x03\x2b\x65\x70";
+/// The bytes that precede an Ed25519 private key in PKCS #8.
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 /// The time of every handshake, in seconds since 1970.
 const NOW_S: u32 = 1_800_000_000;
@@ -54,8 +55,8 @@ static VERIFIER: LazyLock<ClientVerifier> = LazyLock::new(|| {
         .expect("no file is read")
 });
 
-/// Presents these certificates, one after the other, as the chain of a client: first unchanged,
-/// then with valid signatures.
+/// The fuzz target. Splits the input into certificates and presents them as the chain of a client:
+/// first unchanged, then with valid signatures.
 ///
 /// # Panics
 /// If a stand-in says something else than its original, or if a client is accepted that no CA has
@@ -139,6 +140,8 @@ fn check_stand_in(original: &[u8], copy: &[u8], is_leaf: bool) {
     assert_eq!(kept.next(), None, "no extension is added");
 }
 
+/// Asserts that the verifier accepts a chain only if its leaf is valid for clients and was signed
+/// by the root, or by an intermediate CA that the root has signed.
 fn check_chain(chain: &[Vec<u8>]) {
     if !is_accepted(chain) {
         return;
@@ -147,11 +150,12 @@ fn check_chain(chain: &[Vec<u8>]) {
     let is_signed = |certificate: &Vec<u8>, key: &KeyPair| {
         replace_signature(certificate, key).as_ref() == Some(certificate)
     };
-    // x509-parser refuses some fields that webpki has no need to read.
+    // x509-parser refuses some fields that webpki has no need to read, so only the signature is
+    // checked for a certificate that cannot be parsed.
     let has_issuer = chain[1..].iter().any(|issuer| {
         is_signed(issuer, &ROOT_KEY)
             && parse_certificate(issuer)
-                .is_none_or(|issuer| is_ca(&issuer) && is_valid_for_clients(&issuer))
+                .is_none_or(|issuer| may_be_ca(&issuer) && is_valid_for_clients(&issuer))
     });
 
     assert!(
@@ -161,7 +165,9 @@ fn check_chain(chain: &[Vec<u8>]) {
     assert!(parse_certificate(&chain[0]).is_none_or(|leaf| is_valid_for_clients(&leaf)));
 }
 
-fn is_ca(certificate: &X509Certificate<'_>) -> bool {
+/// Whether a certificate is marked as a CA, or x509-parser cannot read its basic constraints and
+/// so cannot contradict webpki.
+fn may_be_ca(certificate: &X509Certificate<'_>) -> bool {
     certificate.is_ca() || certificate.basic_constraints().is_err()
 }
 
@@ -191,6 +197,8 @@ fn key_from_seed(seed: u8) -> KeyPair {
     KeyPair::try_from([PKCS8_PREFIX, &[seed; 32]].concat()).expect("any 32 bytes are a key")
 }
 
+/// Builds a certificate from its signed part (`TBSCertificate`). The zero before the signature is
+/// the number of unused bits in the BIT STRING.
 fn sign(signed: &[u8], key: &KeyPair) -> Vec<u8> {
     let signature = key.sign(signed).expect("Ed25519 signs anything");
     der::encode_element(
@@ -203,6 +211,7 @@ fn sign(signed: &[u8], key: &KeyPair) -> Vec<u8> {
     )
 }
 
+/// Signs a certificate again with `key`. `None` if it is not a DER sequence with a first element.
 fn replace_signature(certificate: &[u8], key: &KeyPair) -> Option<Vec<u8>> {
     Some(sign(
         der::parse_sequence(certificate)?.first()?.encoded,
@@ -229,6 +238,7 @@ fn with_usage(mut params: CertificateParams, usage: ExtendedKeyUsagePurpose) -> 
 
 fn with_critical_policy(mut params: CertificateParams) -> CertificateParams {
     let any_policy = b"\x30\x08\x30\x06\x06\x04\x55\x1d\x20\x00";
+    // 2.5.29.32 is the OID of the `certificatePolicies` extension.
     let mut policies = CustomExtension::from_oid_content(&[2, 5, 29, 32], any_policy.to_vec());
     policies.set_criticality(true);
     params.custom_extensions.push(policies);
@@ -253,7 +263,7 @@ fn issue_from_intermediate(params: &CertificateParams) -> Vec<u8> {
     certificate.expect("valid parameters").der().to_vec()
 }
 
-/// rcgen only writes version 3.
+/// Issues a certificate of version 1 by cutting down one of version 3, the only one rcgen writes.
 fn issue_version_1(name: &str) -> Vec<u8> {
     let version_3 = issue_from_root(&leaf_params(name));
     let fields =
@@ -291,6 +301,8 @@ fn accepted_chains() -> Vec<Vec<Vec<u8>>> {
     ]
 }
 
+/// Chains with valid signatures that must be refused: an expired leaf, a leaf that is only for
+/// servers, and two whose intermediate certificate is not marked as a CA.
 fn rejected_chains() -> Vec<Vec<Vec<u8>>> {
     let leaf = issue_from_intermediate(&leaf_params("leaf"));
     let mut expired = ca_params("expired");
@@ -340,6 +352,7 @@ mod tests {
     fn a_length_with_leading_zeros_is_refused() {
         for mut chain in accepted_chains() {
             let last = chain.last_mut().unwrap();
+            // Byte 1 counts the bytes of the length, which follow it.
             last[1] += 1;
             last.insert(2, 0);
             assert!(der::parse_sequence(last).is_some());

@@ -2,8 +2,8 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `variables` | the values of `OTEL_*`, as scripts and env files deliver them |
-//! | `settings` | what they mean |
+//! | `variables` | reading and cleaning up the values of `OTEL_*` |
+//! | `settings` | the settings that those values select |
 //! | `transport` | the connection to the collector |
 //! | `queue` | spans that wait, and what the log says when they are lost |
 //!
@@ -40,11 +40,12 @@ static PIPELINE: OnceLock<Option<ExportPipeline>> = OnceLock::new();
 /// The tracer, and everything that delivers its spans to the collector.
 pub(crate) struct ExportPipeline {
     pub(crate) tracer: SdkTracer,
+    /// The length to which the values of attributes are truncated.
     pub(crate) value_chars_max: usize,
     provider: SdkTracerProvider,
     status: Arc<ExportStatus>,
-    /// Drives the connection. That of the program would delay requests, and may end while spans are
-    /// being sent.
+    /// Drives the connection to the collector. On the program's own runtime, the export would delay
+    /// requests, and that runtime may end while spans are being sent.
     _runtime: Runtime,
 }
 
@@ -59,6 +60,7 @@ pub enum ExportError {
     Tls(#[from] kv_tls::TlsError),
 }
 
+/// The running export. `None` if none was requested or it could not be started.
 pub(crate) fn pipeline() -> Option<&'static ExportPipeline> {
     PIPELINE.get()?.as_ref()
 }
@@ -108,6 +110,7 @@ pub fn shutdown() {
     }
 }
 
+/// Starts the export, unless the variables leave it off or an earlier call has set `PIPELINE`.
 fn start_export(service: &str, lookup: variables::EnvLookup<'_>) -> Result<(), ExportError> {
     let mut variables = EnvReader::new(lookup);
     let settings = ExportSettings::read(&mut variables, service);

@@ -33,6 +33,7 @@ pub(super) struct ExportStatus {
     outage: Mutex<Option<Outage>>,
 }
 
+/// A period in which spans are lost, because batches fail or the queue is full.
 #[derive(Debug)]
 struct Outage {
     lost_spans: usize,
@@ -54,7 +55,8 @@ impl ExportStatus {
         self.is_failing.load(Relaxed)
     }
 
-    /// Takes note of a batch with this many spans.
+    /// Records the result of sending a batch, where `error` is `None` for success. Logs the start
+    /// and the end of an outage.
     fn record_batch(&self, span_count: usize, error: Option<&str>) {
         self.is_failing.store(error.is_some(), Relaxed);
         let failed = if error.is_some() { span_count } else { 0 };

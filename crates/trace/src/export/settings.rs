@@ -20,6 +20,7 @@ const PROTOCOLS: [(&str, Protocol); 3] = [
     ("http/protobuf", Protocol::HttpBinary),
     ("grpc", Protocol::Grpc),
 ];
+/// The variables that TLS error messages name in place of command-line flags.
 const TLS_VARIABLES: Flags = Flags {
     cert: "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE",
     key: "OTEL_EXPORTER_OTLP_CLIENT_KEY",
@@ -37,6 +38,7 @@ pub(super) struct ExportSettings {
     pub(super) batches: BatchSettings,
     pub(super) sampler: Sampler,
     pub(super) service: String,
+    /// The attributes that describe this process.
     pub(super) resource: Vec<KeyValue>,
     pub(super) attributes_max: u32,
     pub(super) value_chars_max: usize,
@@ -51,12 +53,15 @@ pub(super) struct CollectorSettings {
     pub(super) is_compressed: bool,
     /// For one batch, with its retries.
     pub(super) timeout: Duration,
+    /// `None` for an `http` URL.
     pub(super) tls: Option<ClientFiles>,
 }
 
 #[derive(Debug)]
 pub(super) struct BatchSettings {
+    /// The most spans that may wait in the queue.
     pub(super) queue_max: usize,
+    /// The most spans in one batch.
     pub(super) batch_max: usize,
     pub(super) interval: Duration,
 }
@@ -245,6 +250,7 @@ impl CollectorSettings {
     }
 }
 
+/// Reads a timeout. In the specification, 0 means no limit, so it selects the longest timeout.
 fn read_timeout(variables: &mut EnvReader, name: &str, default_ms: u32) -> Duration {
     let milliseconds = match variables.read_number(name, "milliseconds", 0..=MILLISECONDS_MAX) {
         Some(0) => MILLISECONDS_MAX,
@@ -283,8 +289,8 @@ fn read_endpoint(
         .read_text(&name)
         .unwrap_or_else(|| default.to_owned());
 
-    // The specification has this rule for gRPC. Guessing `http` would send the keys in the headers
-    // unencrypted.
+    // An endpoint without a scheme uses TLS unless `INSECURE` is set, as the specification demands
+    // for gRPC. Guessing `http` would send the API keys in the headers unencrypted.
     let is_insecure = variables.read_bool(&variables.exporter_variable("INSECURE"));
     let default_scheme = if is_insecure { "http" } else { "https" };
     let (scheme, rest) = raw_url
@@ -301,6 +307,8 @@ fn read_endpoint(
     parsed.ok_or_else(|| ExportError::Url(hide_in_url(&raw_url)))
 }
 
+/// Builds a URL from its scheme and what follows `://`, with `path_suffix` appended to the path.
+/// The user and password are moved into the returned `Authorization` value. `None` if invalid.
 fn parse_url(
     scheme: &str,
     rest: &str,
@@ -319,7 +327,7 @@ fn parse_url(
 
     let url: Uri = format!("{scheme}://{server}{path}{query}").parse().ok()?;
     let host = url.host().filter(|host| !host.is_empty())?;
-    // `Uri` takes an invalid port for none.
+    // `Uri` treats an invalid port as missing, so require a port if anything follows the host.
     let is_valid =
         matches!(scheme, "http" | "https") && (host == server || url.port_u16().is_some());
     if !is_valid {

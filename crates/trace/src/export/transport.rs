@@ -43,6 +43,7 @@ impl OtlpExporter {
         tls: Option<ClientTls>,
         runtime: &Handle,
     ) -> Result<OtlpExporter, ExporterBuildError> {
+        // The gRPC channel spawns its background task on the current runtime.
         let _entered = runtime.enter();
         let last_http_error = LastHttpError::default();
         let connector = |alpn| Connector {
@@ -94,7 +95,7 @@ fn build_grpc_exporter(
     let channel = Endpoint::from(collector.url.clone())
         .connect_timeout(collector.timeout)
         // A connection to a machine that has vanished would otherwise be used until TCP gives up.
-        // gRPC's servers allow no more pings.
+        // By default, gRPC servers allow at most one ping every five minutes.
         .http2_keep_alive_interval(Duration::from_secs(300))
         .connect_with_connector_lazy(connector);
 
@@ -138,6 +139,8 @@ fn build_http_exporter(
     builder.build()
 }
 
+/// The exporter's HTTP client. It replaces the exporter's headers with the configured ones, except
+/// for those that describe the body and the sender, and remembers why a request failed.
 #[derive(Debug)]
 struct CollectorClient {
     hyper: HyperClient<Connector>,

@@ -85,13 +85,14 @@ impl Inventory {
         };
 
         let size = self.replay_header(number, &mut bytes)?;
-        let is_complete = size.is_some_and(|size| bytes.len() >= size as usize);
-        if size.is_some() && !is_complete {
+        let has_full_size = size.is_some_and(|size| bytes.len() >= size as usize);
+        if size.is_some() && !has_full_size {
             self.report_damage(number, bytes.len() as u32, "the file ends too early");
         }
         let has_torn_records = self.replay_records(number, &mut bytes, is_newest);
 
-        // Classify what follows the last intact record.
+        // Classify what follows the last intact record. The tail stays `Lost` if the segment has no
+        // intact header or record, or if an unreadable page follows the last one.
         let Some(end) = self
             .intact_end_in(number)
             .filter(|end| *end >= unreadable_end)
@@ -101,9 +102,10 @@ impl Inventory {
         let next_header =
             &bytes[end as usize..bytes.len().min((end + RECORD_HEADER_BYTES) as usize)];
         let is_blank = !has_torn_records && next_header.iter().all(|byte| *byte == 0);
-        if is_blank && (is_complete || next_header.len() == RECORD_HEADER_BYTES as usize) {
+        // Even in a shortened file, zeros in place of a whole header show that the records end.
+        if is_blank && (has_full_size || next_header.len() == RECORD_HEADER_BYTES as usize) {
             self.tail = TailState::Clean;
-        } else if is_complete {
+        } else if has_full_size {
             self.tail = TailState::Torn;
         }
         Ok(())
@@ -120,7 +122,7 @@ impl Inventory {
     }
 
     /// The contents of a segment, with zeros for the pages that cannot be read, and the end of the
-    /// last of those.
+    /// last of those (0 if there is none).
     fn load_segment(&mut self, disk: &dyn Disk, number: u32) -> io::Result<(Vec<u8>, u32)> {
         let file = disk.open(&file_name(number))?;
         let mut bytes = vec![0; file.size()?.min(MAX_SEGMENT_BYTES) as usize];
@@ -144,6 +146,7 @@ impl Inventory {
     }
 
     /// Replays the header if it is intact, and returns the size that the segment should have.
+    /// Returns `None` if the header is damaged.
     fn replay_header(&mut self, number: u32, bytes: &mut [u8]) -> Result<Option<u32>, OpenError> {
         if let Some(offset) = correct_header(bytes) {
             self.record_correction(number, bytes, offset);
@@ -168,6 +171,8 @@ impl Inventory {
                 }
             };
 
+        // A segment without a predecessor that follows other segments was written by a repair. It
+        // replaces them, so everything read so far is discarded.
         if header.previous_end == 0 && self.intact_end.take().is_some() {
             self.report_damage(
                 number,
@@ -207,6 +212,8 @@ impl Inventory {
                 let Some(&(next, _)) = later_records.peek() else {
                     break;
                 };
+                // In the newest segment, this is a torn write unless a later record proves that the
+                // damaged bytes were durable.
                 if is_newest && !later_records.any(|(_, record)| record.durable > offset) {
                     return true;
                 }

@@ -122,6 +122,7 @@ impl SalvagedLog {
 
     fn from_inventory(mut inventory: Inventory, segments: Vec<u32>) -> SalvagedLog {
         let gaps = inventory.log.gaps();
+        // If all segments are intact, the missing entries were in segments before the oldest one.
         if inventory.damage.is_empty() && !gaps.is_empty() {
             let offset = 0;
             inventory.report_damage(segments[0], offset, "segments before it are missing");
@@ -134,6 +135,7 @@ impl SalvagedLog {
 
         let is_end_known =
             log.lost_records == 0 && !log.is_contradictory && inventory.tail != TailState::Lost;
+        // If the end is unknown, a lost truncation may have removed any entry.
         let mut uncertain = log.indexes();
         if is_end_known {
             uncertain.end = log.uncertain_end;

@@ -53,11 +53,12 @@ pub(super) fn index_after(position: Option<Position>) -> u64 {
 }
 
 impl PartialLog {
-    /// Continues at the record with this number. `skipped_bytes` have been skipped, if that is
-    /// known. Returns whether records are lost.
+    /// Continues at the record with this number. `skipped_bytes` is the size of the gap since the
+    /// last intact record, or `None` if it is unknown. Returns whether records are lost.
     pub(super) fn skip_to(&mut self, sequence: u64, skipped_bytes: Option<u32>) -> bool {
         let expected = std::mem::replace(&mut self.state.next_sequence, sequence.min(NUMBER_MAX));
         let lost_count = self.state.next_sequence.saturating_sub(expected);
+        // Sequence numbers never decrease, and bytes are skipped exactly if records are lost.
         self.is_contradictory |= sequence < expected
             || skipped_bytes.is_some_and(|skipped_bytes| (skipped_bytes == 0) != (lost_count == 0));
         if lost_count == 0 {
@@ -72,6 +73,7 @@ impl PartialLog {
             self.vote_uncertainty = self.vote_uncertainty.max(VoteUncertainty::SinceAnchor);
         }
 
+        // If the end of the log is known, a single lost entry must be the next one.
         match &mut self.state.last {
             Some(last) if is_entry && self.lost_records == 0 => last.index += 1,
             _ => self.lost_records = self.lost_records.saturating_add(lost_count),
@@ -81,6 +83,7 @@ impl PartialLog {
 
     /// Continues with the state in the header of a segment.
     pub(super) fn apply_header(&mut self, state: &LogState) {
+        // If no record is lost, the header must agree with the records on where the log ends.
         self.is_contradictory |=
             self.lost_records == 0 && index_after(state.last) != index_after(self.state.last);
         self.apply_anchor(state.last, index_after(state.last));
@@ -111,6 +114,7 @@ impl PartialLog {
             (RecordKind::Committed, _) if is_short => {
                 self.state.committed = Some(Bytes::copy_from_slice(payload))
             }
+            // A truncation without a payload removes all entries.
             (RecordKind::Truncate, last) if last.is_some() || payload.is_empty() => {
                 self.apply_anchor(last, index_after(last))
             }
@@ -128,6 +132,7 @@ impl PartialLog {
 
     fn apply_entry(&mut self, position: Position, location: Location) {
         match (self.lost_records, self.state.last) {
+            // The first entry of a log may have any index.
             (0, None) => self.first_index = position.index,
             (0, last) => self.is_contradictory |= position.index != index_after(last),
             (1, last @ Some(_))
@@ -156,6 +161,8 @@ impl PartialLog {
 
         self.uncertain_end = self.uncertain_end.min(kept_end);
         let kept = self.slots.back().map(|(kept, _)| *kept);
+        // Two or more lost records may have replaced the kept entries, unless the last of those has
+        // the term of the anchor.
         if self.lost_records > 1 && kept.map(|kept| kept.term) != last.map(|last| last.term) {
             self.uncertain_end = index_after(kept);
         }

@@ -108,7 +108,8 @@ impl SalvagedLog {
             segment_bytes: bytes as u32,
             previous_end: 0,
             state: LogState {
-                // Only an empty log begins with 0.
+                // Never 0: a later salvage would take the segment for the start of an empty log,
+                // which contradicts `last`.
                 next_sequence: log.state.next_sequence + 1,
                 last: purged,
                 purged,
@@ -140,6 +141,7 @@ impl SalvagedLog {
             return Err(RewriteError::LostEntry(end - 1));
         }
 
+        // If the store is not ahead of the log's own purge, there is no applied entry to compare.
         let Some(purged) = purged.filter(|purged| Some(*purged) != self.purged) else {
             return Ok(());
         };

@@ -16,6 +16,7 @@ pub(super) enum NameChange {
 
 #[derive(Clone, Default)]
 pub(super) struct SimDirectory {
+    /// The ID of the file that each name refers to, like an inode number.
     visible: BTreeMap<String, u64>,
     durable: BTreeMap<String, u64>,
     unsynced: Vec<NameChange>,

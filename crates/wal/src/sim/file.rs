@@ -58,6 +58,7 @@ impl FileData {
         self.unsynced.clear();
     }
 
+    /// Flips a bit in the visible and the durable contents. Returns `false` if either lacks it.
     pub(super) fn flip_bit(&mut self, bit: u64) -> bool {
         let byte = (bit / 8) as usize;
         let mask = 1 << (bit % 8);
@@ -97,6 +98,7 @@ impl FileData {
                     grow_to(&mut self.durable, size);
                 }
             }
+            // With equal probability, a write is lost, kept, cut short, or torn.
             FileChange::Write { offset, data } => match random.next_below(4) {
                 0 => {}
                 1 => write_at(&mut self.durable, &data, offset),

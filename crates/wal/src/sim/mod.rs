@@ -61,6 +61,7 @@ struct DiskState {
     files: BTreeMap<u64, FileData>,
     last_file_id: u64,
     operations: u64,
+    /// The planned faults, by the number of their operation.
     faults: BTreeMap<u64, Fault>,
     capacity_bytes: Option<u64>,
     rejects_writes: bool,
@@ -180,6 +181,7 @@ impl DiskState {
         }
     }
 
+    /// The file with this ID. Fails if the handle was opened before the last crash.
     fn file_mut(&mut self, boot: u64, id: u64) -> io::Result<&mut FileData> {
         if boot != self.boot {
             return Err(power_off_error());
@@ -395,6 +397,7 @@ impl DiskFile for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.state.lock();
+        // A handle from before a crash must fail without using up an operation or its fault.
         state.file_mut(self.boot, self.id)?;
         let fault = state.begin_operation()?;
 

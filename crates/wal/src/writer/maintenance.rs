@@ -24,7 +24,8 @@ use crate::watermark::{Watermark, WatermarkWriter};
 const CLEAR_BYTES: u32 = 256 << 10;
 
 impl Writer {
-    /// Runs the maintenance after a batch. The mark is skipped if requests are waiting.
+    /// Runs the maintenance after a batch. The durability mark is skipped if requests are waiting,
+    /// because the records of the next batch prove the same.
     pub(super) fn run_maintenance(&mut self, shared: &Mutex<SharedState>) -> std::io::Result<()> {
         self.remove_purged(shared)?;
         self.allocate_ahead(shared)?;
@@ -37,9 +38,9 @@ impl Writer {
         self.write_durability_mark()
     }
 
-    /// Frees what it can of a full disk. The spares did not help, as on a copy-on-write file
-    /// system, so their space is freed. A purged segment needs no pause now: it becomes the next
-    /// spare, or is deleted the next time.
+    /// Frees space after a write has found the disk full. On a copy-on-write file system, even
+    /// overwriting a recycled spare needs free space, so those are deleted. A purged segment is
+    /// then removed without the usual pause. If it becomes a spare, the next call deletes it.
     pub(super) fn reclaim_space(&mut self, shared: &Mutex<SharedState>) -> std::io::Result<()> {
         self.spares.remove_recycled(self.disk.as_ref())?;
         self.last_removal_at = None;
@@ -143,8 +144,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Clears the next part of a new segment once the previous one is half used. Errors are
-    /// ignored: a write to the same part would report them.
+    /// Writes zeros ahead of the records in a newly allocated segment, once less than half of
+    /// `CLEAR_BYTES` is left of them, so that syncs need not wait for the file system's journal.
+    /// Errors are ignored: a write to the same part would report them.
     fn clear_ahead(&mut self) {
         let written = self.end.written;
         let bytes = self.active_segment().bytes;
@@ -164,6 +166,7 @@ impl Writer {
         let free_bytes = self.active_segment().bytes - self.end.written;
         let nothing_to_prove =
             self.end.has_durability_mark || self.end.written == HEADER_BLOCK_BYTES;
+        // The mark is also skipped if some records are not synced yet, or if it does not fit.
         if nothing_to_prove || self.end.durable < self.end.written || free_bytes < encoded_bytes(0)
         {
             return Ok(());

@@ -41,7 +41,8 @@ fn crash_modes(seed: u64) -> impl Iterator<Item = Crash> {
         .chain((0..4).map(move |n| Crash::Random(seed * 100 + n)))
 }
 
-/// Reopens after a crash, checks, and returns what was found.
+/// Reopens the log after a crash, checks it against the workload, and returns its contents. Without
+/// a workload, no request was sent, so the log must equal `initial`.
 fn recover_and_check(disk: &SimDisk, workload: Option<&Workload>, initial: &Model) -> Model {
     let wal = open(disk);
     let recovered = match workload {
@@ -89,6 +90,7 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
             for crash in crash_modes(seed * 1000 + operation) {
                 let crashed = disk.fork();
                 crashed.crash(crash);
+                // Opening repairs a torn end, so each check gets its own fork of the disk.
                 let probe = crashed.fork();
                 let report = Wal::open(probe.mount(), caller_driven_options(SEGMENT_BYTES))
                     .unwrap()
@@ -98,7 +100,8 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
                     recover_and_check(&crashed.fork(), workload.as_ref(), &Model::default());
                 cuts += 1;
 
-                // The second power cut comes during recovery or at any time after it.
+                // The second power cut comes during recovery or at any time after it. The
+                // arithmetic only varies its time and the seed from run to run.
                 let second_cut = crashed.operations() + 1 + (operation * 7 + cuts) % 25;
                 let second_workload =
                     run_until_power_cut(&crashed, second_cut, &recovered, cuts + 77, 12);

@@ -43,6 +43,7 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
         if copy_on_write {
             disk.refuse_writes(true);
         } else {
+            // There is room for two segments, but not for a third.
             disk.set_capacity(Some(2 * SEGMENT_BYTES + 100));
         }
         for _ in 0..150 {
@@ -162,8 +163,8 @@ fn io_error_at_any_operation_fails_the_log_and_keeps_acknowledged_writes() {
         let mut workload = Workload::new(wal, Model::default(), seed);
         workload.run_requests(40);
         if workload.wal.stats().failed.is_none() {
-            // The error occurred while the log was being closed, or when a spare segment was
-            // removed.
+            // Either the error is planned for closing the log, which has not happened yet, or it
+            // hit the removal of a spare segment.
             continue;
         }
         failed += 1;
@@ -194,7 +195,7 @@ fn after_a_failed_sync_all_waiters_are_notified_in_order() {
         });
     }
 
-    // The first write, then its sync.
+    // The next operation is the first write. The one after it, its sync, fails.
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
     let written_bytes = wal.stats().written_bytes;
     assert_eq!(wal.drive(), Driven::Failed);
@@ -218,6 +219,7 @@ fn recovery_rewrites_records_that_were_only_in_the_page_cache() {
     let disk = SimDisk::new();
     let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
     wal.append(vec![entry(1, 0, b"lost by the disk")], |_| {});
+    // The write succeeds, and its sync fails.
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
     assert_eq!(wal.drive(), Driven::Failed);
     drop(wal);
@@ -356,6 +358,7 @@ fn the_last_batch_gets_its_durability_mark_when_the_log_is_idle() {
     }
 
     disk.crash(Crash::KeepAll);
+    // Damage the entry's payload. Without the mark, recovery would take this for a torn write.
     disk.flip_bit(&name, (4096 + 40) * 8);
     let result = Wal::open(disk.mount(), small_options(SEGMENT_BYTES)).map(|_| ());
     assert!(
@@ -513,6 +516,7 @@ fn repeated_reopening_adds_no_records() {
     }
 
     let (wal, recovery) = Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)).unwrap();
+    // The two records are the vote and one durability mark.
     assert_eq!(
         (recovery.segments, recovery.records, recovery.created),
         (1, 2, false)

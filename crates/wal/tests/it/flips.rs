@@ -86,6 +86,8 @@ fn bit_flip_in_a_recycled_segment_is_detected_or_harmless() {
     check_flips_in_closed_log(&disk, &workload, 5);
 }
 
+/// Flips one bit at a time, about every `step` bytes. The log must either be reported as damaged or
+/// open with all of its contents.
 fn check_flips_in_closed_log(disk: &SimDisk, workload: &Workload, step: u64) {
     workload.wal.close();
     let ends = record_ends(disk);
@@ -113,7 +115,8 @@ fn check_flips_in_closed_log(disk: &SimDisk, workload: &Workload, step: u64) {
                     bit / 8 + mark_bytes >= end,
                     "{name} bit {bit} went undetected, records end at {end}"
                 );
-                // After the page in which the records end, a recycled segment may contain anything.
+                // A harmless flip counts as a torn write only in the last segment. After the page
+                // in which the records end, a recycled segment may contain anything.
                 if name != last || bit / 8 < (end + 1).next_multiple_of(4096) {
                     assert_eq!(recovery.torn.is_some(), name == last);
                 }
@@ -133,6 +136,8 @@ fn a_flip_after_a_power_cut_costs_at_most_the_last_batch_and_is_reported() {
     }
 }
 
+/// Flips one bit at a time, about every `step` bytes. The log must either be reported as damaged or
+/// open in a state that it once had. Any loss must be reported as a torn write.
 fn check_flips_after_power_cut(disk: &SimDisk, workload: &Workload, step: u64) {
     // The durability mark after the last batch was never synced, so nothing proves that the batch
     // was durable.
@@ -172,6 +177,7 @@ fn corruption_error_names_the_location_and_the_remedy() {
     let (disk, workload) = multi_segment_log(13);
     workload.wal.close();
     let name = record_ends(&disk).into_keys().next().unwrap();
+    // The first record follows the header block of 4096 bytes.
     disk.flip_bit(&name, 4096 * 8);
 
     let text = open(&disk).map(|_| ()).unwrap_err().to_string();
@@ -285,6 +291,7 @@ fn read_detects_corruption_in_a_running_log() {
     result.recv().unwrap().unwrap();
 
     let name = record_ends(&disk).into_keys().next().unwrap();
+    // Damage the payload of the first entry, which is too old to be in the cache.
     disk.flip_bit(&name, (4096 + 100) * 8);
 
     let error = wal.read(0..20, 1 << 20).unwrap_err();

@@ -7,6 +7,8 @@ use proptest::test_runner::FileFailurePersistence;
 
 use crate::support::{Change, Model, callback_channel, entry, small_options};
 
+/// An action on the log. `back` and `ahead` give an index by its distance from the last entry.
+/// `Close` and `Kill` both reopen the log, the latter after a power cut.
 #[derive(Debug, Clone)]
 enum Step {
     Append { count: u64, bytes: usize },
@@ -84,9 +86,9 @@ impl Fixture {
             }
             Step::Purge { back } => {
                 if let Some(last) = last
-                    && let Some(kept) = self.model.entries.get(&last.index.saturating_sub(*back))
+                    && let Some(target) = self.model.entries.get(&last.index.saturating_sub(*back))
                 {
-                    let upto = kept.position;
+                    let upto = target.position;
                     self.model.apply(&Change::Purge(upto));
                     self.wal.purge(upto, expect_success);
                 }
@@ -129,6 +131,7 @@ impl Fixture {
 
     /// Appends `count` entries whose payloads have between `bytes / 2` and `bytes` bytes.
     fn append(&mut self, count: u64, bytes: usize) {
+        // The first entry of a log may have any index, so this one does not start at 0.
         let next = self.model.last().map_or(3, |last| last.index + 1);
         let mut entries = Vec::new();
         for index in next..next + count {
@@ -192,6 +195,7 @@ proptest! {
         prop_assert_eq!(read.is_empty(), expected.is_empty());
 
         let total_bytes = |entries: &[Entry]| entries.iter().map(|e| e.payload.len().max(1)).sum::<usize>();
+        // A read returns at least one entry, and `total_bytes` may add a byte for each empty one.
         prop_assert!(read.len() <= 1 || total_bytes(&read) <= max_bytes + read.len());
         if read.len() < expected.len() {
             prop_assert!(total_bytes(&expected[..read.len() + 1]) > max_bytes, "one more would have fit");

@@ -70,6 +70,7 @@ fn a_log_of_full_size_is_written_read_and_purged() {
         receiver.recv().unwrap().unwrap();
     }
 
+    // 800 entries of 100 kB exceed one default segment of 64 MiB.
     assert_eq!(wal.stats().segments, 2);
     assert!(wal.stats().cached_bytes <= 1 << 20);
     let bytes_max = 350_000;
@@ -112,6 +113,7 @@ fn many_threads_share_syncs() {
     });
 
     let vote = wal.vote().unwrap();
+    // At most one sync for each of the 8 * 50 votes.
     assert!(wal.stats().syncs <= 400);
     drop(wal);
     assert_eq!(

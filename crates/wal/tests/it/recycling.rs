@@ -118,6 +118,7 @@ fn lost_write_is_reported_as_damage_or_as_torn() {
         let crashed = disk.fork();
         crashed.crash(crash);
         let file = crashed.open(&name).unwrap();
+        // Undo the start of the batch. Its last records, after the first 12 KiB, stay.
         file.write_all_at(&before[..12 << 10], 0).unwrap();
         Wal::open(crashed.mount(), caller_driven_options(SEGMENT_BYTES))
             .map(|(_, recovery)| recovery)
@@ -153,6 +154,8 @@ fn a_log_that_is_purged_needs_no_new_space() {
 
 #[test]
 fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
+    // A record header has its kind and magic bytes at offset 8. Shifted by one byte, they are not
+    // aligned, and cannot be mistaken for a record.
     let fake_record = [&[0; 8][..], b"\x06qWr", &[0; 12]].concat();
     for (payload, is_recycled) in [(&fake_record[..], false), (&fake_record[1..], true)] {
         for is_reopened in [false, true] {
@@ -259,6 +262,7 @@ fn an_entry_that_exceeds_a_segment_gets_a_larger_one() {
 
             let large = entry(TERM, entries_before, &vec![9; bytes]);
             wal.append(vec![large.clone()], |_| {});
+            // In one case, the first attempt finds the disk full, and the second one must succeed.
             disk.refuse_writes(entries_before == 10);
             wal.drive();
             disk.refuse_writes(false);

@@ -36,6 +36,7 @@ fn contents(disk: &SimDisk) -> Model {
     Model::from_wal(&open(disk).expect("it opens")).expect("it can be read")
 }
 
+/// Damages a file by durably replacing its bytes at `offset`.
 pub(crate) fn overwrite(disk: &SimDisk, name: &str, offset: u64, bytes: &[u8]) {
     let file = disk.open(name).expect("a segment");
     file.write_all_at(bytes, offset).expect("written");
@@ -96,6 +97,7 @@ fn any_bit_flip_is_repairable_if_all_entries_are_applied() {
         let (disk, model) = random_log(seed);
         for name in segment_names(&disk) {
             let end = records_end(&disk.contents(&name).unwrap()) as u64;
+            // A sample of the bits. The step is prime, so that it hits varying parts of records.
             for bit in (0..end * 8).step_by(1009) {
                 let disk = disk.fork();
                 disk.flip_bit(&name, bit);
@@ -115,6 +117,7 @@ fn bit_flip_in_a_header_or_short_record_is_corrected() {
     let name = &segment_names(&disk)[0];
     let intact = disk.contents(name).unwrap();
 
+    // The fields of the header and all records. Most of the padding between them is skipped.
     for bit in (0..100 * 8).chain(4090 * 8..records_end(&intact) as u64 * 8) {
         disk.flip_bit(name, bit);
         let log = read_salvaged(&disk);
@@ -127,11 +130,12 @@ fn bit_flip_in_a_header_or_short_record_is_corrected() {
     }
 }
 
+/// Removes a segment, shortens it, or overwrites up to 4 KiB of it with zeros or garbage.
 fn corrupt_randomly(disk: &SimDisk, random: &mut SeededRng) {
     let names = segment_names(disk);
     let name = &names[random.next_below(names.len() as u64) as usize];
-    // Spare the last record, of 24 bytes, which proves that the others are durable. Without it,
-    // damage cannot be told from a torn write.
+    // Do not overwrite the last record, of 24 bytes, which proves that the others are durable.
+    // Without it, damage cannot be told from a torn write.
     let end = records_end(&disk.contents(name).expect("a segment")) as u64 - 24;
     let offset = random.next_below(end);
 
@@ -212,6 +216,8 @@ fn rewrite_survives_repeated_faults_at_any_operation() {
 
     let errors = [ErrorKind::StorageFull, ErrorKind::Other].map(Fault::Error);
     for fault in errors.into_iter().chain([Fault::PowerOff]) {
+        // `first` and `second` select the disk operations that fail in two successive repairs. A
+        // repair takes fewer than 22 operations, which the first assertion checks.
         for (first, second) in
             (0..23).flat_map(|first| (0..25).step_by(3).map(move |second| (first, second)))
         {
@@ -251,6 +257,7 @@ fn the_loss_of_the_newest_segment_is_noticed() {
 
 #[test]
 fn lost_page_is_repairable_only_after_the_vote_was_repeated() {
+    // The writer repeats the vote every 64 KiB. Only the longer log gets that far.
     for (count, expected) in [(30, Err(RewriteError::LostVote)), (200, Ok(()))] {
         let disk = SimDisk::new();
         fill_and_close(
@@ -295,6 +302,7 @@ fn salvage_reads_entries_after_a_missing_segment() {
         12,
         1500,
     );
+    // Each segment holds five entries, so this loses the entries 5 to 9.
     disk.remove("0000000002.wal").unwrap();
 
     let log = salvage(&dir).unwrap();

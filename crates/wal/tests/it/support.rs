@@ -115,6 +115,7 @@ impl SeededRng {
 pub(crate) enum Change {
     Entry(Entry),
     Vote(Bytes),
+    /// Removes the entries after this index, or all of them if it is `None`.
     Truncate(Option<u64>),
     Purge(Position),
 }
@@ -240,6 +241,7 @@ impl Workload {
             _ => {
                 self.committed_marks.push(self.history.len() - 1);
                 let changes = self.history.len() as u64 - 1;
+                // The mark names this run and its number of changes, for `check_committed_mark`.
                 let mark = [self.seed.to_le_bytes(), changes.to_le_bytes()]
                     .concat()
                     .into();
@@ -285,6 +287,7 @@ impl Workload {
             return;
         };
 
+        // One in five purges reaches or passes the end of the log.
         let upto = match self.random.next_below(5) {
             0 => Position::new(self.term, last.index + self.random.next_below(4)),
             _ => {
@@ -339,8 +342,8 @@ impl Workload {
         let recovered = Model::from_wal(wal).expect("what was recovered can be read");
         let acked = self.acked.load(Ordering::SeqCst);
 
-        // If several states in a row are equal (a vote saved twice, an empty truncation), the last
-        // one allows the most.
+        // If several states in a row are equal (a vote saved twice, an empty truncation), take the
+        // last one, so that a valid committed mark does not seem to refer to lost changes.
         let recovered_changes = (acked..self.history.len())
             .rev()
             .find(|recovered_changes| self.history[*recovered_changes] == recovered);

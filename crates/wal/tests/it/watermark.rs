@@ -134,7 +134,7 @@ fn watermark_covers_the_last_entries_after_close_or_idle_interval() {
             sender.send(log_end(&live_disk)).unwrap();
         });
 
-        // The last bytes of the entry.
+        // Zeroing the last bytes of the entry is noticed only once the watermark covers it.
         let (name, end) = ends.recv().unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
         while open(&fork_with_zeroed_tail(&disk, &name, end - 8), LONG_INTERVAL).is_ok() {
@@ -156,6 +156,7 @@ fn watermark_is_never_ahead_of_the_log_after_a_fault() {
         (disk, workload)
     };
 
+    // A run whose fault is never reached counts the disk operations.
     for operation in 1..=run_until(u64::MAX, Fault::PowerOff).0.operations() {
         for fault in [Fault::PowerOff, Fault::Error(ErrorKind::Other)] {
             let (disk, workload) = run_until(operation, fault);
@@ -181,6 +182,8 @@ fn corrupt_or_stale_watermark_is_ignored() {
         assert_eq!(open(&disk, LONG_INTERVAL).unwrap().last(), wal.last());
     }
 
+    // Without its only segment, the log is created anew. The second start would fail if the first
+    // had kept the old watermark.
     disk.remove(&log_end(&disk).0).unwrap();
     for _ in 0..2 {
         assert_eq!(open(&disk, LONG_INTERVAL).unwrap().last(), None);

@@ -3,7 +3,8 @@
 use super::*;
 
 /// Reads variables in the form `NAME=VALUE NAME=VALUE`. `OTEL_` is left out, and `*` stands for
-/// `EXPORTER_OTLP_`.
+/// `EXPORTER_OTLP_`. Each value is passed through `format_value`. Returns the settings and the
+/// warnings.
 fn read_settings(
     list: &str,
     format_value: fn(&str) -> String,
@@ -76,6 +77,7 @@ fn endpoints_follow_the_specification() {
         let error = read_settings(&format!("*ENDPOINT={url}"), str::to_owned)
             .0
             .unwrap_err();
+        // The error must not reveal any part of the password in the last URL.
         assert!(!error.to_string().contains("word"), "{error}");
     }
 }
