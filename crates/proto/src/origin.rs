@@ -13,7 +13,8 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Whether a browser sends this request for a page from another origin. Always false for clients
 /// that send neither `Sec-Fetch-Site` nor `Origin`, such as command-line programs.
 pub fn is_another(uri: &Uri, headers: &HeaderMap) -> bool {
-    // Browsers send this header only over HTTPS, or to the same machine.
+    // Browsers send this header only over HTTPS, or to the same machine. `none` means that the user
+    // started the request, for example from the address bar.
     if let Some(site) = headers.get(SEC_FETCH_SITE) {
         return !matches!(site.as_bytes(), b"same-origin" | b"none");
     }
@@ -25,7 +26,8 @@ pub fn is_another(uri: &Uri, headers: &HeaderMap) -> bool {
         Some(authority) => Some(authority.as_str().as_bytes()),
         None => headers.get(header::HOST).map(|host| host.as_bytes()),
     };
-    // The origin is `null` if the page has none.
+    // The origin is `null` if the page has none. Such a request counts as cross-origin, as does one
+    // without a host to compare with.
     let origin_parts = origin
         .to_str()
         .ok()

@@ -88,7 +88,8 @@ pub struct Entry {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Dump {
-    /// The prefix of all keys. Pruning needs it.
+    /// The prefix of all keys. An import with `prune` requires it, and deletes the keys under it
+    /// that the dump does not contain, unless they have a lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<Data>,
     /// The revision that was exported. An import ignores it.
@@ -128,7 +129,7 @@ impl Dump {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {
-    /// The revision that it wrote, or else the one that it looked at.
+    /// The revision that the rewrite created or, if it was not applied, the one that it read.
     pub revision: i64,
     /// Whether it was written. It is not if it is a preview, or changes nothing.
     pub applied: bool,
@@ -143,21 +144,22 @@ pub struct Report {
     /// Number of keys that keep a change which is later than the revision to undo.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub kept: usize,
-    /// Number of changing keys that lose such a change.
+    /// Number of keys whose change after the revision to undo is overwritten.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub overwritten: usize,
     /// The size of the keys and values that are written.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub bytes: usize,
-    /// The first of these keys: those with a later change, and then the others, each in order.
+    /// The first of the affected keys. Those that changed after the revision to undo come first,
+    /// and each group is in key order.
     pub changes: Vec<Change>,
-    /// If this is a part, and not the last one: `from` for the next.
+    /// The `from` parameter with which to request the next part; `None` if no part follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Data>,
     /// Whether the revision to undo is one of several parts, and the others stay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_other_parts: bool,
-    /// Whether no key matches, then or now.
+    /// Whether no key matches the request, neither in the state to restore nor in the current one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub found_no_keys: bool,
 }

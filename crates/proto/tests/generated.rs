@@ -26,9 +26,10 @@ fn read_files(dir: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
         .collect()
 }
 
-/// Lets unary calls use one codec for all messages, see `src/codec.rs`.
+/// Rewrites tonic's output so that unary calls use one codec for all messages, see `src/codec.rs`.
 fn insert_erased_codec(code: &str) -> String {
     const CODEC: &str = "crate::codec::Codec::default()";
+    // Each method creates its codec once, so the text after a match is the rest of that method.
     let mut methods = code.split(CODEC);
     let mut output = methods.next().unwrap_or_default().to_owned();
 
@@ -44,6 +45,7 @@ fn insert_erased_codec(code: &str) -> String {
                 "crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)",
                 1,
             );
+        // A method in which nothing was replaced is a streaming one, and keeps its codec.
         output += if rewritten == method {
             CODEC
         } else {
@@ -64,7 +66,8 @@ fn generated_code_is_up_to_date() {
     )
     .unwrap();
 
-    // The released struct cannot grow, so nodes append this field to it: see `LaterFields` in
+    // No code is generated for the field `downgradeInfo`, because the released struct of its
+    // message cannot grow. Nodes append it to the encoded message instead: see `LaterFields` in
     // `src/codec.rs`.
     for file in &mut descriptors.file {
         file.message_type

@@ -19,6 +19,7 @@ pub(crate) fn overflow_limit(connections_max: usize) -> usize {
 /// Raises this process's limit on open files to the maximum that the system allows, and returns it.
 pub fn raise_open_files() -> usize {
     let limit = getrlimit(Resource::Nofile);
+    // In an `Rlimit`, `None` means unlimited.
     let current = match limit.maximum {
         None if cfg!(target_vendor = "apple") => limit
             .current
@@ -57,6 +58,7 @@ impl FileBudget {
     #[must_use]
     pub fn connection_limit(self, files_max: usize) -> usize {
         let possible = files_max.saturating_sub(self.reserved) / self.per_connection;
+        // Connections that wait above the limit need files too.
         let possible = possible.saturating_sub(overflow_limit(possible));
         let connections = possible.min(self.connections_max).max(1);
 

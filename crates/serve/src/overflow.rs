@@ -54,6 +54,7 @@ pub(crate) async fn admit_or_refuse(
         .await
         .ok()
         .transpose()?;
+    // A client that has not sent the preface of HTTP/2 in time is treated as an HTTP/1.1 client.
     if !sniffed.is_some_and(|sniffed| sniffed.is_http2) {
         respond_and_close(stream, TOO_MANY_CONNECTIONS).await?;
         return Ok(None);
@@ -95,6 +96,7 @@ async fn refuse_first_request(mut stream: AnyStream, mut received: Vec<u8>) -> i
         stream.flush().await?;
         read_until(&mut stream, &mut received, frames::has_request).await
     };
+    // A client that sends no request in time gets the GOAWAY too.
     timeout(STEP_TIMEOUT, request).await.unwrap_or(Ok(()))?;
 
     respond_and_close(
@@ -104,7 +106,8 @@ async fn refuse_first_request(mut stream: AnyStream, mut received: Vec<u8>) -> i
     .await
 }
 
-/// Reads until `received` satisfies the condition. Never returns if it grows too large first.
+/// Reads until `received` satisfies the condition. If it grows too large first, this stops reading
+/// and never returns, so that the caller's timeout decides.
 async fn read_until(
     stream: &mut AnyStream,
     received: &mut Vec<u8>,
@@ -145,6 +148,7 @@ mod tests {
 
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
+    /// A server whose only connection cannot be evicted until the returned request is dropped.
     fn full_server() -> (Clients, RequestGuard) {
         let (connections_max, requests_max) = (1, 100);
         let clients = Clients::new(connections_max, requests_max);

@@ -38,7 +38,7 @@ pub(crate) const TOO_MANY_CONNECTIONS: &[u8] =
 /// The body of a response. The request counts as in progress until the body is dropped.
 #[derive(Debug)]
 pub(crate) enum ResponseBody {
-    /// A body of the server itself.
+    /// A body of the server itself; `None` if it is empty or has been sent.
     Builtin(Option<Bytes>),
     /// The body that the service returned.
     Service { body: BoxBody, _guard: RequestGuard },
@@ -63,6 +63,7 @@ pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<ResponseBody> {
         .get(CONTENT_TYPE)
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
     let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    // `text/html` alone would also match programs, such as Java's HttpURLConnection.
     let is_browser = accept.is_some_and(|types| types.starts_with("text/html,application/xhtml"));
 
     let mut response = Response::new(ResponseBody::Builtin(None));

@@ -57,10 +57,11 @@ type Service<R> = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, R> + Send>
 /// What the gate does with a call that arrives during a call window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GateAction {
-    /// The service can answer it already, and gets it unless its client is sent away.
+    /// The service can answer the call already. It gets the call after the call window, unless the
+    /// client is sent away because of another call.
     Answer,
-    /// The service gets it at once, because the client repeats it after an error. The service must
-    /// change nothing before the gate has opened.
+    /// The service gets the call at once, because the client itself retries it after an error. The
+    /// service must change nothing before the gate has opened.
     Pass,
     /// The client is sent away after this time if another replica serves.
     SendAwayAfter(Duration),
@@ -99,8 +100,9 @@ impl StartupGate {
         self.opened.is_cancelled()
     }
 
-    /// Waits until the server may send its settings. Returns the call window, unless the client can
-    /// stay.
+    /// Waits until the server may send its settings. Returns the call window that then begins, or
+    /// `None` if the gate has opened or the client is exempt, and the connection is served as
+    /// usual.
     pub(crate) async fn hold<T: AsyncRead + Unpin>(
         &self,
         mut stream: SniffedStream<T>,
@@ -150,13 +152,16 @@ fn is_exempt(bytes: &[u8]) -> bool {
 pub(crate) struct CallWindow {
     gate: StartupGate,
     calls: Arc<PendingCalls>,
+    /// Cancelled to release the waiting calls, and all later ones, to the service.
     admitted: CancellationToken,
 }
 
 #[derive(Default)]
 struct PendingCalls {
+    /// Notified when a call begins to wait for admission.
     arrived: Notify,
-    /// The shortest hold timeout of the calls that the server cannot answer yet.
+    /// The shortest `SendAwayAfter` time of the waiting calls; `None` if the server can answer them
+    /// all.
     hold_timeout: Mutex<Option<Duration>>,
     /// The calls that the service has got at once, and has not answered yet.
     passed_through: TaskTracker,
@@ -206,13 +211,17 @@ impl CallWindow {
             .run_until_cancelled(self.should_reject(window_closed))
             .await;
 
-        // Checked last, because a call that was passed can be executed as soon as the gate opens.
+        // The gate is checked again after the decision, because a call that was passed to the
+        // service can be executed as soon as it opens. `None` means that it opened before the
+        // decision.
         if decision != Some(true) || self.gate.is_open() {
             self.admitted.cancel();
             pending().await
         }
     }
 
+    /// Ends the call window, and decides whether the client is sent away, or its calls are
+    /// admitted.
     async fn should_reject(&self, window_closed: &CancellationToken) -> bool {
         sleep(WINDOW_DURATION).await;
         window_closed.cancel();
@@ -232,6 +241,8 @@ impl CallWindow {
             return false;
         }
 
+        // Give the gate as many periods to open as the timeout allows. Also wait for the calls that
+        // the service already has, because GOAWAY would claim that they will not be executed.
         while started_at.elapsed() + WINDOW_PERIOD <= hold_timeout
             || !self.calls.passed_through.is_empty()
         {
@@ -273,6 +284,7 @@ mod tests {
         for (last, expected) in [
             (Vec::new(), false),
             (window_update(4 << 20), false),
+            // Raises the initial window of 65,535 bytes to the maximum, as Quorate's clients do.
             (window_update(0x7fff_0000), true),
             (frame(HEADERS, b""), true),
         ] {

@@ -79,6 +79,7 @@ impl YieldState {
         loop {
             ready!(self.poll_resumed(context));
             let polled = connection.as_mut().poll(context);
+            // h2 flushes whenever it is polled, so another poll sends what a flush has left.
             if polled.is_ready() || !self.needs_flush.swap(false, SeqCst) {
                 return polled;
             }
@@ -132,9 +133,9 @@ impl<T> BatchingStream<T> {
         }
     }
 
-    /// Whether the other tasks run before the data is sent. Otherwise a long response would keep
-    /// the thread until the socket is full, and requests that have arrived on other connections
-    /// would not even be noticed.
+    /// Whether the other tasks run before the data is sent. With concurrent requests, they may add
+    /// their responses. With a full buffer, a long response would otherwise keep the thread until
+    /// the socket is full, and requests on other connections would not even be noticed.
     fn should_yield(&self) -> bool {
         self.buffer.len() >= BUFFER_FULL_BYTES || self.connection.has_concurrent_requests()
     }
@@ -177,6 +178,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for BatchingStream<T> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let is_full = self.buffer.len() >= BUFFER_FULL_BYTES;
+        // After a large frame, h2 may flush only to make room for the next one, so keep the data.
         let more_may_follow =
             std::mem::take(&mut self.unflushed_bytes) >= LARGE_FRAME_BYTES && !is_full;
         self.yield_state.needs_flush.store(more_may_follow, SeqCst);

@@ -80,6 +80,7 @@ fn spawn_server(
     stop
 }
 
+/// Starts a server whose timeout for silent connections does not expire during a test.
 async fn start_server(clients: &Clients) -> SocketAddr {
     start_server_with_timeout(2 * TEST_TIMEOUT, clients).await
 }
@@ -137,6 +138,7 @@ async fn exchange_raw(stream: &mut TcpStream, bytes: &[u8]) -> String {
 
 #[tokio::test]
 async fn only_a_port_with_large_windows_accepts_large_frames() {
+    // A frame may have 1/32 of the window, but at least 16 KiB and at most 256 KiB.
     for (window_bytes, frame_bytes) in [(WINDOW_BYTES, 16_u32 << 10), (8 << 20, 256 << 10)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut stream = TcpStream::connect(listener.local_addr().unwrap())
@@ -158,6 +160,7 @@ async fn only_a_port_with_large_windows_accepts_large_frames() {
             .unwrap();
         let mut head = [0; 9];
         stream.read_exact(&mut head).await.unwrap();
+        // The first frame is SETTINGS. It is short, so the lowest byte of its length suffices.
         let mut settings = vec![0; head[2].into()];
         stream.read_exact(&mut settings).await.unwrap();
 
@@ -267,6 +270,7 @@ async fn cancelled_requests_do_not_close_their_connection() {
         .unwrap();
     let mut held = held.await.unwrap().into_body();
 
+    // More resets than the default limits of 20 and 1024, at which the connection would be closed.
     for _ in 0..3_000 {
         let (_, mut upload) = sender
             .clone()
@@ -365,6 +369,7 @@ async fn a_client_with_too_many_requests_gets_an_error() {
     let clients = Clients::new(10, 100);
     let sender = connect_http2(start_server(&clients).await).await;
     let mut held = Vec::new();
+    // A client on its own may use half of the limit on requests.
     for _ in 0..50 {
         let (response, upload) = sender
             .clone()
@@ -392,6 +397,7 @@ async fn an_upgraded_connection_counts_as_a_request_in_progress() {
     const UPGRADE: &[u8] = b"GET /upgrade HTTP/1.1\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
     for (clients, expected_status) in [
         (Clients::new(1, 100), "HTTP/1.1 503"),
+        // A client on its own may use half of the limit on requests, which is one here.
         (Clients::new(100, 2), "HTTP/1.1 429"),
     ] {
         let address = start_server(&clients).await;
@@ -464,6 +470,7 @@ async fn all_http2_clients_above_the_limit_are_served_in_turn() {
             fetch_http2(&connect_http2(address).await, post_request("/echo")).await
         })
     });
+    // The server has counted all but the one in the kernel's queue.
     while clients.connections_refused() < 5 {
         tokio::task::yield_now().await;
     }

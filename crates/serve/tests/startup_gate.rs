@@ -48,7 +48,8 @@ impl GatePolicy for TestPolicy {
     }
 }
 
-/// A server that cannot answer `/data` and `/patient` yet.
+/// A server that cannot answer `/data` and `/patient` yet. Its service gets `/repeated` and `/held`
+/// at once, and answers `/held` only after the gate has opened.
 struct StartingServer {
     address: SocketAddr,
     opened: CancellationToken,
@@ -115,6 +116,7 @@ impl StartingServer {
 
         from_server.peek(&mut [0]).await.unwrap();
         let responses = paths.map(|path| send_request(&mut sender, path));
+        // Poll the connection once, which writes the requests.
         assert!((&mut connection).now_or_never().is_none());
 
         tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut received).await });

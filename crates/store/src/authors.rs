@@ -75,6 +75,7 @@ pub(crate) fn append(
     };
 
     let mut authors = read_intact_group(engine, &group_key(first_revision))?.unwrap_or_default();
+    // The stored group is rewritten, and the new authors replace any from `first_revision` on.
     authors.retain(|author| author.revision < first_revision);
     authors.append(&mut new_authors);
 
@@ -96,6 +97,7 @@ pub(crate) fn sweep(
         walk::scan_past_damage(engine, Bound::Included(from), to.clone()).take(GROUPS_PER_SLICE)
     {
         let (key, _) = pair?;
+        // The scan includes the group of the compacted revision, which must stay.
         if key < to {
             batch.delete(key);
         }

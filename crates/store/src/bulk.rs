@@ -17,9 +17,9 @@ use crate::{
 };
 
 impl Store {
-    /// The puts at these revisions, in the given order. The state has named them for a read at
-    /// `revision`. About `bytes_max` of them are read at once, and the others when they are needed.
-    /// None is cached. May block on the disk.
+    /// The puts at `put_revisions`, in the given order, which the key index has returned for a read
+    /// at `revision`. About `bytes_max` bytes of them are read at once, and the others when they
+    /// are needed. They are not added to the cache. May block on the disk.
     ///
     /// # Errors
     /// [`ReadError::Refused`] if the revision has been compacted since.
@@ -30,6 +30,7 @@ impl Store {
         bytes_max: usize,
     ) -> Result<impl Iterator<Item = Result<KeyValue, ReadError>> + use<>, ReadError> {
         let live = self.live();
+        // The list of results takes memory too, even if all keys and values are tiny.
         let first_revisions =
             &put_revisions[..put_revisions.len().min(bytes_max / size_of::<KeyValue>())];
         let prefetched = read_ahead(&live, first_revisions, bytes_max)
@@ -79,7 +80,8 @@ fn read_ahead(
     let mut values = vec![None; put_revisions.len()];
     let mut next = 0;
     let mut bytes = 0;
-    // The queue has the newest records, and reading those is cheap.
+    // Stop at the first revision that is still queued: it and all later ones are cheap to read from
+    // memory.
     while next < sorted.len() && bytes < bytes_max && live.queue.find_record(sorted[next]).is_none()
     {
         let kvs = match Block::find(&*live.engine, sorted[next])? {

@@ -15,9 +15,10 @@ use crate::{HistoryError, HistoryLimits, Store, live::Visibility, times::stored_
 const RECORDS_MAX: usize = 1 << 15;
 
 impl Store {
-    /// The changes after a position, up to about `bytes_max` of keys and values. A position beyond
-    /// the store's counts as its end, so compare [`Changes::from`]. [`Changes::read_ms`] is left to
-    /// the caller, who has a clock.
+    /// The changes after a position, up to about `bytes_max` of keys and values. A revision beyond
+    /// the store's is lowered to the current one, which the caller can detect by comparing
+    /// [`Changes::from`] with its position. [`Changes::read_ms`] is left to the caller, who has a
+    /// clock.
     ///
     /// # Errors
     /// [`HistoryError::Compacted`] if some of them are compacted.
@@ -43,8 +44,9 @@ impl Store {
             };
             changes.compacted = core.state.compacted();
 
-            // `steps` is the journal after `from`, or `Err` with all metadata if that is
-            // unavailable.
+            // `steps` is the journal after `from`. It is `Err` with all metadata if the journal
+            // lacks some steps, or if `from` is ahead of this store, whose journal then says
+            // nothing about what the reader has.
             let journal_steps = core
                 .journal
                 .steps_after(from.index)
@@ -93,6 +95,8 @@ impl Store {
             changes.to = end;
             changes.source = source;
         } else {
+            // The complete metadata describes only the current revision. So if the journal lacks
+            // steps, a reader that has not caught up gets no metadata, and keeps its index.
             changes.metadata = steps.unwrap_or_default();
             changes
                 .metadata

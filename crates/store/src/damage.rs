@@ -29,6 +29,7 @@ pub(crate) struct DamageTracker {
 }
 
 impl DamageTracker {
+    /// Records a damaged piece. It is taken to explain any earlier error without a location.
     pub(crate) fn record(&mut self, key: Bytes, reason: &str) {
         self.needs_full_scan |= self.pieces.is_empty();
         self.unlocated_error = None;

@@ -48,7 +48,8 @@ pub(crate) enum EraseStage {
     /// Removes the compacted records from their blocks.
     Sweep,
     TrainDictionary,
-    /// The frames from one revision on, up to the last that may use a retiring dictionary.
+    /// Recompresses the frames from `from` to `last_revision`, the last revision that may use a
+    /// retiring dictionary.
     Recompress {
         from: Revision,
         last_revision: i64,
@@ -87,7 +88,8 @@ impl ErasePass {
 pub(crate) struct EraseLedger {
     /// The last compaction of whose garbage nothing is left.
     pub(crate) erased_revision: i64,
-    /// When a later compaction was first noticed, in seconds since 1970.
+    /// When a later compaction was first noticed, in seconds since 1970; `None` if the delay before
+    /// the next pass has not begun.
     pub(crate) pending_since_s: Option<u64>,
     /// The retirement of an unfinished pass. The next pass continues it, so that failed attempts do
     /// not accumulate dictionaries.
@@ -117,8 +119,8 @@ impl EraseLedger {
         retirement: None,
     };
 
-    /// If the clock was set back, the delay begins again, instead of lasting until the clock has
-    /// caught up.
+    /// Decides whether the delay before a pending pass begins, continues or has ended. If the clock
+    /// was set back, the delay begins again, instead of lasting until the clock has caught up.
     pub(crate) fn next_action(&self, now_s: u64, delay_s: u64) -> ScheduleAction {
         match self
             .pending_since_s

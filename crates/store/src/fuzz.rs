@@ -307,6 +307,8 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     pairs
 }
 
+/// Encodes a header as the first part of a fuzz input. This is not the format that nodes send. The
+/// cluster ID is cut to one byte, and 0 stands for none.
 fn encode_header(header: &SnapshotHeader) -> Vec<u8> {
     let numbers = [
         header.revision,
@@ -394,6 +396,7 @@ fn take_metadata_entry(payload: &mut &[u8]) -> Result<(), codec::Damage> {
     Ok(())
 }
 
+/// Skips a record: its main and sub revision, its length, and its bytes.
 fn take_record(payload: &mut &[u8]) -> Result<(), codec::Damage> {
     take_i64(payload)?;
     take_i64(payload)?;

@@ -78,6 +78,7 @@ fn golden_store_of_format_4_opens_with_all_its_data() {
     let key_prefixes = engine
         .scan((Bound::Unbounded, Bound::Unbounded))
         .map(|pair| pair.unwrap().0[0]);
+    // The meta record, dictionaries, index parts, dropped revisions, metadata and blocks.
     assert_eq!(
         key_prefixes.collect::<BTreeSet<_>>().len(),
         6,

@@ -53,7 +53,8 @@ impl Store {
             if revision < compacted {
                 return Err(Error::Compacted);
             }
-            Ok(HistoryHasher::new(0..=revision, u64::MAX, compacted))
+            let bytes_max = u64::MAX;
+            Ok(HistoryHasher::new(0..=revision, bytes_max, compacted))
         })
     }
 
@@ -130,7 +131,7 @@ impl Store {
                 if !hasher.add_blocks(pin.live(), &mut blocks)? {
                     return Ok(None);
                 }
-                if hasher.is_complete {
+                if hasher.is_past_end {
                     break;
                 }
                 bytes = 0;
@@ -154,7 +155,7 @@ struct HistoryHasher {
     /// Once so many more bytes have been read, the revision reached is the last one.
     bytes_left: u64,
     /// Whether a record after the last revision has been seen.
-    is_complete: bool,
+    is_past_end: bool,
 }
 
 impl HistoryHasher {
@@ -165,7 +166,7 @@ impl HistoryHasher {
             first_revision: (*revisions.start()).max(0),
             last_revision: (*revisions.end()).max(0),
             bytes_left: bytes_max,
-            is_complete: false,
+            is_past_end: false,
         }
     }
 
@@ -173,6 +174,7 @@ impl HistoryHasher {
     fn block_key_range(&self, engine: &dyn Engine) -> Result<(Bytes, Bytes), StoreFault> {
         let key = |main, sub| Key::Block(Revision { main, sub }).to_bytes();
         let lowest = Key::FIRST_BLOCK.to_bytes();
+        // The minimum keeps the two keys in order if the range of revisions is empty.
         let start = key(self.first_revision.min(self.last_revision), 0);
         let first = engine.last((Bound::Included(&lowest), Bound::Included(&start)))?;
         Ok((
@@ -183,8 +185,8 @@ impl HistoryHasher {
 
     /// Counts a record as read. Returns whether it is one of the revisions to hash.
     fn visit_record(&mut self, revision: Revision, bytes: usize) -> bool {
-        self.is_complete |= revision.main > self.last_revision;
-        if self.is_complete || revision.main < self.first_revision {
+        self.is_past_end |= revision.main > self.last_revision;
+        if self.is_past_end || revision.main < self.first_revision {
             return false;
         }
 

@@ -92,6 +92,7 @@ impl Store {
         let queued = live.queue.records_from(revision_start(from));
         let start = revision_start(from);
         let end = revision_start(current.saturating_add(1));
+        // The engine is read only up to the first queued record, so that none is returned twice.
         let engine_end = queued.first().map_or(end, |records| records[0].0.min(end));
         reader
             .read_from_engine(&live, start..engine_end, &is_wanted)
@@ -116,8 +117,10 @@ impl Store {
     ) -> Result<i64, HistoryError> {
         let core = live.core.read();
         let compacted = match role(&core.state) {
-            // A standby that still copies a full backup has only what its source retained of
-            // compacted revisions, and keeps its own history as a fallback.
+            // While a standby copies a full backup, its history is not one that the source ever
+            // had. It has only what the source retained of compacted revisions, besides its own
+            // earlier revisions, which it keeps as a fallback. So all past revisions count as
+            // compacted.
             Role::Seeding { .. } => core.state.revision(),
             _ => core.oldest_revision(visibility),
         };
@@ -202,6 +205,7 @@ impl HistoryReader {
     fn visit_record(&mut self, revision: Revision) -> bool {
         let is_at_limit =
             self.examined_count >= self.limits.records_max || self.bytes >= self.limits.bytes_max;
+        // A revision is never split, so the read ends only at the first record of the next one.
         if revision.main != self.last_revision && is_at_limit {
             self.end_revision.get_or_insert(revision.main - 1);
         }

@@ -83,6 +83,7 @@ impl FrameScanner {
                 offset + range.start..offset + range.end,
                 replacement.iter().copied(),
             );
+            // The first three bytes of a frame are the length of its payload.
             data[offset..offset + 3].copy_from_slice(&(payload_length as u32).to_be_bytes()[1..]);
             self.bytes_to_skip = HEAD_BYTES + payload_length;
         }
@@ -101,7 +102,8 @@ impl FrameScanner {
                 return (offset, None);
             };
             let payload_length = payload_bytes(head);
-            if head[3] == HEADERS && payload_length <= PAYLOAD_BYTES_MAX as usize {
+            let frame_type = head[3];
+            if frame_type == HEADERS && payload_length <= PAYLOAD_BYTES_MAX as usize {
                 let Some(frame) = data.get(offset..offset + HEAD_BYTES + payload_length) else {
                     return (offset, None);
                 };
@@ -158,6 +160,7 @@ impl<'a> HeaderBlockReader<'a> {
             let index = match self.frame.get(field_start)? {
                 // Name and value are in a table.
                 0x80.. => match self.read_integer(7)? {
+                    // The static entry has an empty value, which is invalid.
                     AUTHORITY_INDEX => {
                         return Some(self.replace_from(field_start, REPLACEMENT_FIELD));
                     }
@@ -175,6 +178,7 @@ impl<'a> HeaderBlockReader<'a> {
             };
 
             let is_authority = match index {
+                // Index 0 means that the name follows as a string.
                 0 => matches!(
                     self.read_string()?,
                     HpackString::Plain(b":authority") | HpackString::Huffman(AUTHORITY_HUFFMAN)
@@ -233,13 +237,14 @@ impl<'a> HeaderBlockReader<'a> {
     }
 }
 
-/// Whether h2 would reject a request with this authority.
+/// Whether the string can be decoded, but h2 would reject it as an authority.
 fn is_invalid(authority: &HpackString<'_>) -> bool {
     match authority {
         HpackString::Plain(plain) => Authority::try_from(*plain).is_err(),
         HpackString::Huffman(encoded) => {
             let mut plain = Vec::new();
             let decoded = httlib_huffman::decode(encoded, &mut plain, DecoderSpeed::FourBits);
+            // A malformed Huffman code is left for h2 to reject.
             decoded.is_ok() && is_invalid(&HpackString::Plain(&plain))
         }
     }

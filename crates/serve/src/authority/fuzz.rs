@@ -19,10 +19,11 @@ const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 /// The flags END_STREAM and END_HEADERS.
 const END_FLAGS: u8 = 0x5;
-/// `POST`, `http` and `/` from the static table, and a field that is added to the dynamic one.
+/// The fields before the authority: `POST`, `http` and `/` from the static table.
 const FIELDS_BEFORE: &[u8] = b"\x83\x86\x84";
+/// The field after the authority: `te: trailers`, which is added to the dynamic table.
 const FIELDS_AFTER: &[u8] = b"\x40\x02te\x08trailers";
-/// An authority of this length fits into a frame in any code.
+/// An authority of this length fits into a frame, with or without Huffman coding.
 const AUTHORITY_BYTES_MAX: usize = 300;
 
 /// Sends the input after the preface, first unchanged, then as frames with correct lengths, and
@@ -57,11 +58,14 @@ pub fn authority(input: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let request =
         |field: &[u8]| [&[HEADERS, END_FLAGS], FIELDS_BEFORE, field, FIELDS_AFTER].concat();
+    // 0x81 refers to the `:authority` entry of the static table, whose value is empty.
     let mut seeds = vec![join([request(b"\x81")])];
 
     for authority in ["etcd.example:2379", "http://127.0.0.1:2379"] {
         for is_huffman in [false, true] {
             let value = encode_string(authority.as_bytes(), is_huffman);
+            // 0x41 begins an authority that is added to the dynamic table, where 0xbf finds it in
+            // the next request. 0x10 begins a field with a literal name that is not added.
             let indexed = [&[0x41], &value[..]].concat();
             let literal_name = [
                 &[0x10],
@@ -97,11 +101,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
+/// Checks that only HEADERS frames change, and that no request which h2 accepts as sent does.
 fn check_frames(sent: &[Vec<u8>]) {
     let rewritten = split_frames(&rewrite_checked(&sent.concat()));
     assert_eq!(rewritten.len(), sent.len(), "no frame is lost or added");
     for (sent, rewritten) in sent.iter().zip(&rewritten) {
         assert_eq!(sent[3..HEAD_BYTES], rewritten[3..HEAD_BYTES]);
+        // A repair adds at most two bytes, when a whole field replaces a one-byte index.
         assert!(sent == rewritten || sent[3] == HEADERS && rewritten.len() <= sent.len() + 2);
     }
 
@@ -132,6 +138,7 @@ fn check_frames(sent: &[Vec<u8>]) {
 fn check_authority(authority: &[u8]) {
     let expected = Authority::try_from(authority).unwrap_or(Authority::from_static("-"));
     for is_huffman in [false, true] {
+        // 0x41 begins an authority that is added to the dynamic table.
         let first = [
             FIELDS_BEFORE,
             &[0x41],
@@ -139,6 +146,7 @@ fn check_authority(authority: &[u8]) {
             FIELDS_AFTER,
         ]
         .concat();
+        // Refers to the two entries that the first request has added: the authority and `te`.
         let second = [FIELDS_BEFORE, b"\xbf\xbe"].concat();
         let sent = [
             encode_frame(HEADERS, END_FLAGS, 1, &first),
@@ -157,6 +165,7 @@ fn check_authority(authority: &[u8]) {
 /// What h2 gets to read. It does not depend on the size of the reads, and needs no second repair.
 fn rewrite_checked(sent: &[u8]) -> Vec<u8> {
     let whole = read_through_rewriter(sent, PREFACE.len() + sent.len());
+    // A small read size that varies with the input, so that reads end anywhere in a frame.
     assert_eq!(read_through_rewriter(sent, 1 + sent.len() % 23), whole);
     assert_eq!(read_through_rewriter(&whole, 64), whole);
     whole
@@ -201,7 +210,9 @@ fn accepted_requests(frames: &[Vec<u8>]) -> BTreeMap<u32, (Method, Uri, HeaderMa
                 );
                 open_streams.push((body, response));
             }
+            // The connection has failed or ended.
             Some(_) => break,
+            // The frame has not completed the headers of an accepted request.
             None => {}
         }
     }
@@ -241,6 +252,7 @@ pub(super) fn encode_string(plain: &[u8], is_huffman: bool) -> Vec<u8> {
     }
 
     let huffman_flag: u8 = if is_huffman { 0x80 } else { 0 };
+    // The length has a 7-bit prefix. From 127 on, the excess follows in two bytes of 7 bits each.
     let length = match bytes.len().checked_sub(127) {
         None => vec![huffman_flag | bytes.len() as u8],
         Some(rest) => vec![huffman_flag | 127, rest as u8 | 0x80, (rest >> 7) as u8],

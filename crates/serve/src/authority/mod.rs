@@ -64,6 +64,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for AuthorityRewriter<T> {
                 return Poll::Ready(Ok(()));
             }
 
+            // Data can be passed on in place only if no earlier data is waiting in `buffered`.
             let unchanged_bytes = if this.buffered.is_empty() {
                 this.scanner.skip_unchanged(received)
             } else {

@@ -76,10 +76,12 @@ fn read_through_rewriter(frames: &[u8], piece_bytes: usize, buffer_bytes: usize)
 /// One of the ways to write a request.
 #[derive(Clone, Debug)]
 struct RequestEncoding {
-    /// The first bits of the field: whether it is added to the table.
+    /// The first bits of the authority's field: 0x40 adds it to the dynamic table, 0 does not, and
+    /// 0x10 marks it as never to be added.
     kind: u8,
     has_literal_name: bool,
     is_huffman: bool,
+    /// The number of padding bytes; `None` for a frame without the PADDED flag.
     padding: Option<u8>,
     has_priority: bool,
 }
@@ -89,6 +91,7 @@ impl RequestEncoding {
     fn encode_request(&self, value: &[u8]) -> Vec<u8> {
         let mut payload = Vec::from_iter(self.padding);
         if self.has_priority {
+            // A stream dependency, and a weight that looks like an empty authority.
             payload.extend([0, 0, 0, 0, 0x81]);
         }
 
@@ -143,6 +146,7 @@ fn arb_authority() -> impl Strategy<Value = Vec<u8>> {
 
 /// Frames of any content, most of them with headers, and bytes that are no frames.
 fn arb_noise() -> impl Strategy<Value = Vec<u8>> {
+    // Half of the bytes are short lengths, or prefixes that HPACK treats specially.
     let byte = prop_oneof![
         any::<u8>(),
         select(vec![0, 1, 2, 0x41, 0x7f, 0x81, 0x82, 0xff])
@@ -229,10 +233,12 @@ async fn h2_accepts_rewritten_authorities_and_their_table_references() {
         ));
         expected.push(authority.parse().unwrap_or(Authority::from_static("-")));
     };
+    // 0x81 refers to the `:authority` entry of the static table, whose value is empty.
     add_request(b"\x81", "");
 
     let mut table = VecDeque::new();
     for (number, authority) in AUTHORITIES.iter().cycle().take(200).enumerate() {
+        // 0x41 adds the authority to the dynamic table. Two of five are Huffman-coded.
         add_request(
             &[
                 &[0x41],

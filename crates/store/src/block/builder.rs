@@ -101,7 +101,8 @@ impl BlockBuilder {
             .flatten()
     }
 
-    /// Ends the open blocks.
+    /// Closes the open frame, and returns the remaining blocks. There are two if that frame does
+    /// not fit into the open block.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = BlockDraft> + use<> {
         [self.finish_frame(), self.draft.take()]
             .into_iter()

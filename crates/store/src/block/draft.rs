@@ -52,7 +52,7 @@ impl BlockDraft {
         self.stored_bytes() < STORED_BYTES_MAX / 2 && self.plain_bytes() < PLAIN_BYTES_MAX / 2
     }
 
-    /// Whether the frames of the next block can be added.
+    /// Whether the frames of the next block can be added. A plain block holds only one frame.
     pub(crate) fn has_room_for(&self, next: &BlockDraft) -> bool {
         self.layout == Layout::Frames
             && self.stored_bytes() + next.stored_bytes() <= STORED_BYTES_MAX
@@ -74,8 +74,8 @@ impl BlockDraft {
         }
     }
 
-    /// Removes the records of the first revisions in `dropped`, which is sorted, as long as they
-    /// are in this block. Returns their number.
+    /// Removes the records of the sorted revisions in `dropped`, and stops at the first one that
+    /// this block does not have. Returns the number of removed records.
     pub(crate) fn remove(
         &mut self,
         dropped: &[Revision],
@@ -84,11 +84,13 @@ impl BlockDraft {
         let mut rest = dropped;
         let mut frames = std::mem::take(&mut self.frames).into_iter().peekable();
         while let Some(frame) = frames.next() {
+            // Whether the next revision to drop lies before the start of the following frame.
             let is_in_frame = rest.first().is_some_and(|revision| {
                 frames
                     .peek()
                     .is_none_or(|next| *revision < next.first_revision)
             });
+            // A frame with a single record is kept or dropped without decompressing it.
             if !is_in_frame || (frame.has_single_record && rest[0] != frame.first_revision) {
                 self.frames.push(frame);
             } else if frame.has_single_record {
@@ -102,8 +104,8 @@ impl BlockDraft {
         Ok(dropped.len() - rest.len())
     }
 
-    /// What is left of a frame without the records at the front of `dropped`, which are taken from
-    /// it.
+    /// Removes the records at the front of `dropped` from a frame, and advances `dropped` past
+    /// them. Returns what is left of the frame; `None` if it has no more records.
     fn remove_from_frame(
         &self,
         frame: Frame,

@@ -135,6 +135,7 @@ fn check_search(block: &Block, records: &Records, dictionaries: &Dictionaries) {
             expected.map(Vec::from_iter)
         );
 
+        // A search for an adjacent revision that has no record must find nothing.
         let neighbour = Revision {
             sub: revision.sub ^ 1,
             ..*revision
@@ -160,6 +161,7 @@ fn check_rewriting(block: &Block, records: &Records, dictionaries: &Arc<Dictiona
             .collect()
     };
 
+    // Every other record is dropped.
     let dropped: Vec<_> = records
         .iter()
         .step_by(2)

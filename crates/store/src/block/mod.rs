@@ -151,8 +151,8 @@ impl Block {
         Ok(None)
     }
 
-    /// The puts at the first of these ascending revisions, as far as one frame has them without a
-    /// gap.
+    /// Reads the puts at these ascending revisions from the one frame that may have the first of
+    /// them. The result ends before the first revision that has no put in that frame.
     pub(crate) fn read_values(
         &self,
         revisions: &[Revision],
@@ -229,7 +229,8 @@ impl Block {
         Ok(unpacked)
     }
 
-    /// The block's frames, for rewriting. A block of format 3 can take either layout.
+    /// The block's frames, for rewriting. A plain block takes the given layout. A block of frames
+    /// keeps its own, because the plain layout cannot hold them.
     pub(crate) fn to_draft(&self, layout: Layout) -> Result<BlockDraft, Damage> {
         let frames = self
             .frames()

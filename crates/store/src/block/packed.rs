@@ -77,8 +77,8 @@ impl BlockPacker {
         for frame in block.frames() {
             let mut frame = frame?.to_frame(&block.payload);
 
-            // The receiver may be able to compress what is plain here, such as the values of
-            // format 3.
+            // A frame is sent as separate records if some may have to be left out. So is a plain
+            // frame, such as one of format 3, because the receiver may be able to compress it.
             if last_revision.is_some() || frame.coding == Coding::Plain {
                 for entry in frame.decompress(dictionaries)?.iter() {
                     let (revision, encoded) = entry?;

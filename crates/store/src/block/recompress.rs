@@ -29,8 +29,8 @@ impl Block {
         Ok(())
     }
 
-    /// The block without the retiring dictionaries; `None` if it uses none. It keeps its key and
-    /// all its records, even if it grows, so that no scan misses one.
+    /// Recompresses the frames that use a retiring dictionary; `None` if there are none. The block
+    /// keeps its key and all its records, even if it grows, so that no scan misses one.
     pub(crate) fn recompress(
         &self,
         compressor: &mut Compressor,

@@ -158,6 +158,7 @@ fn records_share_blocks_up_to_the_size_limits() {
             .map(|(bytes, sub)| put_record(30, sub, vec![b'v'; bytes])),
     );
 
+    // In format 3, a block is one frame of at most 4 KiB, or one larger record.
     assert_eq!(
         record_counts(&build_blocks(&mut new_builder(false), &records)),
         [18, 10, 1, 2]
@@ -167,6 +168,7 @@ fn records_share_blocks_up_to_the_size_limits() {
         [31]
     );
 
+    // Three of these fit into the 64 KiB that a block may have before compression.
     let large: Vec<_> = (2..9)
         .map(|main| put_record(main, 0, vec![0; 20_000]))
         .collect();
@@ -191,6 +193,7 @@ fn block_encoding_is_stable() {
     };
 
     assert_eq!(payload(false), entry[..]);
+    // The frame's header: its revision, the flag for a single record, and both lengths.
     assert_eq!(payload(true), [b"\0\x01\x01\x10\x10", &entry[..]].concat());
 }
 

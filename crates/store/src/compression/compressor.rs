@@ -16,9 +16,9 @@ use crate::{
 
 /// Below this, zstd's header takes most of what it saves.
 const INPUT_BYTES_MIN: usize = 64;
-/// After this many inputs in a row that did not shrink, inputs are skipped …
+/// After this many inputs in a row that did not shrink, the compressor begins to skip inputs.
 const FAILURES_TOLERATED: u32 = 4;
-/// … twice as many after each further one, up to 2 to the power of this.
+/// The number of skipped inputs doubles with each further failure, up to 2 to the power of this.
 const SKIP_SHIFT_MAX: u32 = 7;
 
 /// The only writer of a store's dictionaries.
@@ -40,6 +40,7 @@ pub(crate) struct Compressor {
 impl Compressor {
     /// `sample_bytes` is how much data a dictionary is learned from.
     pub(crate) fn new(dictionaries: Arc<Dictionaries>, sample_bytes: usize) -> Compressor {
+        // `select_newest_dictionary` below sets the real count.
         let dictionary_count = 0;
         let mut compressor = Compressor {
             context: CCtx::create(),
@@ -71,7 +72,8 @@ impl Compressor {
         self.discard_sample();
     }
 
-    /// No later dictionary contains anything of the inputs so far.
+    /// Drops the training sample, so that no later dictionary contains anything of the inputs so
+    /// far.
     pub(crate) fn discard_sample(&mut self) {
         self.trainer.reset(self.active_numbers().len() as u32);
     }
@@ -80,7 +82,7 @@ impl Compressor {
         &self.dictionaries
     }
 
-    /// The form in which to store records.
+    /// Compresses records if that pays, and offers them for training. Returns the bytes to store.
     pub(crate) fn compress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         if plain.len() >= INPUT_BYTES_MIN {
             let compressed = self.compress_or_skip(plain);
@@ -104,7 +106,8 @@ impl Compressor {
             return None;
         }
 
-        let compressed = self.try_compress(plain, true);
+        let with_dictionary = true;
+        let compressed = self.try_compress(plain, with_dictionary);
         if compressed.is_some() {
             self.consecutive_failures = 0;
         } else {
@@ -121,13 +124,15 @@ impl Compressor {
     /// skipped.
     pub(crate) fn recompress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         self.trainer.observe_input(plain);
-        self.try_compress(plain, true)
+        let with_dictionary = true;
+        self.try_compress(plain, with_dictionary)
             .unwrap_or_else(|| (Coding::Plain, Bytes::copy_from_slice(plain)))
     }
 
-    /// The form in which to store anything else, from which no dictionary should learn.
+    /// Compresses data other than records if that pays, without using or training a dictionary.
     pub(crate) fn compress(&mut self, plain: &[u8]) -> (Coding, Bytes) {
-        self.try_compress(plain, false)
+        let with_dictionary = false;
+        self.try_compress(plain, with_dictionary)
             .unwrap_or_else(|| (Coding::Plain, Bytes::copy_from_slice(plain)))
     }
 
@@ -172,6 +177,7 @@ impl Compressor {
         engine: &dyn Engine,
         dictionary: &Bytes,
     ) -> Result<u32, StoreFault> {
+        // The newest dictionary is the active one with the highest number.
         let number =
             self.dictionaries
                 .store(engine, dictionary, self.active_numbers().pop_last())?;
@@ -309,6 +315,7 @@ mod tests {
             (0..100).map(|number| object(2, number)),
         );
 
+        // 58 objects almost fill a sample. The ten below would complete it, if it were kept.
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
         compress_and_train(
             &mut compressor,

@@ -73,7 +73,8 @@ pub(crate) struct Dictionaries {
     pins: Arc<()>,
 }
 
-/// While a pin exists, no frame is recompressed and no dictionary retired.
+/// While a pin exists, no frame is recompressed and no dictionary retired. An open snapshot holds
+/// one, because its contents must not change.
 pub(crate) struct DictionaryPin {
     _reference: Arc<()>,
 }
@@ -113,7 +114,7 @@ impl DictionarySlot {
         })
     }
 
-    /// What the engine should have.
+    /// What the engine should have under this number; `None` if that is unknown.
     fn stored_value(&self) -> Option<Bytes> {
         match self {
             DictionarySlot::Free => Some(Bytes::from_static(PLACEHOLDER)),
@@ -218,8 +219,9 @@ impl Dictionaries {
         Ok(())
     }
 
-    /// Adds a dictionary under the first free number that follows `after`, and returns that number.
-    /// It is written to the engine first, so no crash keeps a block without it.
+    /// Adds a dictionary under the first free number that follows `after`, or under the lowest free
+    /// one if that is `None`, and returns the number. The dictionary is written to the engine
+    /// first, so no crash keeps a block without it.
     pub(super) fn store(
         &self,
         engine: &dyn Engine,
@@ -299,6 +301,8 @@ impl Dictionaries {
             }
             Coding::Zstd => decompress_with(None, stored, plain_bytes),
             Coding::Dictionary(number) => {
+                // Numbers are reused, and the frame may have been read before its dictionary was
+                // retired. So try each dictionary that has recently had this number.
                 let mut result = Err(MISSING_DICTIONARY);
                 for dictionary in self.table.read().candidates(number) {
                     result = decompress_with(Some(dictionary), stored, plain_bytes);

@@ -17,6 +17,7 @@ use crate::{
     error::StoreFault,
 };
 
+/// With its envelope, a piece has 256 bytes, up to which the engine stores any value inline.
 const PIECE_BYTES: usize = 256 - ENVELOPE_BYTES;
 /// Upper bound on dictionary numbers, far above real use. Keeps a damaged key from causing a large
 /// allocation.

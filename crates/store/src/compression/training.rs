@@ -10,9 +10,9 @@ use zstd::zstd_safe::{CCtx, CDict, compress_bound, train_from_buffer};
 
 use super::ZSTD_LEVEL;
 
-/// A dictionary is this many times smaller than its sample …
+/// A dictionary is at least this many times smaller than its sample.
 const SAMPLE_TO_DICTIONARY_RATIO: usize = 16;
-/// … and has at most this size. For the pods of Kubernetes, larger ones compress no better.
+/// Maximum size of a dictionary. For the pods of Kubernetes, larger ones compress no better.
 pub(super) const DICTIONARY_BYTES_MAX: usize = 32 << 10;
 /// Only the beginning of a larger input is sampled. Later parts find their matches in earlier ones.
 const INPUT_BYTES_MAX: usize = 16 << 10;
@@ -24,7 +24,7 @@ const BACKOFF_MAX: u64 = 256;
 /// Samples the compressor's inputs, and decides when to train a dictionary.
 pub(super) struct DictionaryTrainer {
     sample_bytes: usize,
-    /// How many are in use.
+    /// The number of dictionaries in use.
     dictionary_count: u32,
     /// Bytes to let pass before the next sample is taken.
     wait_bytes: u64,
@@ -61,6 +61,8 @@ impl DictionaryTrainer {
         trainer
     }
 
+    /// Lets this many samples' worth of input pass before the next sample is taken. With n
+    /// dictionaries in use, the wait is at least n² samples.
     fn set_backoff(&mut self, samples: u64) {
         self.backoff_samples = samples
             .min(BACKOFF_MAX)
@@ -98,12 +100,14 @@ impl DictionaryTrainer {
             return None;
         }
 
+        // Assume a failure, and wait four times as long. Adding a dictionary resets the trainer.
         self.set_backoff(self.backoff_samples.saturating_mul(4).max(1));
         std::mem::take(&mut self.sample).train(context, newest)
     }
 }
 
 impl TrainingSample {
+    /// The size of the training set, without the inputs that are kept for validation.
     pub(crate) fn bytes(&self) -> usize {
         self.training_set.bytes.len()
     }
@@ -123,7 +127,8 @@ impl TrainingSample {
         inputs.lengths.push(input.len());
     }
 
-    /// A dictionary that saves at least a tenth more than the `newest`, if the sample yields one.
+    /// Trains a dictionary. Returns it only if it compresses the validation set to a tenth less
+    /// than `newest` does, or than zstd does without a dictionary if `newest` is `None`.
     pub(super) fn train(
         &self,
         context: &mut CCtx<'_>,
@@ -134,9 +139,10 @@ impl TrainingSample {
             validation_set,
         } = self;
 
-        // Much cheaper than training: if the inputs share little even when compressed together, no
-        // dictionary can help.
-        let baseline_bytes = validation_set.compressed_bytes(context, newest);
+        // Much cheaper than training: if compressing the inputs together does not save a quarter,
+        // they share too little for a dictionary to help. This holds only for a baseline without
+        // one.
+        let baseline_bytes = validation_set.total_compressed_bytes(context, newest);
         let concatenated_bytes = compressed_bytes(context, &validation_set.bytes, None);
         if newest.is_none() && concatenated_bytes > baseline_bytes - baseline_bytes / 4 {
             return None;
@@ -148,7 +154,7 @@ impl TrainingSample {
         set_dictionary_id(&mut dictionary);
 
         let prepared = CDict::try_create(&dictionary, ZSTD_LEVEL)?;
-        if validation_set.compressed_bytes(context, Some(&prepared))
+        if validation_set.total_compressed_bytes(context, Some(&prepared))
             >= baseline_bytes - baseline_bytes / 10
         {
             return None;
@@ -169,7 +175,11 @@ fn set_dictionary_id(dictionary: &mut [u8]) {
 
 impl InputSet {
     /// The total size in bytes if each input is compressed separately.
-    fn compressed_bytes(&self, context: &mut CCtx<'_>, dictionary: Option<&CDict<'_>>) -> usize {
+    fn total_compressed_bytes(
+        &self,
+        context: &mut CCtx<'_>,
+        dictionary: Option<&CDict<'_>>,
+    ) -> usize {
         let mut rest = &self.bytes[..];
         let inputs = self
             .lengths
@@ -187,5 +197,6 @@ fn compressed_bytes(context: &mut CCtx<'_>, input: &[u8], dictionary: Option<&CD
         Some(dictionary) => context.compress_using_cdict(&mut output, input, dictionary),
         None => context.compress(&mut output, input, ZSTD_LEVEL),
     };
+    // An input that does not shrink is stored as it is.
     length.unwrap_or(usize::MAX).min(input.len())
 }

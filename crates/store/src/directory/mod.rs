@@ -1,4 +1,5 @@
-//! The directory of a store, and which generation of the data is live.
+//! The directory of a store, and which generation of the data is live. A generation is one complete
+//! copy of the data, and installing a snapshot creates the next one.
 //!
 //! ```text
 //! <dir>/LOCK              locked while a process has the store open
@@ -82,6 +83,7 @@ pub(crate) struct DiskDir {
 #[derive(Debug)]
 pub(crate) struct Generation {
     pub(crate) number: u64,
+    /// `None` for a store in memory or in a simulated directory.
     dir: Option<PathBuf>,
     is_abandoned: AtomicBool,
 }
@@ -156,6 +158,7 @@ impl StoreDir {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(to_open_error(error));
             }
+            // Neither `CURRENT` nor a generation exists: this is a new store.
             Err(_) if list_generations(dir).map_err(to_open_error)?.is_empty() => {
                 sync_parent(dir).map_err(to_open_error)?;
                 write_current(dir, new_format, FIRST_GENERATION).map_err(to_open_error)?;
@@ -164,7 +167,8 @@ impl StoreDir {
             Err(_) => None,
         };
 
-        // The newest format includes format 3, so it is right for both.
+        // Without `CURRENT`, the format is unknown. The newest one includes format 3, so it is
+        // right for both. Recovery replaces the generation with the one that it finds.
         let (format, current) = stored.unwrap_or((FORMAT, FIRST_GENERATION));
         Ok(StoreDir::Disk(DiskDir {
             dir: dir.to_owned(),
@@ -230,6 +234,7 @@ impl StoreDir {
             StoreDir::Simulated(dir) => dir.is_distrusted(),
             StoreDir::Disk(disk) => {
                 let marker = disk.dir.join(VERIFY_MARKER);
+                // If the marker cannot be examined, verifying is the safe choice.
                 record_if_failed(&marker, "examine", marker.try_exists()).unwrap_or(true)
             }
         }
@@ -308,6 +313,7 @@ impl StoreDir {
             .into_iter()
             .map(|(number, _)| number)
             .max();
+        // Abandoned generations may still exist, so their numbers are skipped too.
         let number = last_number.unwrap_or(0).max(disk.current.lock().generation) + 1;
         let dir = disk.generation_dir(number);
 
@@ -353,6 +359,7 @@ impl StoreDir {
         generation: &Generation,
         durable_index: u64,
     ) -> Result<(), EngineError> {
+        // The new contents of `CURRENT`; `None` if they stay the same.
         let advance = |current: CurrentGeneration| {
             let is_newer =
                 current.generation == generation.number && current.durable_index < durable_index;
@@ -391,6 +398,7 @@ impl DiskDir {
         self.dir.join(format!("generation-{number}"))
     }
 
+    /// Opens or creates the engine of a generation, and makes the name of its directory durable.
     fn open_engine<T>(
         &self,
         number: u64,

@@ -30,6 +30,9 @@ enum RecoveryMode {
 }
 
 impl RecoveryMode {
+    /// `format` is `None` if `CURRENT` is missing or damaged. Otherwise the generation that it
+    /// names is used, if that exists. It may also be absent from a new store, because `CURRENT` is
+    /// written before the first generation is created.
     fn choose(format: Option<u32>, current: CurrentGeneration, existing: &[u64]) -> RecoveryMode {
         let exists = existing.contains(&current.generation);
         match format {

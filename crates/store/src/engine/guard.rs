@@ -22,7 +22,9 @@ use super::EngineError;
 /// The first failure, after which an engine rejects further calls.
 #[derive(Debug, Default)]
 pub(super) struct FailureGuard {
+    /// The message of sled's first panic. It stops writes too, because they run through `read`.
     reads_stopped: OnceLock<String>,
+    /// The error that all further writes return.
     writes_stopped: OnceLock<EngineError>,
 }
 
@@ -40,9 +42,8 @@ impl FailureGuard {
             Err(EngineError::Corrupt(reason))
         });
 
-        // After `NoSpace`, a call can be repeated. After `SpaceRanOut`, the engine must be
-        // reopened:
-        // sled does not retry a failed write, and from then on returns the same error for reads.
+        // `NoSpace` would tell the caller to try again, but sled does not retry a failed write, and
+        // from then on returns the same error for reads. `SpaceRanOut` has the engine reopened.
         result.map_err(|error| match error {
             EngineError::NoSpace { .. } => EngineError::SpaceRanOut(error.to_string()),
             other => other,
@@ -77,6 +78,7 @@ impl FailureGuard {
     ) -> Result<T, EngineError> {
         if let Err(error) = &result {
             let _ = self.writes_stopped.set(match error {
+                // Later writes must still learn that a full disk was the cause.
                 EngineError::SpaceRanOut(_) => error.clone(),
                 other => EngineError::Stopped(other.to_string()),
             });
@@ -122,6 +124,7 @@ impl From<sled::Error> for EngineError {
 impl From<io::Error> for EngineError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
+            // The error has no sizes, so report only that more is needed than is free.
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => EngineError::NoSpace {
                 free_bytes: 0,
                 needed_bytes: 1,

@@ -41,6 +41,7 @@ pub enum EngineError {
 /// Writes that take effect together.
 #[derive(Debug, Clone, Default)]
 pub struct Batch {
+    /// Keys and their new values; `None` removes the key.
     pub(super) writes: Vec<(Bytes, Option<Bytes>)>,
     bytes: u64,
 }

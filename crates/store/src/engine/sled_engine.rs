@@ -76,9 +76,10 @@ impl Default for SledOptions {
 pub struct SledEngine {
     /// `None` only during drop.
     db: Option<sled::Db>,
-    /// The tree that contains everything.
+    /// The tree that contains everything. `None` only during drop.
     tree: Option<sled::Tree>,
-    /// Wakes threads that wait for a failed write, which sled can leave blocked.
+    /// Wakes threads that wait for a failed write, which sled can leave blocked. `None` only during
+    /// drop.
     waker: Option<SledWaker>,
     dir: PathBuf,
     /// Turns sled's panics into errors, and stops writes after a failure.
@@ -152,9 +153,9 @@ impl SledEngine {
     }
 
     /// Returns an error if the file system has no space for a batch.
-    fn check_space(&self, batch_bytes: u64) -> Result<(), EngineError> {
-        // sled rewrites a page after every tenth change: this takes twice the size of the batch,
-        // plus a margin.
+    fn check_space_for_batch(&self, batch_bytes: u64) -> Result<(), EngineError> {
+        // sled rewrites a page after every tenth change, which takes twice the size of the batch.
+        // The factor of 4 leaves a margin.
         check_space(&self.dir, self.reserve_bytes + batch_bytes * 4)
     }
 
@@ -175,7 +176,7 @@ impl SledEngine {
     /// full: reopening the engine would not help before.
     fn check_result<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
         if let Err(EngineError::SpaceRanOut(_)) = result {
-            self.check_space(0)?;
+            self.check_space_for_batch(0)?;
         }
         report_io_error(&self.dir, result)
     }
@@ -246,7 +247,8 @@ fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
 /// sled frees a bounded amount now and then, in proportion to the number of calls, and a batch is
 /// only one. An index that is hardly read would grow in memory without end.
 fn free_replaced_pages(writes: usize) {
-    // Each round frees up to 512 objects that were replaced at least two rounds before.
+    // Each round frees up to 512 objects that were replaced at least two rounds before. So it takes
+    // three rounds to free anything, and one more per 32 writes allows 16 objects for each.
     for _ in 0..3 + writes / 32 {
         sled::crossbeam_pin().flush();
     }
@@ -327,7 +329,7 @@ impl Engine for SledEngine {
     }
 
     fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
-        self.check_space(batch.bytes())?;
+        self.check_space_for_batch(batch.bytes())?;
 
         if self
             .unsynced_bytes

@@ -27,6 +27,7 @@ impl SledWaker {
     pub(super) fn start(db: &sled::Db, dir: &Path) -> io::Result<SledWaker> {
         let (stop_sender, stop_receiver) = mpsc::channel();
         let context = db.context.clone();
+        // Taken when the error is reported, so that this happens only once.
         let mut unreported_dir = Some(dir.to_owned());
 
         let builder = thread::Builder::new().name("sled-waker".to_owned());
@@ -36,8 +37,9 @@ impl SledWaker {
                     let is_stopped =
                         stop_receiver.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout);
                     if let Err(error) = context.global_error() {
-                        // Unlike a flush, this takes no lock that the waiting threads could hold.
-                        // It returns the same error.
+                        // Waiting for durability finds the error, and wakes the other threads.
+                        // Unlike a flush, it takes no lock that they could hold. It returns the
+                        // same error.
                         let _ = context.pagecache.log.make_stable(i64::MAX);
                         // In an index that is idle or about to be removed, no call meets the error.
                         if let Some(dir) = unreported_dir.take() {

@@ -39,8 +39,8 @@ const SAMPLE_BLOCKS: usize = 1024;
 /// milliseconds).
 const SLICE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 
-/// The dictionaries to retire: all, unless an earlier pass has left a choice. The compaction must
-/// have been swept.
+/// Chooses the dictionaries to retire, and stores the choice in the ledger. These are all of them,
+/// unless an unfinished pass has stored its own choice. The compaction must have been swept.
 pub(super) fn choose_retirement(
     live: &LiveGeneration,
     compacted: i64,
@@ -70,11 +70,13 @@ pub(super) fn train_replacement(
     retiring: BTreeSet<u32>,
     sample_bytes: usize,
 ) -> Result<EraseStage, StoreFault> {
-    // In a job, because readers would queue up behind a writer that waits for the listing.
+    // Listing the keys locks the engine's index. It runs in a job, on the writer's thread, because
+    // otherwise the writer would wait for that lock, and readers would queue up behind it.
     let keys = live.run_job(|edit| sample_block_keys(edit.engine))?;
 
     let mut sample = TrainingSample::default();
     for (position, key) in keys.iter().enumerate() {
+        // What the sample still lacks is divided evenly among the remaining blocks.
         let share_bytes = sample_bytes
             .saturating_sub(sample.bytes())
             .div_ceil(keys.len() - position);
@@ -100,7 +102,7 @@ pub(super) fn train_replacement(
     })
 }
 
-/// The keys of the blocks with the lowest hashes, in the order of those.
+/// A pseudo-random sample of the blocks: the keys with the lowest hashes, ordered by hash.
 fn sample_block_keys(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
     let from = Key::FIRST_BLOCK.to_bytes();
     let to = Key::LAST_BLOCK.to_bytes();
@@ -127,7 +129,7 @@ fn sample_block_keys(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
         .collect())
 }
 
-/// A slice of the walk; `None` while a snapshot is open.
+/// Recompresses a slice of the walk, and returns the next stage; `None` while a snapshot is open.
 pub(super) fn recompress_slice(
     edit: BatchEdit<'_>,
     from: Revision,
@@ -175,8 +177,8 @@ pub(super) fn recompress_slice(
     Ok(Some(EraseStage::RetireDictionaries))
 }
 
-/// Follows a complete walk; `None` while a snapshot is open. No crash keeps this batch without
-/// those of the walk.
+/// Removes the old dictionaries after a complete walk, and returns the next stage; `None` while a
+/// snapshot is open. No crash keeps this batch without those of the walk.
 pub(super) fn retire_dictionaries(edit: BatchEdit<'_>) -> Result<Option<EraseStage>, StoreFault> {
     let BatchEdit {
         engine, builder, ..
@@ -185,7 +187,8 @@ pub(super) fn retire_dictionaries(edit: BatchEdit<'_>) -> Result<Option<EraseSta
         return Ok(None);
     }
 
-    // Not the batch of the job: the numbers become free in memory only if it is written.
+    // `finish_retiring` writes this batch itself, unlike that of the job. The dictionaries' numbers
+    // thus become free in memory only once it is written.
     let mut batch = Batch::default();
     EraseLedger::update(engine, &mut batch, |ledger| {
         if let Some(retirement) = &mut ledger.retirement {

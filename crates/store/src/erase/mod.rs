@@ -43,6 +43,7 @@ pub fn erase(store: &Store) -> Result<bool, StoreFault> {
     };
 
     if erase_state.pass.is_none() && !needs_erase_pass(&live, compacted)? {
+        // The live generation is erased, but the files of another may still have old values.
         if worker.has_other_generations()? {
             return Ok(false);
         }
@@ -56,8 +57,9 @@ pub fn erase(store: &Store) -> Result<bool, StoreFault> {
     }
 }
 
-/// A pass for an earlier compaction is finished first. If it started over instead, frequent calls
-/// could keep it from ever ending.
+/// Runs passes until `compacted` is erased. Returns false if a pass has to wait, or if a snapshot
+/// has replaced the generation. A pass for an earlier compaction is finished first. If it started
+/// over instead, frequent calls could keep it from ever ending.
 fn run_passes(
     worker: &EraseWorker<'_>,
     erase_state: &mut EraseState,
@@ -96,7 +98,8 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
         return Ok(EraseStep::Waiting);
     };
 
-    // A job would wait for space in the queue, and backups behind it.
+    // On a full disk, a job would stay in the writer's queue until there is space, and backups
+    // would wait behind it.
     if store.inner.dir.free_bytes().map_err(EngineError::from)?
         <= store.inner.options.sled.reserve_bytes
     {
@@ -152,8 +155,9 @@ fn needs_erase_pass(live: &LiveGeneration, compacted: i64) -> Result<bool, Store
 }
 
 impl Store {
-    /// See [`Store::defragment`]. It cannot wait for a snapshot, which its caller may hold, and no
-    /// [`StoreFault`] describes one.
+    /// Implements [`Store::defragment`]. If a snapshot prevents erasing, this only warns and frees
+    /// what it can: waiting could deadlock, because the caller may hold the snapshot, and no
+    /// [`StoreFault`] describes the case.
     pub(crate) fn erase_and_free(&self) -> Result<(), StoreFault> {
         if !erase(self)? {
             tracing::warn!("not all compacted values are erased yet: a snapshot is open");

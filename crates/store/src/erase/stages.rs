@@ -91,7 +91,8 @@ impl EraseWorker<'_> {
         }
     }
 
-    /// Does not wait for the sweeps of later compactions, which may never end.
+    /// Sweeps a slice, until the sweep of this compaction is stored. Does not wait for the sweeps
+    /// of later compactions, which may never end.
     fn sweep(&self, compacted: i64) -> Result<Option<EraseStage>, StoreFault> {
         if let Some(meta) = self.live.engine.get(&Key::Meta.to_bytes())?
             && MetaRecord::decode(&meta)?.swept_revision >= compacted
@@ -109,6 +110,7 @@ impl EraseWorker<'_> {
 
     fn train_dictionary(&self, pass: &mut ErasePass) -> Result<EraseStage, StoreFault> {
         let retirement = dictionary_rotation::choose_retirement(self.live, pass.compacted)?;
+        // The retirement of an unfinished pass covers only that pass's compaction.
         pass.compacted = retirement.compacted;
         if retirement.dictionaries.is_empty() {
             return Ok(EraseStage::BeginIndexSave);
@@ -146,7 +148,8 @@ impl EraseWorker<'_> {
         Ok(())
     }
 
-    /// A new copy replaces the saved index, and the remains of interrupted ones.
+    /// Begins to save the key index again, which replaces the saved one and the remains of
+    /// interrupted saves. They can contain compacted keys. If there are none, the save is skipped.
     fn begin_index_save(&self) -> Result<Option<EraseStage>, StoreFault> {
         // The engine keys in this range hold the parts of all saved indexes.
         let from = Key::IndexPart { copy: 0, part: 0 }.to_bytes();
@@ -160,9 +163,11 @@ impl EraseWorker<'_> {
             return Ok(Some(EraseStage::BeginFileRewrite));
         }
 
-        let mut upkeep = self.live.maintenance.lock();
-        if upkeep.sweep.has_backlog() {
-            drop(upkeep);
+        let mut maintenance = self.live.maintenance.lock();
+        // A save cannot begin while a sweep has removed records from the key index, but not yet
+        // from the engine. Continue that sweep, and try again.
+        if maintenance.sweep.has_backlog() {
+            drop(maintenance);
             return Ok(match self.store.sweep_step()? {
                 SweepStep::Removed => Some(EraseStage::BeginIndexSave),
                 SweepStep::Pinned | SweepStep::Clean => None,
@@ -170,8 +175,8 @@ impl EraseWorker<'_> {
         }
 
         // A save that is in progress began after the sweep, because the two never overlap.
-        if upkeep.index_save.is_none() {
-            upkeep.index_save = Some(IndexSave::new(&self.live.core.read().state));
+        if maintenance.index_save.is_none() {
+            maintenance.index_save = Some(IndexSave::new(&self.live.core.read().state));
             self.live.index_staleness.reset();
         }
         Ok(Some(EraseStage::SaveIndex))
@@ -183,6 +188,7 @@ impl EraseWorker<'_> {
             return Ok(EraseStage::SaveIndex);
         }
 
+        // The old index is garbage in the files only once the engine has all queued writes.
         self.live.wait_written(self.live.queue.pushed_count())?;
         Ok(EraseStage::BeginFileRewrite)
     }
@@ -197,6 +203,8 @@ impl EraseWorker<'_> {
         Ok(EraseStage::RewriteFiles)
     }
 
+    /// Defragments the engine, or checks whether its background work has finished. Returns `None`
+    /// until then, and while another generation exists, whose files may have compacted values.
     fn rewrite_files(&self) -> Result<Option<EraseStage>, StoreFault> {
         if self.has_other_generations()? {
             return Ok(None);
@@ -221,6 +229,7 @@ impl EraseWorker<'_> {
         let erased = pass.fault.is_none().then_some(pass.compacted);
         let update_result = self.live.run_job(move |edit| {
             EraseLedger::update(edit.engine, edit.batch, |ledger| {
+                // Also after a fault, so that the next pass waits for a whole delay again.
                 ledger.pending_since_s = None;
                 if let Some(erased) = erased {
                     ledger.erased_revision = ledger.erased_revision.max(erased);

@@ -33,6 +33,9 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Key prefixes of two kinds of objects. Each also occurs throughout the objects' values.
 const SECRET: &str = "s3cr3t-pw";
 const KEPT: &str = "kept";
+/// A revision near the end of the 200 objects of `store_with_compacted_secrets`, which
+/// `run_until_partly_recompressed` does not reach.
+const LATE_REVISION: i64 = 195;
 /// The first bytes of every zstd frame.
 const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
 
@@ -241,6 +244,7 @@ fn current_stage(store: &Store) -> Option<EraseStage> {
 }
 
 fn erase_in_steps(store: &Store) {
+    // The first step only starts the delay, and reports that it is idle.
     run_erase_step(store);
     while run_erase_step(store) != EraseStep::Idle {
         std::thread::sleep(Duration::from_millis(1));
@@ -256,6 +260,7 @@ fn run_until_partly_recompressed(store: &Store) {
     }
 }
 
+/// Flips one bit in the payload of a stored value. A second call restores the value.
 fn flip_bit(store: &Store, key: Key<'_>) {
     let engine = store.live().engine.clone();
     let mut value = engine.get(&key.to_bytes()).unwrap().unwrap().to_vec();
@@ -281,6 +286,7 @@ fn check_dictionary_numbers(store: &Store) -> usize {
         assert_eq!(Key::from_bytes(key), Ok(Key::Dictionary(number)));
         assert!(zstd::zstd_safe::DDict::try_create(&codec::unseal(key, value).unwrap()).is_some());
     }
+    // The last one must not be the placeholder text that a retired dictionary leaves.
     assert!(
         stored
             .last()
@@ -301,6 +307,7 @@ fn erase_removes_compacted_values_from_files_and_snapshots_during_reads() {
 
         std::thread::scope(|scope| {
             let eraser = scope.spawn(|| erase(&store));
+            // Objects 0, 3, 6 and so on are secrets, so these numbers belong to kept ones.
             for number in (1..1800)
                 .step_by(3)
                 .cycle()
@@ -349,6 +356,7 @@ fn store_of_release_0_1_2_gets_dictionary_replicas_and_is_erased() {
     let word = "7f9c2ba4e88f827d";
     assert_eq!(find_traces(&store, word), ["block", "dictionary"].into());
 
+    // The first step writes the second replica, so the blocks survive damage to the first.
     run_erase_step(&store);
     flip_bit(&store, Key::Dictionary(0));
     assert!(find_traces(&store, word).contains("block"));
@@ -381,6 +389,7 @@ fn training_sample_does_not_reintroduce_erased_values() {
 #[test]
 fn erase_delay_survives_restarts_and_a_wrong_clock_and_the_pass_runs_once() {
     let (dir, mut store) = store_with_compacted_secrets();
+    // The clock is far ahead at first. The delay restarts on day 10, and ends on day 11.
     for now in [9000 * DAY, 10 * DAY, 11 * DAY - Duration::from_secs(1)] {
         assert_eq!(erase_step(&store, now, DAY).unwrap(), EraseStep::Idle);
         drop(store);
@@ -432,7 +441,7 @@ fn a_power_cut_after_any_batch_loses_nothing_and_the_next_pass_completes() {
 fn erase_keeps_open_snapshots_unchanged_and_fetched_blocks_readable() {
     let (_dir, store) = store_with_compacted_secrets();
     run_until_partly_recompressed(&store);
-    let fetched = block_at(&store, 195);
+    let fetched = block_at(&store, LATE_REVISION);
     let view = store.snapshot().unwrap();
     let before = snapshot_chunks(&view);
 
@@ -474,7 +483,7 @@ fn an_old_generation_counts_as_not_erased() {
 fn a_damaged_block_keeps_the_dictionaries_and_does_not_stop_the_writer() {
     let (_dir, store) = store_with_compacted_secrets();
     run_until_partly_recompressed(&store);
-    let damaged = Key::Block(block_at(&store, 195).first_revision());
+    let damaged = Key::Block(block_at(&store, LATE_REVISION).first_revision());
     flip_bit(&store, damaged);
     let numbers = store.live().dictionaries.numbers();
 
@@ -492,7 +501,7 @@ fn a_damaged_block_keeps_the_dictionaries_and_does_not_stop_the_writer() {
 #[test]
 fn a_block_that_the_sweep_could_not_read_counts_as_not_erased() {
     let (_dir, store) = store_with_compacted_secrets();
-    let damaged = Key::Block(block_at(&store, 195).first_revision());
+    let damaged = Key::Block(block_at(&store, LATE_REVISION).first_revision());
     flip_bit(&store, damaged);
     while store.sweep_step().unwrap() == crate::SweepStep::Removed {}
     flip_bit(&store, damaged);
@@ -561,6 +570,7 @@ fn lost_dictionary_affects_only_its_frames_and_can_be_reloaded() {
 
     flip_both();
     let dictionaries = Dictionaries::load(&*store.live().engine).unwrap();
+    // Revision 5 was written before the dictionary was trained, and revision 70 after.
     assert!(block_at(&store, 5).unpack(&dictionaries).is_ok());
     assert!(block_at(&store, 70).unpack(&dictionaries).is_err());
 
@@ -573,7 +583,9 @@ fn lost_dictionary_affects_only_its_frames_and_can_be_reloaded() {
 
 #[derive(Debug, Clone)]
 enum Event {
+    /// Runs this many steps of a pass.
     Erase(usize),
+    /// Writes 40 objects from this number on, and compacts.
     Overwrite(usize),
     Sweep,
     Restart,

@@ -35,6 +35,8 @@ impl ValueLog {
             self.commit(writer)?;
         }
 
+        // A manifest may grow to three times the size of the entries. The fixed allowance keeps a
+        // small one from being replaced all the time.
         let bytes_max = self.options.index_allowance_bytes / 16 + 3 * writer.index_bytes;
         let is_too_long = writer
             .manifest
@@ -68,6 +70,7 @@ impl ValueLog {
             return Ok(());
         };
 
+        // There is no cursor once a slice has found no more entries.
         let Some(from) = checkpoint.cursor.take() else {
             return self.finish_checkpoint(writer, checkpoint.manifest);
         };
@@ -79,6 +82,7 @@ impl ValueLog {
             .map(|(key, _)| Bound::Excluded(key.clone()));
         checkpoint.manifest.append(&batch, NO_DIGEST)?;
 
+        // Sync in small parts, because a sync of the Raft log may have to wait for each.
         if checkpoint.manifest.size_bytes
             >= checkpoint.synced_bytes + self.options.pending_bytes_max
         {
@@ -114,7 +118,8 @@ impl ValueLog {
         manifest.append(&Batch::default(), Some(writer.digest))?;
         manifest.sync()?;
 
-        // After a crash, the new manifest could not bring an older index up to date.
+        // The new manifest lacks the individual commits, so after a crash it could not bring an
+        // older index up to date.
         self.sync_index()?;
         // After an error, the next start may open either manifest, so neither may change any more.
         let switched = Manifest::switch(&*self.manifest_dir).map_err(to_sync_error);

@@ -18,8 +18,8 @@ use super::{
 /// Bytes copied per slice, while writes wait. Few, because their sync competes with that of the
 /// log.
 const SLICE_BYTES: usize = 128 << 10;
-/// Locations examined per slice, for each entry that a slice of a rebuild copies: they are in
-/// memory.
+/// A slice of cleaning examines this many times `entries_per_slice` locations. They are in memory,
+/// and so cheaper than the index entries that a slice of a rebuild copies.
 const LOCATIONS_PER_ENTRY: usize = if cfg!(test) { 1 } else { 32 };
 /// Number of files that are tolerated, however small they are.
 const SMALL_FILES_TOLERATED: u64 = 8;
@@ -50,7 +50,9 @@ fn choose_files_to_clean(
     let live_bytes: u64 = usages.iter().map(|usage| usage.live_bytes).sum();
     let garbage_bytes: u64 = usages.iter().map(FileUsage::garbage_bytes).sum();
     let file_bytes = options.target_file_bytes(live_bytes);
+    // There are too many files once they average less than about a quarter of the target size.
     let files_max = SMALL_FILES_TOLERATED + 4 * (live_bytes + garbage_bytes) / file_bytes;
+    // The garbage that the chosen files should free. With `u64::MAX`, all candidates are wanted.
     let mut excess_bytes =
         garbage_bytes.saturating_sub(tolerated_garbage_bytes(live_bytes, options));
     if let CleaningMode::Defragment { last_file } = mode {
@@ -68,6 +70,7 @@ fn choose_files_to_clean(
         excess_bytes = u64::MAX;
     }
 
+    // The first file is chosen even if it exceeds the budget, so a budget of 0 yields just one.
     let mut copy_budget_bytes = if has_disk_space {
         options.copy_budget_bytes(live_bytes)
     } else {
@@ -104,6 +107,8 @@ impl ValueLog {
 
     fn begin_cleaning(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
         let mut usages = self.files.usages();
+        // A file with an unreadable live value cannot be emptied, so cleaning it would free
+        // nothing.
         usages.retain(|usage| usage.live_bytes == 0 || self.files.is_readable(usage.number));
         let live_bytes: u64 = usages.iter().map(|usage| usage.live_bytes).sum();
 
@@ -116,11 +121,13 @@ impl ValueLog {
         let files =
             choose_files_to_clean(usages, writer.cleaning_mode, has_disk_space, &self.options);
         if files.is_empty() {
+            // If the files were being defragmented, that is finished now.
             writer.cleaning_mode = CleaningMode::Normal;
             return Ok(false);
         }
 
         writer.appender.stop_appending_to(&files);
+        // Without live values, the walk is skipped, and the next step deletes the files.
         let cursor = self.has_live_values(&files).then_some(Bound::Unbounded);
         writer.cleaning = Some(CleaningProgress { files, cursor });
         Ok(true)
@@ -133,7 +140,8 @@ impl ValueLog {
             .any(|usage| usage.live_bytes > 0 && files.contains(&usage.number))
     }
 
-    /// Copies live values of these files to the newest one. Returns where to continue.
+    /// Copies live values of these files to the newest one. Returns where to continue; `None` at
+    /// the end of the keys, or as soon as the files have no more live values.
     fn move_values(
         &self,
         writer: &mut WriterState,
@@ -248,6 +256,7 @@ mod tests {
             let live_bytes: u64 = usages.iter().map(|usage| usage.live_bytes).sum();
             let file_bytes = OPTIONS.target_file_bytes(live_bytes);
 
+            // Each round copies to a new file with this number, which also counts the rounds.
             for number in last_file + 1.. {
                 prop_assert!(number < 3 * last_file + 3, "cleaning does not end: {usages:?}");
                 let chosen = choose_files_to_clean(usages.clone(), mode, has_disk_space, &OPTIONS);

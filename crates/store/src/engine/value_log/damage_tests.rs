@@ -106,7 +106,8 @@ fn fixture() -> Fixture {
     }
 }
 
-/// A file when it is missing, an older copy, empty, truncated, or has a wrong bit.
+/// The contents of a file when it is missing (`None`), an older copy, empty, truncated, or has a
+/// wrong bit. Trailing zeros are not damaged.
 fn damaged_versions(bytes: &[u8], older: Option<&Vec<u8>>) -> Vec<Option<Vec<u8>>> {
     let used_bytes = bytes
         .iter()
@@ -187,6 +188,7 @@ fn store_without_a_manifest_opens_completely_or_is_left_unchanged() {
         .find(|path| path.ends_with("db"))
         .unwrap()
         .clone();
+    // Neither the loss of the index's marker nor an unfinished snapshot of sled may matter.
     files.remove(&db.with_file_name("COMPLETE"));
     files.insert(
         db.with_file_name("snap.00000000FFFFFFFF.generating"),
@@ -224,6 +226,7 @@ fn outdated_current_file_does_not_lose_the_live_generation() {
         state,
     } = fixture();
     let dir = write_to_temp_dir(&files);
+    // `CURRENT` will name generation 1, but the data is in 2, and 3 is an incomplete one.
     fs::rename(
         dir.path().join("generation-1"),
         dir.path().join("generation-2"),
@@ -248,12 +251,14 @@ fn outdated_index_is_rejected_without_deleting_moved_values() {
 
     let dir = tempfile::tempdir().unwrap();
     let mut batch = Batch::default();
+    // The first value becomes garbage, so that defragmenting moves the second to a new file.
     batch.put("key".into(), vec![1; 500].into());
     batch.put("key".into(), vec![2; 500].into());
     open(dir.path()).unwrap().0.batch(&batch).unwrap();
     let mut outdated = read_all_files(dir.path());
     open(dir.path()).unwrap().0.defragment().unwrap();
 
+    // Combine sled's index from before the move with the value files from after it.
     outdated.retain(|path, _| !is_value_file(path) && !path.ends_with("MANIFEST"));
     outdated.extend(
         read_all_files(dir.path())

@@ -44,8 +44,11 @@ impl ValueLog {
         }
     }
 
+    /// Replaces the damaged index with one in memory, and schedules a rebuild. Returns `cause` if
+    /// the manifest does not have the last committed state either.
     fn replace_index(&self, cause: EngineError) -> Result<(), EngineError> {
         let mut writer = self.writer.lock();
+        // Another thread may have replaced it while this one waited for the lock.
         if !self.is_index_damaged.load(Ordering::Relaxed) {
             return Ok(());
         }

@@ -61,6 +61,7 @@ pub(super) struct FileReferences {
 /// Where values are appended. Owned by the writer.
 pub(super) struct ValueAppender {
     next_number: u32,
+    /// The file that receives values, and its number. If `None`, the next value starts a new file.
     active: Option<(u32, Arc<ValueFile>)>,
     /// Size from which on the active file accepts no further batch.
     rotation_bytes: u64,
@@ -106,6 +107,7 @@ impl ValueFile {
         Ok(ValueFile {
             handle,
             is_unreadable: (size_bytes < end_offset).into(),
+            // Even for a truncated file, the size must not be below the live bytes.
             size_bytes: size_bytes.max(end_offset).into(),
             live_bytes: live_bytes.into(),
         })
@@ -234,7 +236,7 @@ impl ValueFiles {
     pub(super) fn release(&self, extent: Extent) {
         let bytes = u64::from(extent.bytes);
         let file = self.file_for(extent);
-        // This may have been the unreadable one.
+        // This may have been the unreadable value, so let cleaning try the file again.
         file.is_unreadable.store(false, Ordering::Relaxed);
         let live_bytes_before = file.live_bytes.fetch_sub(bytes, Ordering::Relaxed);
         assert!(live_bytes_before >= bytes, "{extent} was released twice");
@@ -249,6 +251,7 @@ impl ValueFiles {
                 let live_bytes = file.live_bytes.load(Ordering::Relaxed);
                 FileUsage {
                     number: *number,
+                    // A concurrent append raises the live bytes before the size.
                     size_bytes: file.size_bytes.load(Ordering::Relaxed).max(live_bytes),
                     live_bytes,
                 }

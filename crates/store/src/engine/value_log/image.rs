@@ -45,7 +45,7 @@ pub(super) struct IndexImage {
     pub(super) is_confirmed: bool,
 }
 
-/// The last records of a manifest.
+/// The last records of a manifest, with which sled's index can catch up.
 #[derive(Default)]
 pub(super) struct RecentRecords {
     records: VecDeque<ManifestRecord>,
@@ -104,8 +104,9 @@ impl IndexImage {
         Ok((Some(image.digest) == expected_digest).then_some(image))
     }
 
-    /// Adds the commits that the index has missed, as pending writes, if the manifest knows its
-    /// state.
+    /// Looks for the record after which the manifest had the digest of this image. If there is one,
+    /// adds the later commits as pending writes, and marks the image as confirmed. Otherwise the
+    /// image stays unchanged.
     pub(super) fn catch_up(&mut self, recent: &RecentRecords) -> Result<(), EngineError> {
         let Some(last_applied) = recent
             .records

@@ -31,9 +31,10 @@ pub(super) trait IndexDirs: Send + Sync + 'static {
     fn open(&self) -> Result<Option<Arc<dyn Engine>>, EngineError>;
 
     /// Like [`IndexDirs::create`], with the contents of the live index, whose files do not change.
+    /// `None` if there is no index to copy.
     fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError>;
 
-    /// Deletes the indexes that are not open, provided that the live one is.
+    /// Deletes the indexes that are not open. Does nothing while no live index is open.
     fn remove_unused(&self) -> Result<(), EngineError>;
 
     /// Creates an empty index that is not live yet.
@@ -200,7 +201,8 @@ impl IndexDirs for SledIndexDirs {
 
     fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
         let dirs = self.list_dirs()?;
-        // If the mark is lost, the oldest is the live one, and any other an unfinished copy of it.
+        // If no index has the `COMPLETE` marker, it was lost. The oldest is then the live one, and
+        // any other an unfinished copy of it.
         let Some((live_number, original)) = self.find_live_dir()?.or_else(|| dirs.first().cloned())
         else {
             return Ok(None);

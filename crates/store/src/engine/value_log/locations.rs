@@ -17,7 +17,7 @@ const PAGE_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 256 };
 /// The locations of values, by key.
 #[derive(Debug, Default)]
 pub(super) struct LocationMap {
-    /// In the order of their keys. None is empty.
+    /// In the order of their keys. No page is empty.
     pages: Vec<Page>,
 }
 
@@ -34,7 +34,7 @@ struct Page {
 struct PageEntry {
     /// Where its key ends in [`Page::keys`], and the next one begins.
     key_end: u32,
-    /// See [`Location::to_packed`].
+    /// The location, encoded by [`Location::to_packed`] so that an inline one takes no extra space.
     extent: Extent,
 }
 
@@ -87,6 +87,7 @@ impl LocationMap {
             Bound::Unbounded => (self.pages.len(), 0),
         };
 
+        // The entry before that position, which may be the last of the previous page.
         let (page, index) = match end.checked_sub(1) {
             Some(index) => (&self.pages[page], index),
             None => {
@@ -244,6 +245,8 @@ impl Page {
         if !self.entries.is_empty() {
             self.first_prefix = key_prefix(self.key(0));
         }
+        // A sixth is more than the eighth by which a page grows, so that alternating inserts and
+        // removals do not copy it each time.
         if self.entries.capacity() > self.entries.len() + self.entries.len() / 6 {
             self.shrink();
         }

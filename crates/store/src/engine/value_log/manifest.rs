@@ -36,13 +36,15 @@ const READ_BUFFER_BYTES: u64 = 256 << 10;
 pub(super) struct Manifest {
     file: Arc<dyn DiskFile>,
     pub(super) size_bytes: u64,
-    /// The digest in the last record.
+    /// The digest in the last record; `None` while the checkpoint is unfinished.
     pub(super) digest: Option<IndexDigest>,
 }
 
 /// A record with a valid checksum.
 pub(super) struct ManifestRecord {
+    /// The digest of the index after these writes; `None` within an unfinished checkpoint.
     pub(super) digest: Option<IndexDigest>,
+    /// The encoded writes, see `to_batch`.
     pub(super) writes: Bytes,
 }
 
@@ -71,7 +73,7 @@ impl Manifest {
         disk.sync_dir()
     }
 
-    /// After an error, the next record takes the place of this one.
+    /// Appends a record, without syncing it. After an error, the next record overwrites this one.
     pub(super) fn append(&mut self, batch: &Batch, digest: Option<IndexDigest>) -> io::Result<()> {
         let record = encode_record(self.size_bytes, batch, digest)?;
         self.file.write_all_at(&record, self.size_bytes)?;

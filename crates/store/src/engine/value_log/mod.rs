@@ -119,6 +119,7 @@ pub struct ValueLog {
     manifest_dir: Arc<dyn Disk>,
     /// Changed only with `writer` locked.
     memory_index: RwLock<MemoryIndex>,
+    /// The committed entries: in sled, or in memory until a missing or damaged index is rebuilt.
     index: RwLock<Arc<dyn Engine>>,
     is_index_damaged: AtomicBool,
     /// An error from which the engine has recovered, see [`Engine::take_recovered_error`].
@@ -198,6 +199,7 @@ impl Engine for ValueLog {
         }
 
         let size = self.files.size();
+        // The size on disk is the live bytes plus the garbage, so the live bytes count twice.
         let is_behind = size.disk_bytes > 2 * size.used_bytes + GARBAGE_BYTES_MAX;
         Ok(Some(if is_behind {
             Duration::ZERO
@@ -250,6 +252,7 @@ impl Engine for ValueLog {
 
 impl Drop for ValueLog {
     fn drop(&mut self) {
+        // An engine whose state was never accepted at startup must not change any file.
         if self.writer.get_mut().is_active
             && self.guard.check_writable().is_ok()
             && let Err(error) = self.commit(&mut self.writer.lock())
@@ -280,8 +283,8 @@ impl ValueLog {
                 .as_ref()
                 .map_or(0, |manifest| manifest.size_bytes);
 
-        // Without the manifest, because the quota counts this, and must not be reached by an
-        // upgrade.
+        // The quota counts the used bytes, so they leave out the manifest: an upgrade that adds one
+        // must not reach the quota. Of sled's files, at most about twice the entries count as used.
         let used_bytes = writer
             .sled_bytes
             .min(EMPTY_INDEX_BYTES_MAX + 2 * writer.index_bytes);
@@ -300,8 +303,9 @@ impl ValueLog {
             self.commit(writer)?;
         }
 
-        // Under load, cleaning may never end, so rebuilds and checkpoints do not wait for it. It
-        // may free the space that they need.
+        // Under load, cleaning may never end, so rebuilds and checkpoints do not wait for it. If
+        // they lack space while cleaning makes progress, that is no error: cleaning may free
+        // enough.
         let has_cleaned = self.clean_step(writer)?;
         let result = self
             .rebuild_step(writer)

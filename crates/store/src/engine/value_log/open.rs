@@ -71,8 +71,9 @@ impl ValueLog {
         }
     }
 
-    /// An index that is out of date names files that were cleaned since, and takes their moved
-    /// values for garbage. So a file only counts as lost if both copies name it.
+    /// Rejects an unconfirmed state that refers to a missing or short file. Its index may be out of
+    /// date: it then names files that were cleaned since, and takes their moved values for garbage.
+    /// If both copies agree, the file is really lost, and only reads of its values fail.
     fn check_files(&self) -> Result<(), EngineError> {
         if self.writer.lock().is_confirmed {
             return Ok(());
@@ -106,6 +107,7 @@ impl ValueLog {
         }
     }
 
+    /// Brings both copies of the index up to date, and removes what an earlier process has left.
     fn finish_recovery(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         Manifest::remove_next(&*self.manifest_dir)?;
         self.commit(writer)?;
@@ -160,6 +162,7 @@ impl ValueLogStorage {
                     log.activate(source)?;
                     return Ok((log, verified));
                 }
+                // Among corruption errors, the first in the list is reported.
                 Err(error @ EngineError::Corrupt(_)) => errors.insert(0, error),
                 Err(error) => return Err(error),
             }
@@ -175,8 +178,8 @@ impl ValueLogStorage {
         }))
     }
 
-    /// Engines that only read, the most promising first. `errors` gets the reasons why there are no
-    /// others.
+    /// One engine for each usable copy of the index, the most promising first. They must only be
+    /// read until `activate` is called. `errors` gets the reasons why a copy is unusable.
     pub(super) fn open_candidates(
         &self,
         errors: &mut Vec<EngineError>,
@@ -192,6 +195,7 @@ impl ValueLogStorage {
             collect_recoverable_error(self.read_sled(manifest.is_some(), &recent), errors)?;
         let is_confirmed = sled_image.as_ref().is_some_and(|image| image.is_confirmed);
         let mut images = Vec::from_iter(sled_image);
+        // The manifest is a separate candidate only if it has not confirmed sled's state.
         if !is_confirmed
             && let Some(image) =
                 collect_recoverable_error(IndexImage::from_manifest(&*self.manifest_dir), errors)?
@@ -219,11 +223,12 @@ impl ValueLogStorage {
             .into_iter()
             .map(|image| self.build_candidate(image, manifest.clone()));
         let mut candidates = results.collect::<Result<Vec<_>, _>>()?;
+        // The newest state first, and then the one with fewer damaged value files.
         candidates.sort_by_cached_key(|(log, source)| {
             // A number that grows with each batch that was written; 0 if it is unknown.
             let progress = (self.options.schema.progress)(log);
-            // Only the manifest's state is verified by a digest. If that file ends early, it may
-            // still be the older one.
+            // The manifest's state wins a tie, because only it is verified by a digest. But a
+            // manifest that ends early may be the older one, unless its progress is known.
             let is_preferred =
                 *source == ImageSource::Memory && (manifest.is_some() || progress > 0);
             (
@@ -275,11 +280,14 @@ impl ValueLogStorage {
         let (files, appender) = ValueFiles::open(self.values_dir.clone(), &referenced)?;
 
         let mut writer = WriterState::new(appender, index_bytes, image.digest);
+        // A manifest that describes another state cannot be appended to, and is written anew.
         writer.manifest = manifest.filter(|manifest| manifest.digest == Some(image.digest));
         writer.is_confirmed = image.is_confirmed;
         writer.sled_bytes = image.index.size()?.disk_bytes;
         writer.needs_rebuild = image.source == ImageSource::Memory;
         if !image.memory_index.pending.is_empty() {
+            // These are the commits that sled has missed. Recording a write makes the next commit
+            // store them.
             let written_bytes = 0;
             writer.record_pending_write(written_bytes);
             // sled may be behind because it is damaged. It would then accept the writes, and lose

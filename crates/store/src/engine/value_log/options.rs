@@ -16,9 +16,11 @@ const CRITICAL_INLINE_BYTES_MAX: usize = 8 << 10;
 /// What the owner of an engine knows about its contents.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EngineSchema {
-    /// A number that grows with the batches; 0 if it is unknown.
+    /// Tells which of two states of the engine is newer, when the copies of its index differ. The
+    /// number grows as batches are written, like the store's applied log index; 0 means unknown.
     pub(crate) progress: fn(&dyn Engine) -> u64,
-    /// Whether the loss of a key's value would cost more than that value.
+    /// Whether the loss of a key's value would cost more than that value, as with the store's
+    /// metadata. Such values are stored inline up to a larger size.
     pub(crate) is_critical: fn(&[u8]) -> bool,
 }
 
@@ -69,13 +71,14 @@ impl ValueLogOptions {
             || (value.len() <= CRITICAL_INLINE_BYTES_MAX && (self.schema.is_critical)(key))
     }
 
-    /// How much cleaning may copy before it deletes a file.
+    /// How much cleaning may copy before it deletes a file: one file's worth, or an eighth of the
+    /// live bytes. Until then, the copied values take their space twice.
     pub(super) fn copy_budget_bytes(&self, live_bytes: u64) -> u64 {
         self.target_file_bytes(live_bytes).max(live_bytes / 8)
     }
 
     /// Size from which on a value file accepts no further batch. Space is freed in whole files, so
-    /// a small store has smaller ones.
+    /// a small store has smaller ones, of about a sixteenth of its live bytes.
     pub(super) fn target_file_bytes(&self, live_bytes: u64) -> u64 {
         (live_bytes / 16).clamp(self.file_bytes_max / 8, self.file_bytes_max)
     }

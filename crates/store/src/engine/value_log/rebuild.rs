@@ -62,7 +62,8 @@ impl ValueLog {
     }
 
     pub(super) fn begin_rebuild(&self, writer: &mut WriterState) -> Result<(), EngineError> {
-        // Otherwise, an index would be created and given up again with every attempt.
+        // Require space for the whole index, estimated at twice the size of its entries. Otherwise,
+        // on a nearly full disk, an index would be created and given up again with every attempt.
         self.index_dirs.check_space(2 * writer.index_bytes)?;
         writer.rebuild = Some(RebuildProgress {
             index: self.index_dirs.create()?,

@@ -1,5 +1,5 @@
-//! Reads the directory of an engine without changing it. sled writes whenever it opens, so indexes
-//! are read from copies.
+//! Reads the directory of an engine without changing it. sled writes whenever it opens, so the
+//! files of an index are first copied to a scratch directory.
 //!
 //! This serves a *salvage*, which makes a backup from the readable parts of a damaged store. The
 //! engine's index maps each key to a `Slot`: the value itself, or its `Extent` in a value file. The
@@ -52,6 +52,7 @@ pub(crate) enum IndexCopy {
 impl IndexCopy {
     /// The index copies in an engine's directory, the most promising first.
     pub(crate) fn list(dir: &Path) -> io::Result<Vec<IndexCopy>> {
+        // In format 2, sled's file is directly in the engine's directory.
         if dir.join("db").exists() {
             return Ok(vec![IndexCopy::OnlySled]);
         }
@@ -101,6 +102,7 @@ impl ReadOnlyLog {
             copy_file(&original, &scratch.join(MANIFEST))?;
             IndexImage::from_manifest(&RealDisk::new(scratch)?).and_then(|image| match image {
                 Some(image) => {
+                    // The manifest's digest has verified that no entry of this state is missing.
                     let is_complete = true;
                     Ok((image, is_complete))
                 }
@@ -111,6 +113,8 @@ impl ReadOnlyLog {
         } else {
             let has_snapshot = !matches!(copy, IndexCopy::SledSegments(_));
             let bytes = copy_sled(&original, scratch, has_snapshot)?;
+            // Without the `COMPLETE` marker, the index may be an unfinished rebuild. Without its
+            // snapshot, it may be a mixture of states. Either can lack entries.
             let is_live = has_snapshot && original.join("COMPLETE").exists();
             read_sled_with_timeout(
                 scratch,
@@ -224,6 +228,7 @@ impl Engine for ReadOnlyLog {
     }
 }
 
+/// Runs `read_sled` on another thread, which is left behind if sled hangs.
 fn read_sled_with_timeout(
     dir: &Path,
     has_values: bool,

@@ -18,6 +18,7 @@ use kv_wal::internals::bit_flip::{self, CRC32, flip};
 
 const SEGMENT_BYTES: usize = 512 << 10;
 const SEGMENT_HEADER_BYTES: usize = 20;
+/// Maximum size of the header of a message. The header of a segment is smaller.
 const HEADER_BYTES_MAX: usize = 32;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -53,7 +54,8 @@ fn correct_message(bytes: &mut [u8]) -> Option<usize> {
         return Some(end);
     }
 
-    // The wrong bit can only be in the body, where the checksum locates it.
+    // No bit of the header has helped, so the wrong bit can only be in the body, where the checksum
+    // locates it. The checksum covers the body first, so the position counts from there.
     let SledMessage {
         body_start,
         end,

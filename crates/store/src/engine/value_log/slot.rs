@@ -12,6 +12,7 @@ const EXTENT_TAG: u8 = 1;
 
 /// Approximate size of an index entry, besides its key and slot.
 const ENTRY_OVERHEAD_BYTES: u64 = 8;
+/// Approximate size of an encoded `Slot::Extent`: its tag and three varints.
 const TYPICAL_EXTENT_BYTES: u64 = 9;
 
 /// The index entry of a key.
@@ -47,7 +48,8 @@ impl Extent {
 }
 
 impl Location {
-    /// An inline value as an extent in file 0, which does not exist.
+    /// Encodes any location as an `Extent`, to save memory. An inline value becomes an extent in
+    /// file 0, which does not exist, with its checksum as the offset.
     pub(super) fn to_packed(self) -> Extent {
         match self {
             Location::Extent(extent) => extent,

@@ -11,6 +11,9 @@ use crate::{current::CurrentGeneration, sim::SimDir};
 
 type Map = BTreeMap<Bytes, Bytes>;
 
+/// Each key is a single byte below this number.
+const KEY_COUNT: u8 = 24;
+
 /// Small enough for a few batches to reach every limit.
 const OPTIONS: ValueLogOptions = ValueLogOptions {
     file_bytes_max: 16 << 10,
@@ -20,10 +23,11 @@ const OPTIONS: ValueLogOptions = ValueLogOptions {
     pending_entries_max: 12,
     entries_per_slice: 5,
     schema: EngineSchema {
-        // Normally a number that grows with the batches.
+        // Tells which copy of the index is newer. With a constant other than 0 (unknown), both seem
+        // equally new, and the manifest wins the tie.
         progress: |_| 1,
-        // Marks keys whose loss would cost more than their own value.
-        is_critical: |key| key == [23],
+        // One key is critical, so that its values are stored inline even if they are large.
+        is_critical: |key| key == [KEY_COUNT - 1],
     },
 };
 
@@ -39,6 +43,7 @@ impl IndexDirs for SimIndexDirs {
     }
 
     fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
+        // Opening a simulated index does not change it, so it serves as its own copy.
         *self.next_generation.lock() = Some(self.dir.current().generation);
         self.open()
     }
@@ -88,7 +93,7 @@ enum Step {
 
 fn arbitrary_step() -> impl Strategy<Value = Step> {
     let bytes = prop_oneof![0..INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1..2_000];
-    let write = (0..24_u8, prop::option::weighted(0.8, bytes));
+    let write = (0..KEY_COUNT, prop::option::weighted(0.8, bytes));
     prop_oneof![
         12 => prop::collection::vec(write, 1..8).prop_map(Step::Batch),
         2 => Just(Step::Sync),
@@ -96,7 +101,7 @@ fn arbitrary_step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Defragment),
         1 => Just(Step::Rebuild),
         1 => Just(Step::Reopen),
-        1 => (0..24_u8).prop_map(Step::DamageIndex),
+        1 => (0..KEY_COUNT).prop_map(Step::DamageIndex),
         2 => (0..12_u64, 0..4_usize, any::<u64>()).prop_map(
             |(after_operations, kept_batches, seed)| {
                 Step::PowerCut { after_operations, kept_batches, seed }
@@ -218,6 +223,7 @@ impl Fixture {
                 self.engine().with_index(|index| index.batch(&batch))
             }
             Step::Reopen => {
+                // With a power cut pending, `crash_and_recover` reopens the engine after this step.
                 if self.power_cut.is_none() {
                     self.open();
                 }
@@ -249,7 +255,7 @@ impl Fixture {
         self.disk.crash(crash);
         self.dir.crash(kept_batches);
         if seed.is_multiple_of(5) {
-            // sled does not survive it.
+            // Now and then sled does not survive the power cut, and only the manifest is left.
             self.dir = SimDir::new();
         }
 
@@ -283,10 +289,11 @@ impl Fixture {
             .map(|(key, value)| (key.clone(), value.len() as u64));
         assert_eq!(lengths, expected.collect::<Vec<_>>());
 
-        for key in 0..24_u8 {
+        for key in 0..KEY_COUNT {
             let value = self.engine().get(&[key]).expect("reads");
             assert_eq!(value.as_ref(), state.get(&[key][..]));
 
+            // The lower bound leaves some keys out, and makes the range empty for those.
             let range = (Bound::Included(&[3][..]), Bound::Included(&[key][..]));
             let last = self.engine().last(range).expect("reads");
             let expected = if key >= 3 {
@@ -337,6 +344,7 @@ fn an_unreferenced_file_is_deleted_only_once_the_index_is_durable() {
         Step::Sync,
         Step::Batch(vec![(1, None)]),
         Step::Reopen,
+        // The power fails only after the next step, and nothing that is unsynced survives.
         Step::PowerCut {
             after_operations: 9,
             kept_batches: 0,
@@ -359,6 +367,7 @@ fn the_space_of_overwritten_values_is_freed() {
         while fixture.engine().upkeep().expect("works").is_some() {}
 
         let files = fixture.engine().files.size();
+        // Cleaning tolerates garbage of half the live bytes, plus the allowance.
         let bound = files.used_bytes * 3 / 2 + OPTIONS.garbage_allowance_bytes;
         assert!(files.disk_bytes <= bound, "round {round}: {files:?}");
 

@@ -32,15 +32,20 @@ pub(super) struct WriterState {
     pub(super) digest: IndexDigest,
     /// Size on disk of the index.
     pub(super) sled_bytes: u64,
+    /// Bytes of the keys and values that were written since the last commit.
     pub(super) pending_bytes: u64,
+    /// When the oldest uncommitted write was made; `None` if there is none.
     pub(super) pending_since: Option<Instant>,
     /// Bytes of all index entries after the next commit, without garbage.
     pub(super) index_bytes: u64,
     /// Size on disk of the index right after its last rebuild; 0 if it was not rebuilt since the
     /// engine opened.
     pub(super) sled_bytes_after_rebuild: u64,
+    /// The cleaning in progress, if any.
     pub(super) cleaning: Option<CleaningProgress>,
+    /// The rebuild in progress, if any.
     pub(super) rebuild: Option<RebuildProgress>,
+    /// The checkpoint in progress, if any.
     pub(super) checkpoint: Option<CheckpointProgress>,
     pub(super) cleaning_mode: CleaningMode,
     /// Whether the index, or the manifest, is to be replaced whatever its size.
@@ -106,6 +111,7 @@ pub(super) struct CleaningProgress {
 /// possibly more.
 pub(super) struct RebuildProgress {
     pub(super) index: Arc<dyn Engine>,
+    /// Where to continue copying; `None` once all entries are copied.
     pub(super) cursor: Option<Bound<Bytes>>,
 }
 
