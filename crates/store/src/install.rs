@@ -65,8 +65,8 @@ pub struct Install {
     block_builder: BlockBuilder,
     maintenance_thresholds: MaintenanceThresholds,
     batch: Batch,
-    /// Whether no more chunks are expected.
-    is_complete: bool,
+    /// Set once the trailer has arrived, or from the start for an import, which has no chunks.
+    has_all_chunks: bool,
     engine: Arc<dyn Engine>,
     /// Dropped last, see `LiveGeneration`.
     generation: Generation,
@@ -129,7 +129,7 @@ impl Store {
             ),
             maintenance_thresholds: dir.maintenance_thresholds(),
             batch: Batch::default(),
-            is_complete: false,
+            has_all_chunks: false,
             engine,
             generation,
         })
@@ -146,6 +146,7 @@ impl Store {
         backup: SnapshotHeader,
         point: AppliedPoint,
     ) -> Result<Install, SnapshotError> {
+        // The hash in the backup's trailer covers its original header, not the modified one.
         let hasher = backup.hasher();
         let install = self.begin_install(SnapshotHeader {
             cluster_id: self.live().cluster_id,
@@ -179,7 +180,7 @@ impl Store {
 
         // There are no chunks.
         Ok(Install {
-            is_complete: true,
+            has_all_chunks: true,
             ..install
         })
     }
@@ -234,6 +235,7 @@ impl Store {
         self.inner
             .durable_index
             .fetch_max(header.index, Ordering::AcqRel);
+        // The old files are deleted when the last reader has finished with them.
         old.generation.abandon();
 
         tracing::info!(
@@ -265,7 +267,7 @@ impl Install {
     /// [`SnapshotError::Damaged`] if the chunk is corrupted or not the next one. After an error the
     /// install must be dropped.
     pub fn push(&mut self, chunk: &Bytes) -> Result<(), SnapshotError> {
-        if self.is_complete {
+        if self.has_all_chunks {
             return Err(Damage("there is data after its end").into());
         }
 
@@ -301,7 +303,7 @@ impl Install {
         }
     }
 
-    /// The entries themselves are checked when everything is read again.
+    /// Stores the entries of a metadata chunk. `finish` validates their contents.
     fn receive_metadata(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
         while !payload.is_empty() {
             let length = take_varint(&mut payload)?;
@@ -412,9 +414,10 @@ impl Install {
         Ok(())
     }
 
-    /// Keeps a frame compressed, unless the store has format 3. Its contents are checked when
-    /// everything is read again.
+    /// Stores a frame without recompressing it, if possible. `finish` validates its contents.
     fn put_frame(&mut self, mut frame: Frame) -> Result<(), SnapshotError> {
+        // `None` if the frame cannot be stored as it is, because this store's format has no
+        // compression or the dictionary is unknown. Its records are then added one by one.
         let local_coding = match frame.coding {
             _ if self.block_builder.layout() == Layout::Plain => None,
             Coding::Dictionary(number) => self
@@ -487,10 +490,11 @@ impl Install {
             return Err(Damage("its hash does not match").into());
         }
 
-        self.is_complete = true;
+        self.has_all_chunks = true;
         Ok(())
     }
 
+    /// Writes the batch if it is full, and trains a compression dictionary if one is due.
     fn flush_if_full(&mut self) -> Result<(), SnapshotError> {
         if self.batch.bytes() >= BATCH_BYTES {
             self.flush_batch()?;
@@ -508,7 +512,7 @@ impl Install {
     /// # Errors
     /// [`SnapshotError::Damaged`] if the snapshot is incomplete.
     pub fn finish(mut self) -> Result<PreparedSnapshot, SnapshotError> {
-        if !self.is_complete {
+        if !self.has_all_chunks {
             return Err(Damage("its end is missing").into());
         }
 
@@ -541,6 +545,7 @@ impl Install {
                 StoreFault::Damaged(reason) => SnapshotError::Damaged(reason),
                 fault => fault.into(),
             })?;
+        // Only the format that has frames also has a saved index.
         if self.block_builder.layout() == Layout::Frames
             && contents
                 .index_staleness(self.maintenance_thresholds)
@@ -563,7 +568,7 @@ impl Install {
         })
     }
 
-    /// Without this, the first start after a restore would read everything again.
+    /// Saves the key index in the new generation, so that the next start need not read all blocks.
     fn save_index(&mut self, contents: &mut StoreContents) -> Result<(), SnapshotError> {
         let StoreContents { state, meta, .. } = contents;
         let mut index_save = IndexSave::new(state);

@@ -102,7 +102,8 @@ pub fn apply(store: &Store, entries: &[LogEntry<'_>], raft: Bytes) -> Result<App
 
 /// [`Store::apply_may_block`] for every kind of command.
 pub fn apply_may_block(store: &Store, entries: &[LogEntry<'_>]) -> bool {
-    // `CopyLarge` carries a large revision that a standby cluster replicates from its primary.
+    // `CopyLarge` carries a large revision that a standby cluster replicates from its primary. It
+    // always takes long, and `commands` omits it because it contains no `Command`.
     let has_large_copy = entries
         .iter()
         .any(|(_, command)| matches!(command, Some(LogCommand::CopyLarge { .. })));

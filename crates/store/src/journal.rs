@@ -41,6 +41,7 @@ impl MetadataJournal {
 
     /// The steps after an entry; `None` if some are missing.
     pub(crate) fn steps_after(&self, index: u64) -> Option<Vec<MetadataStep>> {
+        // A reader passes index 0 to ask for all metadata, which the journal cannot provide.
         if index < self.base_index.max(1) {
             return None;
         }

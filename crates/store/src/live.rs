@@ -74,7 +74,8 @@ impl CoreState {
         }
     }
 
-    /// Whether a sweep would destroy complete revisions beyond its limit.
+    /// Whether sweeps must wait, because there are compacted revisions from `sweep_limit` on that
+    /// still have all their records. The archive sets the limit to keep such revisions readable.
     pub(crate) fn must_retain_compacted(&self, sweep_limit: i64) -> bool {
         self.state.compacted() > sweep_limit.max(self.complete_from)
     }
@@ -100,7 +101,9 @@ impl Weighter<Revision, KeyValue> for ValueWeighter {
 
 /// Who writes the queue to the engine.
 enum WriterHandle {
+    /// A background thread. The handle is `None` only after `drop` has taken it.
     Thread(Option<JoinHandle<()>>),
+    /// Whichever thread calls `LiveGeneration::drive_writer`, as in a simulation.
     Caller(Box<Mutex<EngineWriter>>),
 }
 
@@ -121,7 +124,8 @@ pub(crate) struct LiveGeneration {
     pin_count: AtomicUsize,
     /// Locked last, and only briefly.
     pub(crate) damage: Arc<Mutex<DamageTracker>>,
-    /// Why this is only an empty placeholder for the generation on disk, see `repair::unloaded`.
+    /// Why the generation on disk could not be loaded, in which case this is an empty placeholder
+    /// for it. `None` for a normal generation.
     pub(crate) load_error: Option<String>,
     /// Whether the previous run requested a full verification, see [`crate::Store::distrust`].
     pub(crate) was_distrusted: bool,
@@ -218,8 +222,8 @@ impl LiveGeneration {
         })
     }
 
-    /// Plans a read for a caller, whose permission is checked in the same state. Also returns its
-    /// compacted revision.
+    /// Plans a read for a caller, whose permission is checked in the same state. Also returns the
+    /// compacted revision of that state.
     pub(crate) fn plan_read(
         &self,
         caller: &Caller,
@@ -309,6 +313,7 @@ impl LiveGeneration {
     /// Lets [`crate::Store::trouble`] report a fault after which the store must be reopened. The
     /// writer may only notice it later.
     pub(crate) fn record_fault(&self, fault: StoreFault) -> StoreFault {
+        // A full disk is not fatal: the writer retries until there is space.
         if !matches!(fault, StoreFault::NoSpace { .. }) {
             self.queue.fail(fault.clone());
         }

@@ -44,7 +44,8 @@ use crate::{
 /// The largest log index that is accepted. It leaves enough room to keep counting.
 const LOG_INDEX_MAX: u64 = u64::MAX / 2;
 
-/// What an engine on disk has to know about a store.
+/// What an engine on disk has to know about a store: how recent its contents are, and which values
+/// the store cannot be opened without.
 pub(crate) const SCHEMA: EngineSchema = EngineSchema {
     progress: applied_index,
     is_critical: |key| matches!(Key::from_bytes(key), Ok(Key::Meta | Key::Metadata(_))),
@@ -95,7 +96,8 @@ impl StoreContents {
 
         batch.put(Key::Meta.to_bytes(), self.meta.encode());
         match engine.batch(&batch) {
-            // The next batch writes `meta`, and the next save of the index removes the old one.
+            // A full disk only delays the cleanup: the next batch writes `meta`, and the next save
+            // of the index removes the discarded one.
             Ok(()) | Err(EngineError::NoSpace { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -171,7 +173,8 @@ pub(crate) fn read_with_peer_records(
 
     let mut saved_index = meta.saved_index.filter(|_| mode == LoadMode::Quick);
     let verified = match loader.build_state(saved_index, peer_records, gaps) {
-        // Reading more would not close a gap.
+        // The saved index may be what is damaged, so retry without it. That is pointless if there
+        // are gaps, because a full read would meet the same damaged blocks.
         Err(StoreFault::Damaged(reason)) if saved_index.is_some() && gaps.is_empty() => {
             tracing::warn!("cannot use the saved index ({reason}), reading the whole store");
             saved_index = None;
@@ -186,6 +189,8 @@ pub(crate) fn read_with_peer_records(
     } = verified;
 
     let mut discarded = Batch::default();
+    // Without a usable saved index, the tally of blocks is absent or suspect and is recomputed.
+    // Any remains of the index are deleted, and so are damaged lists of the revisions' authors.
     if saved_index.is_none() {
         meta.block_tally = tally_blocks(engine)?;
         saved_index::discard(engine, &mut meta, &mut discarded)?;
@@ -208,6 +213,8 @@ pub(crate) fn read_with_peer_records(
     })
 }
 
+/// Reads the meta record; a new engine has an empty one. Fails if its applied index is below
+/// `durable_index`, so a caller passes 0 to skip that check.
 pub(crate) fn load_meta(engine: &dyn Engine, durable_index: u64) -> Result<MetaRecord, StoreFault> {
     let meta = match engine.get(&Key::Meta.to_bytes())? {
         Some(value) => MetaRecord::decode(&value)?,
@@ -236,7 +243,7 @@ fn tally_blocks(engine: &dyn Engine) -> Result<BlockTally, StoreFault> {
     engine.lengths(
         (Bound::Included(&from), Bound::Included(&to)),
         &mut |key, bytes| {
-            // Any other key makes a scan of the blocks fail.
+            // An invalid key is ignored here. `replay_blocks` reports it when it reaches the key.
             if let Ok(Key::Block(first)) = Key::from_bytes(key) {
                 tally.add(first, bytes);
             }
@@ -262,7 +269,7 @@ struct PartialState {
     tally: RecordTally,
     replay_ns: u64,
     damage: DamageTracker,
-    /// The revisions of the damaged blocks that the saved index does not have.
+    /// The revisions that are in damaged blocks, and that the saved index does not cover.
     gaps: Vec<RevisionSpan>,
 }
 
@@ -336,6 +343,7 @@ impl StateLoader<'_> {
         Ok(remaining)
     }
 
+    /// Collects all records: those of the saved index, if one is given, and those of later blocks.
     fn restore_records(
         &self,
         saved_index: Option<SavedIndex>,
@@ -356,6 +364,7 @@ impl StateLoader<'_> {
             partial.replay_ns = estimate_replay_ns(record_count, bytes, swept_count);
         }
 
+        // Without a saved index, the replay starts after revision -1, and so covers all blocks.
         let start = revision_after(saved_index.map_or(-1, |saved_index| saved_index.last_revision));
         self.replay_blocks(start, peer_records, &mut partial)?;
         Ok(partial)
@@ -421,7 +430,8 @@ impl StateLoader<'_> {
         )
     }
 
-    /// Ends a run of damaged blocks, if there is one, and adds the copies of their records.
+    /// Records a run of damaged blocks as a gap, and adds the records that peers have sent for it.
+    /// `start` is `None` if no damaged block precedes `end`.
     fn fill_gap(
         &self,
         start: Option<Revision>,

@@ -26,7 +26,7 @@ impl Store {
     /// [`StoreFault`]; the remaining garbage is removed after the next start.
     pub fn sweep_step(&self) -> Result<SweepStep, StoreFault> {
         let live = self.live();
-        sweep_step(&live, &mut live.maintenance.lock())
+        sweep_step_without_limit(&live, &mut live.maintenance.lock())
     }
 
     /// Saves a slice of the index of keys, if the saved one is so far behind that a start would be
@@ -63,7 +63,7 @@ impl Store {
 }
 
 /// Saves the index before a stop, unless that takes long. The next start then knows all keys,
-/// whichever block is damaged by then.
+/// whichever block is damaged by then. If damage is already known, it is saved at any cost.
 ///
 /// # Errors
 /// As [`Store::save_index_step`].
@@ -83,8 +83,9 @@ pub(crate) fn save_index_durably(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
 ) -> Result<(), StoreFault> {
+    // Finish any save that is in progress. It must reach the engine before the next one completes,
+    // which looks there for the old parts to delete.
     while continue_index_save(live, maintenance)? {}
-    // The next copy must not be published in the same batch.
     live.wait_written(live.queue.pushed_count())?;
 
     drain_sweep_backlog(live, maintenance)?;
@@ -98,7 +99,9 @@ pub(crate) fn drain_sweep_backlog(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
 ) -> Result<bool, StoreFault> {
-    while maintenance.sweep.has_backlog() && sweep_step(live, maintenance)? == SweepStep::Removed {}
+    while maintenance.sweep.has_backlog()
+        && sweep_step_without_limit(live, maintenance)? == SweepStep::Removed
+    {}
     Ok(!maintenance.sweep.has_backlog())
 }
 
@@ -106,14 +109,15 @@ fn enqueue(live: &LiveGeneration, change: StoreChange) {
     live.queue.push(QueueItem::new(Effects::default(), change));
 }
 
-fn sweep_step(
+fn sweep_step_without_limit(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
 ) -> Result<SweepStep, StoreFault> {
     sweep_step_with_limit(live, maintenance, i64::MAX)
 }
 
-/// Sweeps a slice, unless revisions after `limit` are compacted and still complete.
+/// Sweeps a slice. Returns `Pinned` instead while a snapshot is open, or while there are compacted
+/// revisions from `limit` on that still have all their records, which the archive may need.
 pub(crate) fn sweep_step_with_limit(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
@@ -123,6 +127,7 @@ pub(crate) fn sweep_step_with_limit(
     if !maintenance.sweep.is_due(&live.core.read().state) {
         return Ok(SweepStep::Clean);
     }
+    // Nothing may be swept while the index is being saved, so this step advances the save instead.
     if continue_index_save(live, maintenance)? {
         return Ok(SweepStep::Removed);
     }
@@ -144,8 +149,8 @@ pub(crate) fn sweep_step_with_limit(
 
     // Then remove it from the engine.
     let dropped = {
-        // Checked with the state locked, as when a pin is set: a later pin waits for what is queued
-        // here.
+        // Snapshots are pinned under this lock too. So either the check below sees the pin, or the
+        // snapshot waits until the removal that is queued here has been written.
         let mut core = live.core.write();
         if live.is_pinned() || core.must_retain_compacted(limit) {
             return Ok(SweepStep::Pinned);
@@ -189,7 +194,8 @@ fn continue_index_save(
 
     live.wait_for_capacity()?;
     let part = index_save.next_part(&live.core.read().state);
-    // Queued after all writes that the parts have seen, so no crash keeps the copy without them.
+    // The save is queued after all writes that its parts reflect, so a crash cannot keep the saved
+    // index and lose those writes.
     match part {
         Some((part, keys)) => enqueue(live, StoreChange::IndexPart { part, keys }),
         None => {

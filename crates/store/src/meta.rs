@@ -66,6 +66,7 @@ impl BlockTally {
     }
 
     fn hash_block(first_revision: Revision, bytes: u64) -> u64 {
+        // The factor is odd, so that different lengths always give different products.
         (hash_revision(first_revision) | 1).wrapping_mul(bytes)
     }
 }
@@ -140,7 +141,7 @@ pub(crate) struct MetaRecord {
     pub(crate) swept_revision: i64,
     pub(crate) record_tally: RecordTally,
     pub(crate) metadata_tally: MetadataTally,
-    /// Only in format 4.
+    /// `None` if the key index has not been saved, which is always the case before format 4.
     pub(crate) saved_index: Option<SavedIndex>,
     /// Stored only with `saved_index`. Without it, a start reads all blocks anyway.
     pub(crate) block_tally: BlockTally,

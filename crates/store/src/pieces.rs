@@ -85,6 +85,7 @@ impl RangePieces {
 
         match piece {
             Ok(kvs) => Ok(kvs),
+            // A missing value is damage, unless a compaction has passed the revision of the read.
             Err(ValueError::NotFound(_))
                 if self.live.core.read().state.compacted() > self.plan.revision() =>
             {

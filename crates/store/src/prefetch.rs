@@ -33,7 +33,8 @@ pub(crate) fn prefetch<'a>(
 ) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
     let revisions = plan_prefetch(&live.core.read().state, commands.clone());
 
-    // Damage that is met after the state has begun to change costs a restart.
+    // Values beyond the limit are read while the state changes, where a damaged one would force a
+    // restart. If the store has known damage, check them now, while the call can still be retried.
     if revisions.len() == VALUES_MAX && live.damage.lock().count() > 0 {
         let all_revisions = plan_prefetch_with_limit(&live.core.read().state, commands, usize::MAX);
         check_readable(live, &all_revisions)?;
@@ -71,7 +72,8 @@ pub(crate) fn plan_txn(state: &State, txn: &Txn) -> (Vec<Revision>, usize) {
     (revisions, bytes)
 }
 
-/// The revisions whose values a read is likely to need.
+/// The revisions whose values a read is likely to need. There are none if the key index can answer
+/// it, because it asks only for keys.
 fn needed_revisions(plan: &kv_core::Plan) -> &[Revision] {
     if plan.is_in_index() {
         &[]
@@ -205,6 +207,7 @@ fn can_skip_failure_branch(state: &State, txn: &Txn) -> bool {
 /// The reads of a transaction's comparisons and of both its branches.
 fn collect_txn_reads(txn: &Txn, ranges: &mut Vec<Range>) {
     for compare in &txn.compare {
+        // The key index answers comparisons of versions and revisions without reading a value.
         if matches!(
             compare.target,
             CompareTarget::Value(_) | CompareTarget::Lease(_)

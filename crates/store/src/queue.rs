@@ -50,7 +50,7 @@ pub(crate) struct QueueItem {
     pub(crate) bytes: u64,
 }
 
-/// How an item changes the meta record.
+/// What an item changes besides records and metadata.
 #[derive(Debug, Clone)]
 pub(crate) enum StoreChange {
     /// Entries were applied. The fields describe the state after the last one.
@@ -133,7 +133,7 @@ struct QueueState {
     written_count: u64,
     /// The largest number of written items that a thread waits for.
     awaited_count: u64,
-    /// When the writer stops waiting for more items.
+    /// When the writer stops waiting for more items; `None` while the queue is empty.
     flush_deadline: Option<Instant>,
     is_closing: bool,
     /// Set while the disk is full.
@@ -179,8 +179,8 @@ impl WriteQueue {
         self.state.lock().queued_bytes > QUEUED_BYTES_MAX
     }
 
-    /// Adds an item. Called with the state locked for writing, so that items are in the order of
-    /// the state's changes.
+    /// Adds an item. A caller that changes the store's in-memory state pushes while it holds that
+    /// state's write lock, so that items are in the order of the changes.
     pub(crate) fn push(&self, item: QueueItem) {
         if !item.records.is_empty() {
             self.overlay.write().push_back(item.records.clone());
@@ -269,7 +269,7 @@ impl WriteQueue {
         self.state.lock().written_count >= item_count
     }
 
-    /// Total number of items in the engine, and whether others wait.
+    /// Total number of items written to the engine, and whether more are queued.
     pub(crate) fn write_progress(&self) -> (u64, bool) {
         let state = self.state.lock();
         (state.written_count, !state.items.is_empty())
@@ -286,7 +286,8 @@ impl WriteQueue {
 
     /// Called by the writer. Waits for work, but not longer than `wait_deadline`, and returns the
     /// items of the next batch, if any. They stay queued until [`WriteQueue::complete_batch`].
-    /// Returns `None` once the queue is closed and empty.
+    /// Returns `None` once the queue is closed and empty. Without a `wait_deadline`, it waits
+    /// indefinitely.
     pub(crate) fn next_batch(&self, wait_deadline: Option<Instant>) -> Option<Vec<Arc<QueueItem>>> {
         let mut state = self.state.lock();
         loop {
@@ -358,7 +359,8 @@ impl WriteQueue {
         !state.is_closing
     }
 
-    /// Called by the writer if it fails for good.
+    /// Records a fault that lasts until the store is reopened, and wakes all threads that wait for
+    /// the writer. Only the first such fault is kept.
     pub(crate) fn fail(&self, fault: StoreFault) {
         self.state.lock().fatal_fault.get_or_insert(fault);
         self.writer_progressed.notify_all();
@@ -377,8 +379,8 @@ impl WriteQueue {
     }
 }
 
-/// The items of the next batch, at least one. A sweep has its own batch, because it looks for its
-/// records in the engine.
+/// The items of the next batch, at least one. A sweep or a job has its own batch, because it reads
+/// the engine and must find all earlier writes there.
 fn first_batch(items: &VecDeque<Arc<QueueItem>>) -> Vec<Arc<QueueItem>> {
     let mut writes = 0;
     let mut bytes = 0;

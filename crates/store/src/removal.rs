@@ -49,8 +49,8 @@ struct PreviousBlock {
 }
 
 impl RecordRemoval<'_> {
-    /// Removes the records of sorted revisions, a block at a time: each can be as large as a
-    /// request.
+    /// Removes the records of sorted revisions. It reads one block at a time, because a block can
+    /// be as large as a request.
     pub(crate) fn run(mut self, mut dropped: &[Revision]) -> Result<(), StoreFault> {
         let mut previous = None;
         while !dropped.is_empty() {
@@ -83,6 +83,8 @@ impl RecordRemoval<'_> {
                 None => Some(draft),
             };
 
+            // A block's key is its first revision. Delete the old key unless the remaining records
+            // are written under it again.
             let first_revision = block.first_revision();
             if draft
                 .as_ref()
@@ -115,8 +117,8 @@ impl RecordRemoval<'_> {
         }
     }
 
-    /// Leaves the first revisions in their damaged block, marked so that loading skips them.
-    /// Returns those of later blocks.
+    /// Handles the revisions in the damaged block that contains `dropped[0]`: their records stay
+    /// there, marked so that loading skips them. Returns the revisions of later blocks.
     fn skip_damaged_block<'r>(
         &mut self,
         dropped: &'r [Revision],
@@ -152,10 +154,12 @@ impl RecordRemoval<'_> {
         draft: &BlockDraft,
         previous: &mut Option<PreviousBlock>,
     ) -> Result<Option<BlockDraft>, StoreFault> {
+        // Merging joins the frames of two blocks, and the plain layout has no frames.
         if self.builder.layout() == Layout::Plain || !draft.is_small() {
             return Ok(None);
         }
         let last = draft.last_revision(self.builder.compressor.dictionaries())?;
+        // An empty draft has nothing to merge, and only compacted records may move.
         if last.is_none_or(|last| last.main >= self.meta.compacted) {
             return Ok(None);
         }
@@ -165,6 +169,7 @@ impl RecordRemoval<'_> {
         else {
             return Ok(None);
         };
+        // If this batch has changed the preceding block, the engine's version of it is outdated.
         if let Some(previous) = previous
             .as_mut()
             .filter(|previous| previous.first_revision == preceding.first_revision())
@@ -172,7 +177,7 @@ impl RecordRemoval<'_> {
             return Ok(previous.draft.take_if(|target| target.has_room_for(draft)));
         }
 
-        // Merging costs an extra write of the previous block, which pays only if that block is
+        // Merging costs an extra write of the preceding block, which pays only if that block is
         // small too.
         let target = preceding.to_draft(Layout::Frames)?;
         if !target.is_small() {

@@ -38,7 +38,8 @@ pub struct RepairPage {
 }
 
 impl RepairPage {
-    /// Reads the first page of the records in ascending `spans`. Skips damaged blocks.
+    /// Reads the first page of the records in ascending `spans`. Skips damaged blocks. Without
+    /// `with_values`, a put carries only the length of its value.
     pub(crate) fn read(
         engine: &dyn Engine,
         dictionaries: &Dictionaries,

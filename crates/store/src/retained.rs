@@ -83,6 +83,7 @@ pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> 
     let _maintenance_guard = live.maintenance.lock();
 
     let Range { start, end } = checkpoint.revisions;
+    // The checkpoint must extend the complete revisions backwards without leaving a gap.
     let is_adjacent = |complete_from: i64| (start..=end).contains(&complete_from);
     let complete_from = live.core.read().complete_from;
     if !is_adjacent(complete_from) || build_checkpoint(&live, start..end)? != *checkpoint {
@@ -97,6 +98,8 @@ pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> 
     Ok(())
 }
 
+/// Counts the records of `revisions`, and finds their first author. The caller must hold the
+/// `maintenance` lock, so that no sweep runs meanwhile.
 fn build_checkpoint(
     live: &LiveGeneration,
     revisions: Range<i64>,

@@ -28,8 +28,8 @@ use crate::{
     walk::{self, catch_damage},
 };
 
-/// A pair counts as at least this many bytes towards a slice, because finding a small one costs
-/// more than verifying it.
+/// A key-value pair counts as at least this many bytes towards the budget of a step, because
+/// finding a small one costs more than verifying it.
 const PAIR_BYTES_MIN: u64 = 256;
 
 /// The progress of one pass over a store. It covers every value that exists from its beginning to
@@ -39,7 +39,8 @@ pub struct Scrub {
     /// The last key that was verified.
     last_verified_key: Option<Bytes>,
     /// The last key of the current group (the keys with the same first byte) at the time the pass
-    /// entered the group. Keys appended later are skipped, or the pass might never end.
+    /// entered the group. Keys appended later are skipped, or the pass might never end. `None`
+    /// between two groups.
     group_end: Option<Bytes>,
     bytes: u64,
 }
@@ -50,7 +51,8 @@ impl Scrub {
         self.bytes
     }
 
-    /// Gives `verify` each key, with its value or the reason why that cannot be read.
+    /// Gives `verify` the next keys, each with its value or the reason why that cannot be read.
+    /// Returns true if the budget has run out, and false once the pass is complete.
     fn step(
         &mut self,
         engine: &dyn Engine,
@@ -144,7 +146,7 @@ pub fn needs_damage_scan(store: &Store) -> bool {
 }
 
 /// Like [`Store::scrub_step`], but records damage without failing. Also decompresses blocks, to
-/// detect a lost dictionary.
+/// detect a lost dictionary. Returns false once the pass is complete.
 ///
 /// # Errors
 /// If the engine has failed.
@@ -238,6 +240,7 @@ mod tests {
                     result => break result,
                 }
                 prop_assert!(steps < 150, "the pass does not end");
+                // Append to the group with the first byte 16, more than a step can verify.
                 for key in (0..5).map(|number| [16, 200, steps, number]) {
                     put(&engine, &key, codec::seal(&key, b"value"));
                 }

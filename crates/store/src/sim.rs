@@ -102,6 +102,7 @@ impl SimDir {
         let mut state = self.state.lock();
         state.boot_count += 1;
 
+        // Only the live generation is kept, as when a store on disk is opened again.
         let current = state.current.generation;
         state.generations.retain(|number, _| *number == current);
         for contents in state.generations.values_mut() {
@@ -177,6 +178,7 @@ impl SimDir {
 
     /// A handle that the next crash invalidates.
     pub(crate) fn mount(&self) -> SimDir {
+        // Reopening after a write to a full disk loses the unsynced batches, as with sled.
         if std::mem::take(&mut self.state.lock().has_run_full) {
             self.crash(0);
         }
@@ -243,6 +245,8 @@ impl SimDir {
 }
 
 impl DirState {
+    /// Fails if the disk is full. As with sled, it then keeps failing until the store is reopened,
+    /// even if there is space again.
     fn check_space(&mut self) -> Result<(), EngineError> {
         self.has_run_full |= self.is_full;
         match (self.is_full, self.has_run_full) {
@@ -266,6 +270,7 @@ impl DirState {
 }
 
 impl EngineContents {
+    /// Makes this many of the oldest unsynced batches durable.
     fn sync(&mut self, batches: usize) {
         for batch in self.unsynced.drain(..batches) {
             for (key, value) in batch.into_writes() {

@@ -141,7 +141,8 @@ impl Store {
     /// [`StoreFault`] if the engine cannot write it.
     pub fn snapshot(&self) -> Result<SnapshotView, StoreFault> {
         let live: Arc<LiveGeneration> = self.live();
-        // A job that misses the guard is among the items that are awaited below.
+        // A recompression that began before this guard was taken is still in the write queue, so
+        // `wait_written` below waits for it.
         let dictionary_guard = live.dictionaries.pin();
 
         let (pin, (header, metadata, pushed_count)) = GenerationPin::new(live.clone(), |core| {
@@ -266,6 +267,8 @@ impl SnapshotView {
         Ok(self.chunks_at(self.initial_cursor(encoding), max_bytes))
     }
 
+    /// The chunks after those in `progress`; `None` if the receiver has different chunks, or more
+    /// than this view has.
     fn resume(
         &self,
         encoding: SnapshotEncoding,
@@ -341,8 +344,9 @@ impl SnapshotView {
 struct ChunkCursor {
     encoding: SnapshotEncoding,
     packer: BlockPacker,
-    /// Number of metadata entries, and of records or items before it.
+    /// Number of metadata entries before this position.
     metadata_count: usize,
+    /// Number of records before this position, or of items in a packed snapshot.
     record_count: u64,
     /// Where to look for the next block.
     blocks_from: Bound<Bytes>,
@@ -385,7 +389,7 @@ impl Chunks<'_> {
         let max_bytes = self.max_bytes;
         let mut payload = Vec::new();
 
-        // The first block is taken whatever its size.
+        // The first block is taken whatever its size. An error is taken so that it is returned.
         while let Some(pair) = self.blocks.next_if(|pair| match pair {
             Ok((_, block)) => {
                 payload.is_empty() || payload.len() + block.plain_bytes() <= max_bytes
@@ -444,6 +448,8 @@ impl Chunks<'_> {
         Ok(payload)
     }
 
+    /// The next chunk of the first section that has data left: metadata, records, or authors. After
+    /// those, returns the trailer.
     fn next_chunk(&mut self) -> Result<Bytes, StoreFault> {
         self.view.pin.live().check_intact()?;
         self.save_checkpoint();

@@ -57,7 +57,7 @@ pub struct Store {
 
 pub(crate) struct StoreInner {
     pub(crate) options: Options,
-    /// Replaced only when a snapshot is installed.
+    /// Replaced when a snapshot is installed, or when a repair loads a damaged store.
     pub(crate) live: RwLock<Arc<LiveGeneration>>,
     /// Locked while entries are applied or a snapshot is installed.
     pub(crate) apply_lock: Mutex<()>,
@@ -105,6 +105,8 @@ impl Store {
         )
     }
 
+    /// Loads the store in `store_dir`, with a full verification if `distrust` has requested one.
+    /// `dir` only names it in messages.
     pub(crate) fn open_dir(
         store_dir: StoreDir,
         options: Options,
@@ -398,6 +400,7 @@ impl Store {
         let core = live.core.read();
 
         let (key, range_end) = match request.prefix {
+            // As in etcd, a zero byte as both key and range end means all keys.
             [] => (Bytes::from_static(&[0]), Bytes::from_static(&[0])),
             prefix => (Bytes::copy_from_slice(prefix), kv_core::prefix_end(prefix)),
         };

@@ -51,8 +51,9 @@ pub(crate) struct MaintenanceState {
 pub(crate) struct SweepState {
     /// The compacted revision below which no garbage is left.
     completed_revision: i64,
-    /// The compacted revision of the current pass.
+    /// The compacted revision of the current pass; `None` between passes.
     target_revision: Option<i64>,
+    /// The key at which the scan continues; `None` before the first key and after the last.
     cursor: Option<Bytes>,
     /// Whether the current pass has examined all keys.
     has_scanned_all: bool,
@@ -100,7 +101,8 @@ impl SweepState {
         self.cursor = swept.next;
     }
 
-    /// Begins the removal, if the round has collected enough; false otherwise.
+    /// Ends the round's scan if it has examined all keys or collected enough records, and sorts the
+    /// backlog for removal. Returns whether it did.
     pub(crate) fn try_finish_scan(&mut self) -> bool {
         self.is_scanning = !self.has_scanned_all && self.backlog.len() < RECORDS_PER_ROUND;
         if !self.is_scanning {
@@ -117,7 +119,7 @@ impl SweepState {
             return (dropped, None);
         }
 
-        // The round is over. The next one begins with a scan.
+        // The round is over, so free the memory of its backlog. The next one begins with a scan.
         self.backlog = VecDeque::new();
         self.is_scanning = true;
         if self.has_scanned_all

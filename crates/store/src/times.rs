@@ -55,6 +55,7 @@ impl Store {
         let mut next = None;
         while low <= high {
             let middle = low.midpoint(high);
+            // Some revisions have no recorded author, so probe the first one that has.
             match self.authors(middle..=high, 1)?.pop() {
                 Some(found) if is_past(&found) => low = found.revision + 1,
                 found => {
@@ -65,6 +66,7 @@ impl Store {
         }
 
         let current = next.as_ref().map_or(newest, |next| next.revision - 1);
+        // The first revision is the empty store. Nobody wrote it, so it is known without an author.
         let is_empty_store =
             current == kv_core::State::FIRST_REVISION && current >= self.compacted();
         let is_known = is_empty_store || !self.authors(current..=current, 1)?.is_empty();
@@ -156,9 +158,11 @@ impl TimeResolver {
             return Ok(Ok(found));
         };
 
-        // The time is ambiguous: report all revisions that the clock step affects.
+        // The time is ambiguous: report all revisions that the clock step affects. They begin with
+        // the one that was current just before the time to which the clock went back.
         let first = revision_before(&locate(step.to_ms.saturating_sub(1))?).min(last);
-        // A correction is a step before which the clock is known to have been wrong.
+        // If the step corrected a clock that was known to be fast, the times after it are reliable.
+        // Otherwise they stay ambiguous until the clock has reached its earlier time again.
         let end = if step.was_correction(now_ms) {
             step.revision - 1
         } else {
@@ -178,7 +182,8 @@ fn uncompacted_authors(
     stored_authors(live, from..=*revisions.end(), limit)
 }
 
-/// Includes the authors of compacted revisions that are still on disk.
+/// Up to `limit` authors of these revisions, in order, from the engine and the write queue.
+/// Includes those of compacted revisions that are still on disk.
 pub(crate) fn stored_authors(
     live: &LiveGeneration,
     revisions: RangeInclusive<i64>,

@@ -110,6 +110,7 @@ pub(crate) fn last_key(
     range: KeyRange<'_>,
 ) -> Result<Option<Bytes>, EngineError> {
     match engine.last(range) {
+        // `last` also reads the value. If that is damaged, list the keys instead, which is slower.
         Err(EngineError::Corrupt(_)) => {
             let mut last = None;
             engine.lengths(range, &mut |key, _| {

@@ -94,7 +94,7 @@ impl EngineWriter {
         // assertion.
         let exit_guard = WriterExitGuard(self.queue.clone());
 
-        // The engine may have to rebuild its index.
+        // The first maintenance is due at once, because the engine may have to rebuild its index.
         let mut next_maintenance = Some(Instant::now());
         while let Some(items) = self.queue.next_batch(next_maintenance) {
             if !items.is_empty() && !matches!(self.process_batch(&items), Ok(true)) {
@@ -111,7 +111,8 @@ impl EngineWriter {
         drop(exit_guard);
     }
 
-    /// Lets the engine do background work. Returns how long to wait before the next call.
+    /// Lets the engine do background work. Returns how long to wait before the next call; `None`
+    /// means until after the next batch.
     fn maintain_engine(&self) -> Result<Option<Duration>, StoreFault> {
         match self.engine.upkeep() {
             // There may be space again later. The next write reports the error.
@@ -301,7 +302,7 @@ impl EngineWriter {
     }
 }
 
-/// Writes a metadata entry and updates the tally.
+/// Writes a metadata entry, or deletes it if `value` is `None`, and updates the tally.
 fn put_metadata(
     engine: &dyn Engine,
     key: &[u8],
@@ -504,6 +505,7 @@ mod tests {
     fn closing_the_queue_flushes_it_unless_discarded() {
         for discard in [false, true] {
             let engine = Arc::new(FaultyEngine::default());
+            // A full disk keeps the writer from writing the item before it is discarded.
             engine.is_full.store(discard, Ordering::SeqCst);
             let (queue, thread) = start_writer(&engine);
 

@@ -59,6 +59,7 @@ impl FromStr for Address {
                 Some(port) => (host, Some(port)),
                 None => return Err(AddressError::More(text.to_owned())),
             },
+            // In an IPv6 address without brackets, the last colon does not introduce a port.
             None if rest.parse::<Ipv6Addr>().is_ok() => (rest, None),
             None => rest
                 .rsplit_once(':')

@@ -56,6 +56,7 @@ impl AsRef<[Validity]> for ClientConfigs {
 }
 
 impl ClientFiles {
+    /// Reads the files. With `is_for_proxy`, a client certificate must not have a common name.
     fn load(&self, is_for_proxy: bool) -> Result<ClientConfigs, TlsError> {
         let flags = self.flags;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -72,6 +73,7 @@ impl ClientFiles {
             None => Some(TrustStore::from_system(flags.ca)?),
         };
         let mut validities = Vec::new();
+        // Expiry is reported only for CAs from a file, and not for those of the system.
         if self.ca.is_some()
             && let Some(trusted) = &trusted
         {

@@ -42,13 +42,14 @@ impl<S> Corked<S> {
 /// Whether a write looks like headers that a body follows. A wrong guess only costs a packet or a
 /// poll.
 fn is_headers_before_body(data: &[u8]) -> bool {
+    // A frame begins with three bytes of length, its type and its flags.
     data.len() <= BUFFERED_BYTES_MAX
         && matches!(data, [_, _, _, HEADERS, flags, ..] if flags & END_STREAM == 0)
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
-    /// Writes all that is held, and with it as much of `extra` as the stream takes. Returns how
-    /// much that is.
+    /// Writes all that is held, and with it as much of `extra` as the stream takes. Returns the
+    /// number of bytes written from `extra`.
     fn poll_write_buffered(
         &mut self,
         cx: &mut Context<'_>,
@@ -93,6 +94,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
         }
 
         match ready!(self.poll_write_buffered(cx, parts))? {
+            // The buffer is empty now, and nothing of `parts` has been written with it.
             0 => Pin::new(&mut self.stream).poll_write_vectored(cx, parts),
             written => Poll::Ready(Ok(written)),
         }
@@ -104,6 +106,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if std::mem::take(&mut self.should_yield) {
+            // Yield once, so that the body can be written before the headers are sent.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -136,6 +139,7 @@ mod tests {
 
     use super::*;
 
+    // Frames of 10 bytes: length (3), type, flags, stream ID (4), and one byte of payload.
     const HEADERS_BEFORE_BODY: &[u8] = b"\0\0\x01\x01\x04\0\0\0\x01h";
     const HEADERS_WITHOUT_BODY: &[u8] = b"\0\0\x01\x01\x05\0\0\0\x03h";
     const BODY: &[u8] = b"\0\0\x01\x00\x01\0\0\0\x01b";

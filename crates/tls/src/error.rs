@@ -165,10 +165,11 @@ fn explain_tls(error: &Error) -> String {
 pub const PEER_CA_HINT: &str = "it belongs to a node's peer port";
 /// Part of the error for a certificate of the CA that `quorate certs` makes for clients.
 pub const CLIENT_CA_HINT: &str = "it belongs to a client port";
-/// The most characters of a name that the other side has chosen.
+/// A message shows at most this many characters of a CA's name, which the other side controls.
 const NAME_CHARS_MAX: usize = 100;
 
-/// What follows from the name of a CA that is not trusted. Often the port is wrong, and not the CA.
+/// A suffix for the error about an untrusted CA, which names that CA. If `quorate certs` made it,
+/// the suffix also says which port it is for, because the client has often chosen the wrong port.
 pub(crate) fn unknown_issuer_hint(name: &str) -> String {
     let name: String = name.chars().take(NAME_CHARS_MAX).collect();
     match &*name {

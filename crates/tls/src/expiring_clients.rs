@@ -63,7 +63,8 @@ impl ExpiringClients {
         }
     }
 
-    /// Returns whether a warning is due.
+    /// Remembers a client whose certificate is overdue for renewal, or forgets one that has renewed
+    /// it. Returns whether a warning is due.
     fn record(&self, client: &ClientKey, not_before: i64, not_after: i64, now_s: i64) -> bool {
         let mut clients = self.0.lock();
         // The notice period is how long before its expiry a certificate should be renewed.
@@ -101,7 +102,8 @@ impl ExpiringClients {
     }
 }
 
-/// Works in both directions, because the clock can be set back.
+/// Whether a time is within `RETENTION_S` of now. It may be in the future, because the clock can be
+/// set back.
 fn is_recent(at_s: i64, now_s: i64) -> bool {
     (now_s - at_s).abs() < RETENTION_S
 }

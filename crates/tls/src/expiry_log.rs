@@ -73,6 +73,7 @@ impl WarningThrottle {
     /// The problem to log now. One that persists is repeated daily.
     fn poll_warning(&mut self, validity: &Validity, now_s: i64) -> Option<DateProblem> {
         let (problem, _) = DateProblem::find(validity.not_before, validity.not_after, now_s)?;
+        // The elapsed time is negative if the clock was set back, which must not silence warnings.
         if let Some(&(last, at_s)) = self.0.get(validity.flag)
             && last == problem
             && (0..DAY_S).contains(&(now_s - at_s))
@@ -98,6 +99,7 @@ mod tests {
         };
         let mut throttle = WarningThrottle::default();
 
+        // Warnings begin 30 days before the expiry.
         for (now_s, expected) in [
             (334 * DAY_S, None),
             (335 * DAY_S, Some(DateProblem::Expiring)),

@@ -66,6 +66,7 @@ pub(crate) fn load_certified_key(
         parse_public_key(certificate).is_ok_and(|actual| Some(&actual) == expected_key.as_ref())
     });
     let Some(leaf_index) = leaf_index else {
+        // A certificate that cannot be parsed may be the key's own, so that error takes precedence.
         let parse_error = chain
             .iter()
             .find_map(|certificate| parse_public_key(certificate).err());

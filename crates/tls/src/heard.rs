@@ -22,6 +22,7 @@ use crate::error::explain;
 #[derive(Debug)]
 pub struct Heard<S> {
     stream: S,
+    /// Reports the result of the first read; `None` once it has.
     first_read: Option<oneshot::Sender<io::Result<()>>>,
 }
 

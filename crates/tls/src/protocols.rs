@@ -80,6 +80,7 @@ pub fn cipher_suite(name: &str) -> Option<(CipherSuite, bool)> {
         name.replacen("TLS_", "TLS13_", 1),
         format!("{name}_SHA256"),
     ];
+    // rustls cannot look up a suite by name, so try every ID.
     let suite = (0..=u16::MAX).map(CipherSuite::from).find(|suite| {
         suite
             .as_str()

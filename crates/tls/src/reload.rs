@@ -26,6 +26,7 @@ struct FileVersion {
     access: [u32; 3],
 }
 
+/// `None` if the file is missing or cannot be examined.
 fn file_version(path: &PathBuf) -> Option<FileVersion> {
     let meta = std::fs::metadata(path).ok()?;
     Some(FileVersion {
@@ -79,6 +80,7 @@ impl<T> ReloadingValue<T> {
     /// The value of the files as they were at most [`CHECK_INTERVAL`] ago. If they cannot be used,
     /// the last valid value is kept.
     pub(crate) fn current(&self) -> Arc<T> {
+        // If another thread is checking the files, use the current value instead of waiting.
         if let Some(mut last_check) = self.last_check.try_lock()
             && last_check.time.elapsed() >= CHECK_INTERVAL
         {
@@ -99,7 +101,7 @@ impl<T> ReloadingValue<T> {
         &self.paths
     }
 
-    /// Why the files could not be used when they last changed.
+    /// Why the files could not be used when they last changed; `None` if they were loaded.
     pub(crate) fn failure(&self) -> Option<String> {
         self.failure.lock().clone()
     }

@@ -43,6 +43,7 @@ pub(crate) fn hide_keys(text: &str) -> String {
             return hide_base64(part);
         }
 
+        // The start of the END marker is hidden with the key, so put it back.
         let end_marker = if part.contains("-----END") {
             "-----END "
         } else {
@@ -66,7 +67,8 @@ fn hide_base64(text: &str) -> String {
             (false, false) => digits,
         };
 
-        // A full line may be followed by more, also after an escaped line end.
+        // A key continues only after a full line. A run of at most one character is a part of a
+        // line end: the `n` or `r` of an escape, or the empty run between two separators.
         let may_continue = digits.len() >= BASE64_KEY_CHARS_MIN || digits.len() <= 1;
         is_in_key = (is_in_key || begins_key)
             && may_continue
@@ -76,7 +78,8 @@ fn hide_base64(text: &str) -> String {
     runs.collect()
 }
 
-/// Whether base64 begins as a SEQUENCE of DER does, or as PEM.
+/// Whether base64 begins as a SEQUENCE of DER does, or as PEM. The tag of a SEQUENCE is encoded as
+/// `M`, and the second letter depends on the length. These letters occur in common key formats.
 pub(crate) fn starts_like_der_or_pem(base64: &str) -> bool {
     ["MC", "ME", "MF", "MH", "MI", BASE64_PEM_PREFIX]
         .iter()

@@ -86,8 +86,9 @@ impl<'a> StandIn<'a> {
         StandIn::try_rewrite(certificate, role).unwrap_or_else(|| StandIn::unchanged(certificate))
     }
 
-    /// Records an unchanged certificate as its own original. Otherwise a copy that nobody has
-    /// signed would be accepted if its original came later in the chain.
+    /// Records an unchanged certificate as its own original. Otherwise the other side could present
+    /// the unsigned stand-in of a certificate, followed by that certificate, and the stand-in would
+    /// be accepted on the strength of the later certificate's signature.
     fn unchanged(certificate: &'a [u8]) -> StandIn<'a> {
         let signed = der::parse_sequence(certificate).and_then(|fields| fields.first().copied());
         StandIn {
@@ -99,18 +100,19 @@ impl<'a> StandIn<'a> {
         }
     }
 
+    /// `None` if the certificate needs no change, or is malformed.
     fn try_rewrite(certificate: &'a [u8], role: ChainRole) -> Option<StandIn<'a>> {
         let [signed, algorithm, signature] = der::parse_sequence(certificate)?[..] else {
             return None;
         };
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        // An extension that occurs twice is a reason to refuse a certificate, and must not be left
-        // out.
+        // Fails if an extension occurs twice. webpki must see that to refuse the certificate, and
+        // rewriting might remove the duplicates.
         parsed.extensions_map().ok()?;
 
         let rewritten = rewrite_signed_part(&der::parse_sequence(signed.encoded)?, role)?;
-        // No signature covers the outermost length, and webpki would not see that it is not in
-        // DER's one form.
+        // No signature covers the outermost length. If its encoding is not canonical, rewriting
+        // would correct it and hide the defect from webpki.
         if der::encode_element(
             SEQUENCE,
             &[signed.encoded, algorithm.encoded, signature.encoded],
@@ -137,6 +139,7 @@ impl<'a> StandIn<'a> {
 /// change.
 fn rewrite_signed_part(fields: &[Element<'_>], role: ChainRole) -> Option<Vec<u8>> {
     let mut parts: Vec<&[u8]> = fields.iter().map(|field| field.encoded).collect();
+    // Version 1 has no version field, so it begins with the serial number.
     if role == ChainRole::Leaf && fields.len() == VERSION_1_FIELDS && fields[0].tag == INTEGER {
         parts.insert(0, VERSION_3);
         return Some(der::encode_element(SEQUENCE, &parts));
@@ -193,6 +196,7 @@ impl SignatureVerificationAlgorithm for OriginalSignatureVerifier<'_> {
             .signed_parts
             .iter()
             .find(|part| part.rewritten == message);
+        // A message that is not a certificate of the chain is verified as it is.
         let signed = part.map_or(message, |part| part.original);
         self.algorithm.verify_signature(key, signed, signature)
     }

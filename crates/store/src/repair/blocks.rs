@@ -52,6 +52,8 @@ pub(super) fn repair(
     }
 
     let mut maintenance = live.maintenance.lock();
+    // If an open snapshot holds up the sweep, the key index does not tell what a block must
+    // contain, so the repair has to wait for a later step.
     if !drain_sweep_backlog(live, &mut maintenance)? {
         return Ok(());
     }
@@ -70,17 +72,18 @@ pub(super) fn repair(
 
     // A restart reads all blocks that are newer than the saved index, and could not load the store
     // if one were still damaged.
-    let is_uncovered = writes
+    let is_newer_than_saved = writes
         .last()
         .is_some_and(|write| write.revision().main > saved_revision);
-    if can_save_index && is_uncovered && !progress.missing_spans.is_empty() {
+    if can_save_index && is_newer_than_saved && !progress.missing_spans.is_empty() {
         save_index_durably(live, &mut maintenance)?;
     }
     Ok(())
 }
 
-/// Returns the damaged blocks, and the revision through which the index is saved. Also merges the
-/// findings into one per block.
+/// Returns the damaged blocks, and the revision through which the index is saved (0 if it is not).
+/// Readers record damage under any revision of a block, so this also merges those findings into one
+/// per block.
 fn locate_damaged_blocks(live: &LiveGeneration) -> Result<(Vec<BlockExtent>, i64), StoreFault> {
     let damage = live.damage.clone();
     // Runs on the writer's thread, because only that thread knows where the last block ends.
@@ -94,6 +97,7 @@ fn locate_damaged_blocks(live: &LiveGeneration) -> Result<(Vec<BlockExtent>, i64
         let Some(reason) = damage.first_error().cloned() else {
             return Ok((Vec::new(), 0));
         };
+        // Keep one finding under each block's key, and remove those under its later revisions.
         for extent in &extents {
             damage.record(extent.key(), &reason);
             damage.remove_blocks(&(single_span(extent.span.start).end..extent.span.end));
@@ -164,6 +168,7 @@ fn repair_block(
             .keys()
             .copied()
             .eq(writes.iter().map(UnsweptWrite::revision));
+    // A block with leftovers is rewritten even if it is intact, which removes their markers.
     if is_intact && leftover::list_in_span(&*live.engine, &extent.span)?.is_empty() {
         live.damage.lock().remove_blocks(&extent.span);
         return Ok(());
@@ -191,6 +196,7 @@ fn repair_block(
         progress
             .missing_spans
             .push(first.revision()..single_span(last.revision()).end);
+        // Compacted writes are not reported, because the sweep will remove them.
         let keys = missing
             .iter()
             .filter(|write| write.is_retained)
@@ -260,6 +266,7 @@ fn replace_block(
     edit.meta
         .block_tally
         .remove(old.span.start, old.stored_bytes);
+    // A block's key is its first revision. Delete the old key unless a new block overwrites it.
     if records
         .first()
         .is_none_or(|(revision, _)| *revision != old.span.start)

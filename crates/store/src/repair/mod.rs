@@ -9,7 +9,7 @@
 //! This crate does no networking, so kv-node's `node::maintenance::repair` drives these steps:
 //!
 //! 1. **Detect.** A read, a sweep or the scrub fails to verify a block, and records it in
-//!    `damage::DamageReport`. The node polls [`damaged_piece_count`], and runs a
+//!    `damage::DamageTracker`. The node polls [`damaged_piece_count`], and runs a
 //!    [`scan_for_damage`] for further damage.
 //! 2. **Plan.** [`step`] lists the block's records from the key index. It rebuilds deletions from
 //!    the index, and takes puts from the value cache. The remaining revisions are returned in
@@ -120,7 +120,8 @@ pub fn known_applied_index(store: &Store) -> u64 {
 }
 
 /// Serves a peer's repair request: reads the first page of the records in ascending `spans`. Also
-/// works on an unloaded store.
+/// works on an unloaded store. Without `with_values`, the records have only the lengths of their
+/// values, which is enough to build a key index.
 ///
 /// # Errors
 /// If nothing can be read. Damaged blocks are left out.

@@ -22,6 +22,8 @@ use crate::{
     walk::{self, catch_damage},
 };
 
+/// Repairs the values that are recorded as damaged. Those that are still damaged afterwards stay
+/// recorded, so that the next call tries again.
 pub(super) fn repair(
     store: &Store,
     live: &LiveGeneration,
@@ -53,7 +55,7 @@ fn verify_value(engine: &dyn Engine, key: &[u8]) -> Result<(), StoreFault> {
     Ok(())
 }
 
-/// Tries to rewrite or drop one damaged piece. `Ok` does not mean that it is repaired, so the
+/// Tries to rewrite or drop one damaged value. `Ok` does not mean that it is repaired, so the
 /// caller must verify it again.
 fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), StoreFault> {
     match Key::from_bytes(&key) {
@@ -79,6 +81,7 @@ fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), Store
             }
             Ok(())
         }),
+        // Any other value cannot be rebuilt from local data, and stays damaged.
         _ => Ok(()),
     }
 }
@@ -104,6 +107,7 @@ fn restore_metadata(
     let from = Bound::Included(Key::FIRST_METADATA.to_bytes());
     for pair in walk::scan_past_damage(edit.engine, from, Key::FIRST_BLOCK.to_bytes()) {
         let (engine_key, value) = pair?;
+        // The end of the scan is inclusive, so the last key can be that of a block.
         let Key::Metadata(key) = Key::from_bytes(&engine_key)? else {
             continue;
         };

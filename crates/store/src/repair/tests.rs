@@ -25,6 +25,7 @@ struct TestMember {
 
 fn options() -> Options {
     Options {
+        // No value fits in the cache, so reads and repairs cannot bypass a damaged block.
         cache_bytes: 1,
         // The store writes on the calling thread, instead of its own.
         drive: Drive::Caller,
@@ -149,6 +150,7 @@ impl TestMember {
         step(&self.store, Revision::default(), &peer_records).unwrap()
     }
 
+    /// Loads an unloaded member: asks which records it needs, and supplies them from `peers`.
     fn load_from(&self, peers: &[&TestMember]) -> LoadOutcome {
         let load = |peer_records: &RepairRecords| {
             load(&self.store, "simulated".as_ref(), peer_records).unwrap()
@@ -160,7 +162,8 @@ impl TestMember {
         }
     }
 
-    /// Reopens a copy with and without its saved index, which checks all totals, and compares it.
+    /// Asserts that this member has no damage, and the same keys and values as `reference`. A copy
+    /// of its directory is opened twice: normally, and then with a full verification.
     fn assert_equals(&self, reference: &TestMember) {
         self.scan_for_damage();
         assert_eq!(self.store.damage(), None);
@@ -272,6 +275,7 @@ fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
     let local = local.crash_and_reopen();
     assert_eq!(local.store.keys(), KEYS - 1);
 
+    // The block is readable again, but still contains the swept put, so snapshots are refused.
     assert!(
         local
             .store
@@ -363,10 +367,10 @@ proptest! {
     fn damage_between_writes_sweeps_and_restarts_is_repaired(steps in prop::collection::vec((0..9, 0..KEYS), 1..40)) {
         let [mut local, peer] = [3, 7].map(TestMember::populated);
 
-        for (step, number) in steps {
+        for (action, number) in steps {
             let members = [&local, &peer];
             let both = members.iter().copied();
-            match step {
+            match action {
                 0 => both.for_each(|member| member.apply(&[put(number), put(number / 2)]).unwrap()),
                 1 => both.for_each(|member| member.apply(&[delete(number)]).unwrap()),
                 2 => both.for_each(TestMember::compact),
@@ -375,6 +379,7 @@ proptest! {
                 5 | 6 => local.flip_bit_in_block(number),
                 7 => prop_assert!(local.repair_from(&[&peer]).missing_keys.is_empty()),
                 _ => {
+                    // A repair that fails saves the index, which lets the damaged store load.
                     local.repair_from(&[]);
                     local = local.crash_and_reopen();
                     prop_assert_eq!(load_error(&local.store), None);

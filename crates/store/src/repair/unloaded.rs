@@ -39,10 +39,12 @@ pub(crate) fn open(store_dir: StoreDir, options: Options, dir: &Path) -> Result<
 
     let (mut live, stats) = match try_open(&store_dir) {
         Err(OpenError::Damaged { reason, .. }) => {
+            // Substitute an empty generation in memory. The recorded fault makes it reject entries.
             let (mut live, stats) = try_open(&StoreDir::Memory)?;
             live.record_fault(StoreFault::Damaged(reason.clone()));
             live.load_error = Some(reason);
             let store = Store::new(store_dir, options, live, stats);
+            // The directory's durable index does not apply to the empty generation.
             store.inner.durable_index.store(0, Ordering::Release);
             return Ok(store);
         }
@@ -60,6 +62,7 @@ pub(crate) fn open(store_dir: StoreDir, options: Options, dir: &Path) -> Result<
     Ok(store)
 }
 
+/// Records all damaged values, and then clears the request to verify the store at the next open.
 fn verify_all_values(store: &Store) -> Result<(), StoreFault> {
     let mut scrub = Default::default();
     while scan_for_damage(store, &mut scrub, u64::MAX)? {}
@@ -135,8 +138,11 @@ pub fn load(
     }
 }
 
-/// Reads from the engine inside its verification callback, and then fails the verification, so that
-/// the engine deletes nothing.
+/// Calls `read` with the engine on disk of an unloaded store, unless that belongs to another
+/// cluster or its meta record is unreadable.
+///
+/// An engine deletes files once it has opened successfully. So `read` runs inside the callback that
+/// verifies the engine, which then always fails. That error is returned only if `read` never ran.
 pub(super) fn inspect_engine<T>(
     store: &Store,
     read: impl Fn(&dyn Engine) -> Result<T, StoreFault>,
@@ -161,7 +167,8 @@ pub(super) fn inspect_engine<T>(
 }
 
 /// After a snapshot has replaced an unloaded store, moves its files to the first free
-/// `<dir>.damaged-N`. The next open would delete them.
+/// `<dir>.damaged-N`. The next open would delete them. Returns that directory, or `None` if there
+/// was nothing to move: the store is not on disk, is still unloaded, or has no old files.
 ///
 /// # Errors
 /// If they cannot be moved.

@@ -40,14 +40,14 @@ pub(super) struct DamageReport {
     pub(super) unreadable_spans: Vec<Range<Revision>>,
     /// Revisions in which writes of unknown keys are missing, in order.
     pub(super) unknown_spans: Vec<Range<Revision>>,
-    /// A key whose last write is before this one may have had a later one.
+    /// A key whose last known write is before this revision may have lost a later write.
     pub(super) outdated_before: Revision,
     pub(super) missing_records: u64,
     /// The keys whose last write is in a corrected block.
     pub(super) corrected_keys: BTreeSet<Bytes>,
     pub(super) corrected_blocks: usize,
-    /// Leases that keys are attached to, but that are lost or have ended. The state has them
-    /// anyway, because it must.
+    /// Leases that keys are attached to, but that are lost or have ended. The state has a
+    /// placeholder for each, because it cannot be built with a key whose lease does not exist.
     pub(super) placeholder_leases: BTreeSet<i64>,
     pub(super) lacks_metadata: bool,
     pub(super) lacks_auth_settings: bool,
@@ -76,7 +76,8 @@ struct BlockScan {
 }
 
 impl BlockScan {
-    /// Adds the readable records from a revision on.
+    /// Adds the readable records from a revision on. `progress` gets the position of each block,
+    /// and the number of blocks.
     fn read_blocks(
         &mut self,
         reader: &SalvageReader,
@@ -169,6 +170,7 @@ pub(super) fn read_state(
     let meta = meta.unwrap_or(&fallback_meta);
 
     let end = first_revision(meta.revision.saturating_add(1));
+    // The span of the last block is open-ended, because no block follows it.
     for span in &mut report.unreadable_spans {
         span.end = span.end.min(end);
     }
@@ -178,6 +180,7 @@ pub(super) fn read_state(
     let metadata = read_metadata(reader, meta, scan.lease_by_key.into_values(), &mut report)?;
     let mut state = finish_state(scan.restorer, &metadata, meta)?;
 
+    // The tally of blocks is stored only together with a saved index.
     let has_all_blocks = if meta.saved_index.is_some() {
         reader.block_tally == meta.block_tally
     } else {
@@ -216,7 +219,8 @@ fn record_unknown_spans(from: Revision, meta: &MetaRecord, report: &mut DamageRe
         .map(|range| range.start.max(from)..range.end);
     report.unknown_spans = unknown.filter(|range| !range.is_empty()).collect();
 
-    // Up to the swept revision, superseded records are gone, so the remaining ones are current.
+    // A lost write may have superseded any earlier record. That is impossible up to the swept
+    // revision, because the sweep would then have removed the earlier record.
     let swept_end = first_revision(meta.swept_revision.saturating_add(1));
     if let Some(last) = report
         .unknown_spans
@@ -227,8 +231,9 @@ fn record_unknown_spans(from: Revision, meta: &MetaRecord, report: &mut DamageRe
     }
 }
 
-/// The state that also has the unreadable records of the saved index, and the first revision that
-/// this does not cover.
+/// Builds the state from the saved index and the later blocks, so that it also has the keys of
+/// unreadable blocks. Also returns the revision from which unreadable records remain unknown, which
+/// is above all revisions if there are none.
 fn restore_with_saved_index(
     reader: &SalvageReader,
     saved: SavedIndex,
@@ -240,11 +245,11 @@ fn restore_with_saved_index(
     let next = first_revision(saved.last_revision.saturating_add(1));
     scan.read_blocks(reader, next, &mut |_, _| {})?;
 
-    let is_complete = scan.tally == meta.record_tally;
-    if !is_complete && scan.report.unreadable_spans.is_empty() {
+    let has_all_records = scan.tally == meta.record_tally;
+    if !has_all_records && scan.report.unreadable_spans.is_empty() {
         return Err(unusable_error("the saved index does not match the tally"));
     }
-    let unknown_from = if is_complete {
+    let unknown_from = if has_all_records {
         first_revision(i64::MAX)
     } else {
         next
@@ -298,6 +303,8 @@ fn read_metadata(
     }
 
     let settings = MetadataKey::Auth(AuthMetadataKey::Settings);
+    // Users and roles cannot be restored without the settings, so lost settings get a placeholder
+    // with authentication disabled.
     let has_auth_metadata = reader.metadata_keys.contains(&settings.to_bytes())
         || metadata
             .keys()
@@ -306,6 +313,7 @@ fn read_metadata(
         metadata.entry(settings).or_insert_with(|| {
             report.lacks_auth_settings = true;
             MetadataEntry::Auth(AuthMetadata::Settings(Settings {
+                // At the initial auth revision, 1, the state would not list the settings.
                 revision: 2,
                 secret: None,
                 valid_from: 0,
@@ -329,14 +337,14 @@ fn drop_damaged_authors(reader: &mut SalvageReader) -> Result<bool> {
 /// Removes a placeholder lease whose keys the saved index knows to be gone. Returns whether it did.
 fn revoke_lease_if_unused(state: &mut State, id: i64) -> bool {
     let revoke = Command::LeaseRevoke(LeaseRevoke { id }).by(Caller::Node);
-    let is_unused = state.lease_keys(id).next().is_none();
-    is_unused
+    let has_no_keys = state.lease_keys(id).next().is_none();
+    has_no_keys
         && state
             .apply(&EmptyValues, &revoke, &mut Effects::default())
             .is_ok_and(|outcome| outcome.result.is_ok())
 }
 
-/// Values for a command that reads them only for its response.
+/// Supplies empty values to a command that reads them only for its response, which is discarded.
 pub(super) struct EmptyValues;
 
 impl Values for EmptyValues {

@@ -58,12 +58,13 @@ pub struct CandidateSearch {
     pub candidates: Vec<Candidate>,
     /// Why other index copies yielded no candidate.
     pub failures: Vec<String>,
+    /// The generation directories and index copies that were tried, so that none is read twice.
     attempts: Vec<(PathBuf, IndexCopy)>,
 }
 
 impl CandidateSearch {
     /// Adds the candidates of a store, from up to `copies_max` copies of each index, and returns
-    /// its durable index. Writes only to `scratch_dir`.
+    /// the log index that it had made durable (0 if unknown). Writes only to `scratch_dir`.
     pub fn search(
         &mut self,
         store_dir: &Path,
@@ -156,6 +157,8 @@ impl CandidateSearch {
 fn read_meta(engine: &ReadOnlyLog) -> Result<MetaRecord> {
     match engine.get(&Key::Meta.to_bytes())? {
         Some(value) => Ok(MetaRecord::decode(&value)?),
+        // The index has other entries but may lack some, so the meta record is presumed lost.
+        // Otherwise its absence means that nothing has been applied to the store.
         None if !engine.is_complete && engine.size()?.used_bytes > 0 => {
             Err(unusable_error("no meta record"))
         }

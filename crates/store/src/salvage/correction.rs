@@ -61,6 +61,7 @@ mod tests {
                 "bit {bit}"
             );
 
+            // Flip a second bit, in another byte.
             corrupted[(bit / 8 + 7) % original.len()] ^= 4;
             assert_eq!(correct_flipped_bit(b"key", &corrupted), None, "bit {bit}");
         }

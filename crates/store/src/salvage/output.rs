@@ -68,6 +68,8 @@ impl Salvage {
         let is_all_doubtful = is_unverifiable || self.sources.reader.dictionaries.is_corrected;
         let compacted = self.first_complete_revision();
 
+        // A doubtful key that does not exist here may have existed on the node, so it counts as
+        // lost.
         let absent_keys = self
             .doubtful_keys
             .iter()
@@ -101,8 +103,10 @@ impl Salvage {
         losses
     }
 
-    /// The revision from which on history is right, but for the keys that are reported.
+    /// The first revision from which the history is correct, except for the keys that are reported
+    /// as lost or doubtful.
     fn first_complete_revision(&self) -> i64 {
+        // Unless the state is exact, any revision may be wrong, so all history counts as compacted.
         if self.accuracy != StateAccuracy::Exact {
             return self.state.revision() + 1;
         }
@@ -122,6 +126,7 @@ impl Salvage {
                 {
                     from = from.max(write.at.main);
                 }
+                // Continue with the key's older writes.
                 true
             });
         from
@@ -208,6 +213,7 @@ impl Salvage {
             })
     }
 
+    /// A compaction keeps the records from its revision on, and the put that each key has there.
     fn survives_compaction(&self, revision: Revision, record: &Record, compacted: i64) -> bool {
         revision.main >= compacted
             || self
@@ -257,6 +263,7 @@ fn group_number(authorship: &Result<Authorship>) -> Option<i64> {
 
 /// The main revisions that a span of records touches.
 fn main_revisions(span: &Range<Revision>) -> RangeInclusive<i64> {
+    // The end is exclusive, so at sub-revision 0 the span has no record of that main revision.
     let last = if span.end.sub == 0 {
         span.end.main - 1
     } else {

@@ -40,7 +40,8 @@ pub(super) struct SalvageReader {
     /// A sum over the keys and lengths of all blocks, which detects missing and outdated ones.
     pub(super) block_tally: BlockTally,
     pub(super) metadata_keys: Vec<Bytes>,
-    /// The numbers of the values that record who wrote each revision, and when.
+    /// The numbers of the stored groups of authors. A group is one value, which records who wrote
+    /// each revision in a range, and when.
     pub(super) author_groups: Vec<u64>,
     /// Compacted records that are still in a damaged block, and must be skipped.
     leftovers: BTreeSet<Revision>,
@@ -95,6 +96,7 @@ impl SalvageReader {
             return Ok(());
         }
 
+        // Dictionaries are loaded from an engine, and the damaged store must not be modified.
         let corrected_engine = MemEngine::default();
         corrected_engine.batch(&batch)?;
         self.dictionaries.content = Dictionaries::load(&corrected_engine)?;

@@ -37,8 +37,8 @@ struct SampleStore {
 
 static SAMPLE: LazyLock<SampleStore> = LazyLock::new(build_sample);
 
-/// Starts a store with intact blocks from this saved index, first with the checksums of its own,
-/// then with correct ones.
+/// Loads the sample store, whose blocks are intact, with `input` as its saved index. It is loaded
+/// first with the sample's original checksums, and then with checksums that match the input.
 ///
 /// The first part of the input has the swept revisions, and the others are the parts of the index.
 ///
@@ -58,6 +58,8 @@ pub fn saved_index(input: &[u8]) {
         LoadMode::Quick,
     )
     .expect("the blocks are intact");
+    // If the saved index was accepted, only the revisions must match. If it was rejected, the state
+    // comes from the blocks and must be identical.
     if corrected.meta.saved_index.is_some() {
         assert_eq!(
             check_round_trip(&corrected.state),
@@ -159,7 +161,8 @@ fn find_sample_pair(is_kind: fn(Key<'_>) -> bool) -> &'static (Bytes, Bytes) {
     found.expect("the sample has every kind")
 }
 
-/// The sample's engine, with its saved index replaced by the fuzzer's input.
+/// The sample's engine, with its saved index replaced by the fuzzer's input. Unless
+/// `corrects_checksums`, the replaced values keep the sample's checksums.
 fn engine_from_input(input: &[u8], corrects_checksums: bool) -> MemEngine {
     let payloads = pieces(input);
     let mut meta = MetaRecord::decode(&find_sample_pair(|key| key == Key::Meta).1)
@@ -168,6 +171,7 @@ fn engine_from_input(input: &[u8], corrects_checksums: bool) -> MemEngine {
         .saved_index
         .as_mut()
         .expect("the sample has a saved index");
+    // The first payload is the list of swept revisions, not a part of the index.
     saved.part_count = payloads.len().saturating_sub(1) as u32;
     let copy = saved.copy_number;
 
@@ -245,6 +249,7 @@ fn build_sample() -> SampleStore {
 
     put("/pods/ab", 7);
     put("new", 0);
+    // This discards the first two puts of `/pods/a`, so the sweep writes a `Key::Dropped`.
     apply(Command::Compact(Compact { revision: 5 }));
     while store.sweep_step().expect(INFALLIBLE_IN_MEMORY) == SweepStep::Removed {}
     store.sync().expect(INFALLIBLE_IN_MEMORY);

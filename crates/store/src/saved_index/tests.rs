@@ -25,6 +25,7 @@ const KEYS: usize = 2_500;
 
 fn try_open(dir: &SimDir) -> Result<Store, OpenError> {
     let options = Options {
+        // No value fits in the cache, so every read reaches the engine.
         cache_bytes: 1,
         drive: Drive::Caller,
         ..Options::default()
@@ -100,7 +101,9 @@ enum Step {
     Grant(i64),
     Revoke(i64),
     Compact,
+    /// This many steps of the sweep.
     Sweep(usize),
+    /// This many steps of saving the index.
     Save(usize),
     Sync,
     /// A power cut that keeps this many batches.
@@ -171,6 +174,7 @@ fn run_step(step: &Step, store: &Store) {
             }
         }
         Step::Sync => _ = store.sync().unwrap(),
+        // Only writes the queued batches. The caller, which has the directory, cuts the power.
         Step::Crash(_) => while store.drive().unwrap() {},
     }
 }
@@ -246,6 +250,8 @@ fn saving_the_index_deletes_earlier_copies() {
         !store.save_index_step().unwrap(),
         "a quiet store saves nothing"
     );
+    // Deleting the old copy has left the author of the only uncompacted revision in place. Any
+    // limit above 1 would do.
     let limit = 9;
     assert_eq!(store.authors(0..=i64::MAX, limit).unwrap().len(), 1);
 }
@@ -254,6 +260,8 @@ fn saving_the_index_deletes_earlier_copies() {
 fn sweep_merges_small_blocks() {
     let dir = SimDir::new();
     let store = open(&dir);
+    // Each block gets one put that stays, and one that the next block supersedes. The sweep thus
+    // rewrites the blocks without emptying them.
     for number in 0..200 {
         apply(&store, [put(number, 0), put(KEYS, 0)]);
         store.drive().unwrap();
@@ -346,6 +354,7 @@ fn a_damaged_block_is_not_served_and_a_distrusted_store_does_not_open_with_it() 
     // Makes the next open verify everything.
     store.distrust();
     drop(store);
+    // The second attempt shows that a failed open does not clear the request to verify.
     for _ in 0..2 {
         assert!(matches!(try_open(&dir), Err(OpenError::Damaged { .. })));
     }

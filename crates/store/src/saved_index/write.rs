@@ -27,6 +27,7 @@ pub(crate) struct IndexSave {
     pub(crate) last_revision: i64,
     /// The number of parts so far.
     pub(crate) part_count: u32,
+    /// The key at which the next part begins; `None` before the first part and after the last.
     cursor: Option<Bytes>,
 }
 
@@ -135,8 +136,8 @@ fn remove_index_keys(
     )
 }
 
-/// Notes in the batch of a sweep which of its sorted revisions the saved index has. Returns their
-/// number.
+/// Adds to a sweep's batch the list of its sorted `dropped` revisions that are in the saved index,
+/// so that a start can leave them out. Returns their number.
 pub(crate) fn record_swept(dropped: &[Revision], meta: &MetaRecord, batch: &mut Batch) -> usize {
     let Some(saved) = meta.saved_index else {
         return 0;

@@ -48,6 +48,7 @@ fn write_up_to(store: &Store, last: i64) {
             // Attaches the caller, the time and the address of the request.
             put().sent(Caller::Anonymous, authorship.unix_ms, address),
         );
+        // A sync empties the write queue, so only the authors since the last one stay queued.
         if authorship.revision % 100 == 0 {
             store.sync().expect("syncs");
         }
@@ -115,6 +116,7 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
 
 #[test]
 fn an_author_that_repeats_takes_a_few_bytes_until_it_is_swept() {
+    // Returns the bytes that 10,000 revisions use before and after they are compacted and swept.
     let measure_sizes = |with_authors: bool| {
         let store = Store::in_memory(caller_driven_options()).expect("opens");
         if with_authors {
@@ -165,6 +167,7 @@ fn timestamp_resolves_to_the_revision_current_at_that_time() {
             .expect("reads");
         (around.current, around.next.map(|next| next.revision))
     };
+    // An empty store is at revision 1 at any time.
     assert_eq!(around(0, 0), (Some(1), None));
 
     write_up_to(&store, 600);

@@ -54,6 +54,7 @@ fn delete() -> impl Strategy<Value = DeleteRange> {
     })
 }
 
+/// A read of the current revision, or of one of `revisions`.
 pub(crate) fn range(revisions: std::ops::Range<i64>) -> impl Strategy<Value = Range> {
     let revision = prop_oneof![Just(0), revisions];
     let order = prop_oneof![
@@ -161,7 +162,7 @@ pub(crate) fn options() -> Options {
     }
 }
 
-/// A random number generator with a seed.
+/// A random number generator with a seed (splitmix64).
 pub(crate) struct SeededRng(u64);
 
 impl SeededRng {
@@ -182,7 +183,8 @@ impl SeededRng {
     }
 }
 
-/// The command at an index of the log.
+/// The command at an index of the generated log, which depends only on the index. Most commands are
+/// puts of 200 keys. There are 20 leases, and the clock advances by 100 ms per entry.
 pub(crate) fn command_at(index: u64) -> Command {
     let mut rng = SeededRng::new(index);
     let key = Bytes::from(format!("key-{:03}", rng.next_below(200)));
@@ -287,7 +289,7 @@ pub(crate) fn transfer_snapshot(source: &Store, target: &Store, chunk_bytes: usi
     transfer_view(SnapshotEncoding::Packed, &view, target, chunk_bytes);
 }
 
-/// Installs an open snapshot in a store, and returns the bytes that this took.
+/// Installs an open snapshot in a store, and returns the total size of its chunks.
 pub(crate) fn transfer_view(
     encoding: SnapshotEncoding,
     view: &SnapshotView,

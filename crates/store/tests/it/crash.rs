@@ -31,9 +31,9 @@ fn child() {
 
     let applier = store.clone();
     thread::spawn(move || {
-        for batch in (1..40).cycle() {
+        for batch_size in (1..40).cycle() {
             let next = applier.applied().map_or(1, |point| point.index + 1);
-            apply_log(&applier, LOG_END.min(next + batch - 1), batch);
+            apply_log(&applier, LOG_END.min(next + batch_size - 1), batch_size);
             // Stays close to the durable index, so that there are many small syncs.
             while next > applier.durable_index() + UNSYNCED_ENTRIES_MAX {
                 thread::yield_now();
@@ -41,6 +41,7 @@ fn child() {
         }
     });
 
+    // Sweeps and saves the index constantly, so that the kill also interrupts those.
     let sweeper = store.clone();
     thread::spawn(move || {
         loop {

@@ -110,7 +110,8 @@ fn flipped_bits_are_found_or_harmless() {
         copy_dir(&intact_dir, &damaged_dir);
 
         let mut files = list_files(&damaged_dir);
-        // A third of the flips hits the index, a third the values, and a third any file.
+        // A third of the flips hits sled's file `db`, which locates the values, a third hits the
+        // values, and a third any file.
         let target = files.iter().position(|path| match flip % 3 {
             0 => path.ends_with("db"),
             1 => is_value_file(path),
@@ -151,7 +152,7 @@ fn flipped_bits_are_found_or_harmless() {
     assert!(detected_at_open > 0, "some flips are detected at open");
 }
 
-/// Flips a byte of the first value file, in place.
+/// Flips a byte of the first value file, in place. `choose_offset` gets the length of the file.
 fn corrupt_value_file(dir: &Path, choose_offset: impl FnOnce(u64) -> u64) {
     let path = list_files(dir)
         .into_iter()
@@ -279,6 +280,7 @@ fn every_operation_reports_the_damage_it_encounters() {
     for (number, operation_fails) in operations.into_iter().enumerate() {
         let dir = dir.path().join(number.to_string());
         let mut rng = SeededRng::new(1);
+        // Random bytes do not compress, so offset 1000 of the value file lies within this value.
         let value = (0..2000).map(|_| rng.next_u64() as u8).collect();
         let store = Store::open(&dir, options()).expect("opens");
         store.apply(&[(1, put(value))], "".into()).expect("applies");

@@ -8,6 +8,7 @@ use goldenscript::{Argument, Command, Context};
 use kv_store::{Batch, Engine, MemEngine, SledEngine, SledOptions, ValueLog};
 
 struct Runner {
+    /// `None` only while it is being opened.
     engine: Option<Box<dyn Engine>>,
     /// The directory of an engine that can be reopened, and the function that opens it.
     storage: Option<(tempfile::TempDir, OpenEngine)>,
@@ -47,6 +48,7 @@ impl Runner {
 
     fn reopen(&mut self) {
         if let Some((dir, open)) = &self.storage {
+            // Close the old engine before its directory is opened again.
             self.engine = None;
             self.engine = Some(open(dir.path()));
         }
@@ -56,6 +58,7 @@ impl Runner {
         self.engine.as_deref().expect("open")
     }
 
+    /// An argument `key=value` is a put, and a bare `key` is a deletion.
     fn parse_batch(&self, command: &Command) -> Batch {
         let mut batch = Batch::default();
         for arg in &command.args {

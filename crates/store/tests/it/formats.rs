@@ -108,7 +108,7 @@ fn write_objects(store: &Store, kind: u8, count: u64) {
 
     let first = store.applied().map_or(1, |point| point.index + 1);
     for index in first..first + count {
-        // Two of the small objects share a frame.
+        // Two in five objects are small enough to share a frame, which is the unit of compression.
         let shared = random_bytes(&[kind], if index % 5 < 2 { 1_500 } else { 3_000 });
         let put = Put {
             key: format!("object-{index}").into(),
@@ -142,8 +142,8 @@ fn compresses_new_objects(store: &Store) -> bool {
 #[test]
 fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
-    // Values of format 3, and two dictionaries. The receiver learns one of its own from the former,
-    // so the numbers differ.
+    // The source has uncompressed values of format 3, and a dictionary for each of kinds 2 and 3.
+    // The receiver learns another from the uncompressed values, so it numbers them differently.
     let source = empty_store_of_format_3(dirs[0].path());
     write_objects(&source, 1, 600);
     source.upgrade_format().expect("upgrades");

@@ -23,6 +23,7 @@ enum Step {
     Sync,
     Sweep,
     Reopen,
+    /// Continues with a store in memory, which is filled from a snapshot.
     Transfer,
 }
 
@@ -43,7 +44,8 @@ fn is_selected(key: &[u8], suffix_min: u8) -> bool {
     key.last().is_some_and(|&suffix| suffix >= suffix_min)
 }
 
-/// All of the history from a revision on, in as many calls as necessary.
+/// All of the history from a revision on, in as many calls as necessary; `None` if that revision is
+/// compacted.
 fn read_all(
     store: &Store,
     from: i64,
@@ -83,6 +85,7 @@ fn value_before(store: &Store, key: &Bytes, main: i64) -> Option<KeyValue> {
         ..Range::default()
     };
     match store.range(&range) {
+        // Nothing precedes revision 1, and a read at revision 0 would return the current value.
         Ok(read) if main > 1 => read.result.kvs.into_iter().next(),
         Ok(_) | Err(ReadError::Refused(kv_core::Error::Compacted)) => None,
         Err(error) => panic!("{error}"),
@@ -217,6 +220,7 @@ fn history_is_complete_while_records_move_from_the_queue_to_the_engine() {
 
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
+            // The first put has revision 2.
             let mut next = 2;
             let mut seen = 0;
             while seen < 4_000 {

@@ -112,6 +112,8 @@ proptest! {
                 Step::Snapshot(encoding) => {
                     let copy = Store::in_memory(options()).expect("opens");
                     transfer_view(encoding, &disk.snapshot().expect("a view"), &copy, chunk_bytes);
+                    // Before the first entry, the applied points differ: the source has none, and
+                    // the copy has index 0.
                     if index > 0 {
                         assert_equal(&disk, &copy);
                     }
@@ -213,6 +215,7 @@ proptest! {
         match tamper {
             0 => {
                 let mut bytes = chunks[position].to_vec();
+                // `other` is reused as a random position within the chunk.
                 let offset = other * bytes.len() / chunks.len();
                 bytes[offset] ^= 1 << bit;
                 chunks[position] = bytes.into();

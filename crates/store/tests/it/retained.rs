@@ -9,6 +9,7 @@ use kv_store::{Drive, Options, Store, SweepStep, internals::retained};
 
 use crate::common::options;
 
+/// How far the archive has read. It still needs all later revisions.
 const ARCHIVED_POSITION: Position = Position {
     revision: 5,
     index: 4,
@@ -99,6 +100,7 @@ fn a_checkpoint_survives_a_restart_but_not_a_partial_sweep() {
         let store = compacted_store(dir.path());
         let checkpoint = retained::checkpoint(&store).expect("counts");
         if is_swept {
+            // Unlike `retained::sweep_step`, this ignores the limit and removes retained records.
             store.sweep_step().expect("sweeps");
             store.sync().expect("syncs");
         }

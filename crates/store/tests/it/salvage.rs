@@ -57,6 +57,7 @@ fn delete(key_number: u8) -> DeleteRange {
     }
 }
 
+/// A transaction that puts if the key is greater than `target`, and deletes otherwise.
 fn txn(key_number: u8, target: CompareTarget, success: Put, failure: DeleteRange) -> Command {
     Command::Txn(Txn {
         compare: vec![Compare {
@@ -135,6 +136,7 @@ impl Workload {
     /// Creates the store in `dir`, and returns the path of its value file.
     fn create_store(&self, dir: &Path) -> PathBuf {
         let store = Store::open(dir, options()).expect("opens");
+        // A workload that writes nothing in its first phase gets a store without a saved index.
         if !apply(&store, &self.before_save).is_empty() {
             while store.sweep_step().expect("sweeps") != SweepStep::Clean {}
             assert!(store.save_index().expect("saves"));
@@ -161,7 +163,8 @@ fn keys_at(records: &Records, revision: i64) -> BTreeMap<Bytes, KeyValue> {
     keys
 }
 
-/// Flips the bits of `mask` in the first byte of a stored value.
+/// Flips the bits of `mask` in the first byte of a stored value. A salvage can correct one flipped
+/// bit, whereas the mask 0xff makes the value's block unreadable.
 fn flip_bits(value_number: u8, mask: u8) -> impl FnOnce(&mut Vec<u8>) {
     move |bytes| {
         let value = value(value_number);
@@ -247,6 +250,7 @@ fn flipped_bit_in_the_only_index_loses_no_data() {
     };
     let dir = tempfile::tempdir().expect("a directory");
     workload.create_store(dir.path());
+    // The manifest is the second copy of the index. Without it, only sled's file `db` is left.
     fs::remove_file(dir.path().join("generation-1/MANIFEST")).expect("exists");
     let file = dir.path().join("generation-1/index-1/db");
     let original = fs::read(&file).expect("exists");
@@ -348,6 +352,7 @@ proptest! {
     ) {
         let [before_save, mut after_save, log_only] =
             phases.map(|phase| phase.into_iter().map(command).collect::<Vec<_>>());
+        // This put ensures that there is a value file to damage. No random command has its key.
         after_save.insert(0, Command::Put(put(6, 0)));
         let workload = Workload { before_save, after_save, log_only };
 

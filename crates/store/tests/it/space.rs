@@ -67,6 +67,7 @@ fn random_write(rng: &mut SeededRng, random_bytes: &Bytes) -> Command {
         });
     }
 
+    // The length is `VALUE_BYTES_MAX` to the power of a random number between 0 and 1.
     let exponent = rng.next_below(1 << 20) as f64 / f64::from(1 << 20);
     let start = rng.next_below(VALUE_BYTES_MAX as u64) as usize;
     let value = random_bytes.slice(start..start + VALUE_BYTES_MAX.powf(exponent) as usize);

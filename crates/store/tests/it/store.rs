@@ -384,6 +384,7 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
         "nothing is swept while a view exists"
     );
 
+    // A view remembers its position every 64 chunks, so resume at and around those positions.
     for received in [0, 1, 63, 64, 65, 128, sent.len() - 1] {
         let mut install = target.begin_install(view.header().clone()).expect("begins");
         let push_all = |install: &mut Install, chunks: &[Bytes]| {
@@ -405,6 +406,7 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
 
         push_all(&mut install, &rest);
         let prepared = install.finish().expect("complete");
+        // Installing one of the results is enough, because all received the same chunks.
         if received == 64 {
             target.install(prepared).expect("installs");
             assert_eq!(target.hash_kv(CURRENT_REVISION).expect("hashes"), hash);
@@ -612,6 +614,7 @@ fn a_sweep_reports_an_open_snapshot() {
 #[test]
 fn frequent_compactions_do_not_starve_the_sweep() {
     let store = Store::in_memory(options()).expect("opens");
+    // These keys never change. There are so many that a sweep needs several steps to scan them.
     let static_entries: Vec<_> = (1..=3000)
         .map(|index| (index, put(&format!("a{index}"), Vec::new())))
         .collect();
@@ -641,7 +644,7 @@ fn frequent_compactions_do_not_starve_the_sweep() {
     );
 }
 
-/// The node only opens the store again in the same process if it knows why it must.
+/// A node reopens its store without a restart only if `Store::trouble` reports the fault.
 #[test]
 fn failed_sync_is_reported_before_the_next_write() {
     let dir = SimDir::new();
@@ -683,6 +686,7 @@ fn read_admission_receives_the_result_size() {
         ..Range::default()
     };
 
+    // Besides its value, each pair takes one byte for its key, and the struct itself.
     let overhead_bytes = 1 + size_of::<KeyValue>();
     for (range, expected) in [
         (range_request(0, 0, false), 3000 + 2 * overhead_bytes),

@@ -63,10 +63,14 @@ impl BlockKind {
         };
 
         Some(match (first.tag, second.tag) {
+            // PKCS #12 begins with its version, 3, and a private key with another one-byte version.
             (INTEGER, SEQUENCE) if first.contents == [3] => BlockKind::Pkcs12,
             (INTEGER, _) if first.contents.len() == 1 => BlockKind::PrivateKey,
+            // An RSA modulus and exponent, or an algorithm and a key.
             (INTEGER, INTEGER) | (SEQUENCE, BIT_STRING) => BlockKind::PublicKey,
+            // An encryption algorithm and the ciphertext.
             (SEQUENCE, OCTET_STRING) => BlockKind::EncryptedKey,
+            // A content type.
             (OBJECT_IDENTIFIER, _) => BlockKind::Pkcs7,
             _ if X509Certificate::from_der(bytes).is_ok() => BlockKind::Certificate,
             _ if CertificateRevocationList::from_der(bytes).is_ok() => BlockKind::RevocationList,
@@ -98,6 +102,7 @@ impl PemFile {
         PemFile::from_der(bytes).unwrap_or_else(|| PemFile::from_pem(bytes))
     }
 
+    /// `None` unless the bytes consist entirely of DER structures of known kinds.
     fn from_der(bytes: &[u8]) -> Option<PemFile> {
         let new_block = |kind, der: &[u8]| Block {
             kind,
@@ -192,6 +197,8 @@ impl PemReader {
         let line = line.replace("\\r", " ").replace("\\n", " ");
         let mut parts = line.split(DASHES).peekable();
         let mut follows_dashes = false;
+        // Set by text outside a block, other than blanks and quotes. A BEGIN marker after such text
+        // on the same line does not open a block.
         let mut has_text = false;
         while let Some(part) = parts.next() {
             let is_between_dashes = follows_dashes && parts.peek().is_some();
@@ -264,6 +271,7 @@ impl PemReader {
             return;
         };
 
+        // OpenSSL's traditional format marks an encrypted key with a header instead of a label.
         if kind == BlockKind::PrivateKey && text.starts_with("Proc-Type:4,ENCRYPTED") {
             kind = BlockKind::EncryptedKey;
         }

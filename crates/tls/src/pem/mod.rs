@@ -59,6 +59,7 @@ pub fn private_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
     let block = find_block(&file, BlockKind::PrivateKey)?;
     let weakness = match PrivateKeyDer::try_from(block_der(block)?.to_vec()) {
         Ok(key) if any_supported_type(&key).is_ok() => return Ok(key),
+        // The crypto library rejects the key. Check for a weakness, to give a more precise reason.
         Ok(key) => weak_key::private_key_weakness(&key),
         Err(_) => None,
     };
@@ -103,6 +104,7 @@ pub fn public_key(path: &Path) -> io::Result<PublicKey> {
             PublicKey::Info(info.raw.to_vec()),
             weak_key::public_key_weakness(&info),
         ),
+        // A bare RSA key is a sequence of the modulus and the exponent.
         (None, Some([modulus, _])) => (
             PublicKey::Rsa(der.to_vec()),
             weak_key::modulus_weakness(modulus.contents),
@@ -119,6 +121,7 @@ pub fn public_key(path: &Path) -> io::Result<PublicKey> {
 fn read_pem_file(path: &Path, bytes_max: usize) -> io::Result<PemFile> {
     match kv_input::read(path, bytes_max) {
         Ok(bytes) => Ok(PemFile::parse(&bytes)),
+        // `shown` hides a path that looks like PEM or a key, which the user has passed by mistake.
         Err(_) if shown(path) != path => Err(invalid_data(
             "expected the path of a file, not its contents".to_owned(),
         )),
@@ -145,8 +148,8 @@ fn read_blocks_of_kind(path: &Path, bytes_max: usize, kind: BlockKind) -> io::Re
         .and_then(describe_block)
         .or(file.stray_data_error)
     {
-        // Servers have started with such files before, so they still do. Clients show only messages
-        // of this level.
+        // The file is still accepted, so that an upgrade does not keep a server from starting. The
+        // level is `error`, because command-line clients hide warnings by default.
         tracing::error!("a part of {} is skipped: {cause}", path.display());
     }
     Ok(contents)
@@ -168,6 +171,7 @@ fn find_block(file: &PemFile, kind: BlockKind) -> io::Result<&Block> {
 
 /// The most likely reason why a file has no block of this kind.
 fn explain_missing_block(file: &PemFile, kind: BlockKind) -> Option<String> {
+    // A key in an unusable format explains more than anything else in the file.
     if kind == BlockKind::PrivateKey
         && let Some(key) = file
             .blocks
