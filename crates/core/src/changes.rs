@@ -19,7 +19,8 @@ use crate::{
     clock_steps::RevisionTime, copy::UNKNOWN_TTL_S, nesting::decode_limited,
 };
 
-/// The time at which a shared lease starts. Another cluster has its own clock.
+/// The start time of every lease that is passed to another cluster. The real time is of no use
+/// there, because each cluster has its own clock.
 const PLACEHOLDER_NOW_MS: u64 = 0;
 /// Stands for the secret of tokens, which never leaves its cluster.
 const PLACEHOLDER_SECRET: Secret = Secret([0; 32]);
@@ -33,21 +34,22 @@ const CHANGES_BYTES_MAX: u64 = 1 << 40;
 pub struct Position {
     /// The last revision before it.
     pub revision: i64,
-    /// The entry of the log up to which leases, users and roles are known. With 0, the stream sends
-    /// all of them.
+    /// The log index up to which the changes of leases, users and roles are known. With 0, none are
+    /// known, and the stream sends all leases, users and roles.
     pub index: u64,
 }
 
 /// What one entry of the log did to leases, users and roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataStep {
-    /// The entry, and the revision after it.
+    /// The index of the log entry, and the revision after it was applied.
     pub at: Position,
     /// The entry's time in milliseconds since 1970; 0 if unknown.
     unix_ms: u64,
-    /// Whether these are all entries, because the steps that led to them are unknown.
+    /// Whether `entries` replaces all metadata instead of changing some of it. Such a step is sent
+    /// when the individual steps are no longer known.
     is_complete: bool,
-    /// Encoded keys, and entries unless they are removed.
+    /// Encoded metadata keys, each with its new entry, or `None` if the entry was removed.
     entries: Vec<(Bytes, Option<Bytes>)>,
 }
 
@@ -67,10 +69,11 @@ fn to_shared_entry(mut entry: MetadataEntry) -> Option<MetadataEntry> {
 }
 
 impl MetadataStep {
-    /// The step of a command that has made these changes, if they matter to another cluster.
+    /// The step of a command that has made these changes; `None` if none of them matters to another
+    /// cluster.
     pub fn of(at: Position, command: &Command, changes: &[MetadataChange]) -> Option<MetadataStep> {
-        // A command can be wrapped with its caller and its `origin`, the time and address of the
-        // request. `bare` unwraps it.
+        // Renewals only change expiry times, and neither those nor alarms are passed on. `bare`
+        // unwraps a command from its caller and its `origin`, the time and address of the request.
         if changes.is_empty()
             || matches!(command.bare(), Command::LeaseRenew(_) | Command::Alarm(_))
         {
@@ -79,6 +82,7 @@ impl MetadataStep {
 
         let entries = changes.iter().filter_map(|MetadataChange { key, value }| {
             let Some(value) = value else {
+                // A promotion removes the source entry, which belongs to this cluster alone.
                 if *key == MetadataKey::Source.to_bytes() {
                     return None;
                 }
@@ -201,6 +205,8 @@ impl Changes {
         self.records.retain(|(at, _)| at.main > position.revision);
         self.authors
             .retain(|authorship| authorship.revision > position.revision);
+        // Metadata can change without a new revision, so a step at the reader's own revision can
+        // still be new to it.
         self.metadata
             .retain(|step| step.at.index > position.index && step.at.revision >= position.revision);
     }
@@ -221,6 +227,7 @@ impl Changes {
             last_revision = last_revision.min(late_revision.saturating_sub(1));
         }
         if let Some(index) = first_late_step {
+            // Later revisions were written after the late step, so they are late as well.
             last_revision = last_revision.min(self.metadata[index].at.revision);
         }
         let is_truncated = last_revision < self.to.revision || first_late_step.is_some();
@@ -236,8 +243,9 @@ impl Changes {
         is_truncated
     }
 
-    /// The changes as a standby in this state applies them. It gets `secret` if they enable
-    /// authentication.
+    /// Converts the changes into a batch for a standby whose current metadata is
+    /// `standby_metadata`. Also returns the authors of the revisions. If authentication is enabled,
+    /// the standby signs its tokens with `secret`.
     ///
     /// # Errors
     /// If they contain invalid metadata.
@@ -253,7 +261,7 @@ impl Changes {
         let auth_after = standby_metadata.auth(secret);
 
         // A standby adds the lease of each key that it copies, even one that has begun and ended
-        // within these changes.
+        // within these changes. It then needs the list of leases to remove that lease again.
         let needs_leases = leases_after != leases_before
             || self.records.iter().any(|(_, record)| match record {
                 Record::Put(kv) => kv.lease != 0 && !leases_after.contains_key(&kv.lease),
@@ -272,7 +280,8 @@ impl Changes {
     }
 }
 
-/// The known times in changes, in order. That of a lease or a user counts for the next revision.
+/// The known timestamps in `changes`, ordered by revision. A change of leases, users or roles has
+/// no revision of its own, so its timestamp is listed under the next revision.
 pub fn revision_times(changes: &Changes) -> Vec<RevisionTime> {
     let steps = changes.metadata.iter().filter(|step| step.unix_ms != 0);
     let mut times: Vec<RevisionTime> = steps
@@ -314,7 +323,8 @@ impl SharedMetadata {
         )
     }
 
-    /// Follows changes. A lease that only a key names is added, so that the key still expires.
+    /// Applies the metadata steps of `changes`. If a key is attached to an unknown lease, that
+    /// lease is added with a default TTL, so that the key still expires.
     ///
     /// # Errors
     /// If they contain invalid metadata.
@@ -392,7 +402,8 @@ impl State {
     }
 }
 
-/// Collects records into parts that a standby can take, each with complete revisions.
+/// Splits a sequence of records into parts that are small enough for one batch of a standby. A
+/// revision is never split.
 #[derive(Debug, Default)]
 pub struct Parts {
     records: Vec<(Revision, Record)>,

@@ -28,7 +28,8 @@ pub struct ClockStep {
 }
 
 impl ClockStep {
-    /// Whether the clock before the step is known to be the wrong one.
+    /// Whether the step corrected a fast clock. That is certain if the time before the step is
+    /// still in the future. Otherwise, either clock may have been wrong.
     pub fn was_correction(&self, now_ms: u64) -> bool {
         self.from_ms > now_ms.saturating_add(FUTURE_TOLERANCE_MS)
     }
@@ -39,6 +40,7 @@ impl ClockStep {
         if revision < self.revision {
             unix_ms > self.to_ms.saturating_add(REORDER_TOLERANCE_MS)
         } else {
+            // After a correction, the clock is right, so its times are not in doubt.
             !self.was_correction(now_ms)
                 && unix_ms.saturating_add(REORDER_TOLERANCE_MS) < self.from_ms
         }
@@ -48,7 +50,7 @@ impl ClockStep {
 /// A revision, and its recorded time in milliseconds since 1970.
 pub type RevisionTime = (i64, u64);
 
-/// The steps among the times that it has observed.
+/// Detects and records the clock steps in a sequence of revision times.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClockSteps {
@@ -81,7 +83,8 @@ impl ClockSteps {
         }
     }
 
-    /// Records a step if the reader's clock is far behind the time of the newest revision.
+    /// Records a step if the reader's clock is far behind the time of the newest revision, as if
+    /// the next revision had been written at `now_ms`.
     pub fn observe_reader_clock(&mut self, newest_revision: i64, now_ms: u64) {
         if self.latest_ms > now_ms.saturating_add(FUTURE_TOLERANCE_MS) {
             self.observe((newest_revision + 1, now_ms));
@@ -91,8 +94,9 @@ impl ClockSteps {
     /// The time of a revision, moved just so far that times do not go back at a step.
     pub fn monotonic_time_ms(&self, time: RevisionTime, now_ms: u64) -> u64 {
         let (revision, unix_ms) = time;
-        // A lease or a user can change between two revisions, and so on either side of a step at
-        // the later one.
+        // The change of a lease or a user is listed under the next revision, so it can be on either
+        // side of a step at that revision. If its time is in the future, it came from the fast
+        // clock before the step.
         let is_before = |step: &ClockStep| {
             revision < step.revision
                 || (revision == step.revision
@@ -117,7 +121,8 @@ impl ClockSteps {
     }
 
     /// Finds a step that makes it uncertain which revision was current at `unix_ms`. `neighbours`
-    /// are the revisions just before and after that time, according to their monotonic times.
+    /// are the revisions just before and after that time, according to their monotonic times, or
+    /// `None` where there is no such revision.
     pub fn find_ambiguous_step(
         &self,
         unix_ms: u64,

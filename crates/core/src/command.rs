@@ -49,7 +49,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Adds the caller to the command.
+    /// Adds the caller to the command. An anonymous caller is the default, and needs no wrapper.
     pub fn by(self, caller: Caller) -> Command {
         match caller {
             Caller::Anonymous => self,
@@ -69,7 +69,7 @@ impl Command {
         (caller, command.split().1)
     }
 
-    /// Whether the command contains a timestamp, which only a leader can provide.
+    /// Whether the command has a field for the cluster clock, which only a leader can fill in.
     pub fn is_stamped(&self) -> bool {
         matches!(
             self.bare(),

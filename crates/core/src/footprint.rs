@@ -13,7 +13,7 @@ const WRITE_BYTES: u64 = 48;
 /// A lease: two entries in the table of leases, and one each in the store's engine and among the
 /// leader's renewals.
 pub(crate) const LEASE_BYTES: u64 = 224;
-/// The first node of a lease's set of keys.
+/// The first B-tree node of a lease's set of keys. It is allocated when the first key is attached.
 pub(crate) const LEASE_SET_BYTES: u64 = 288;
 /// A key in the index, apart from its bytes and its writes.
 const INDEX_ENTRY_BYTES: u64 = 24;
@@ -22,8 +22,8 @@ const ATTACHMENT_ENTRIES_BYTES: u64 = 112;
 /// The allocation of a key that is too long to be stored inline, apart from its bytes.
 const KEY_ALLOCATION_BYTES: usize = 32;
 
-/// A key in the index, with its writes. Pages have spare capacity, and inner pages repeat some
-/// keys.
+/// The memory of a key in the index, with its writes. A fifth is added to the key's length, because
+/// the pages of the index have spare capacity, and inner pages repeat some keys.
 ///
 /// A key of which only the deletion is left counts half. A compaction keeps the deletions of its
 /// own revision, and a full store makes no later revision: otherwise, deleting all keys and

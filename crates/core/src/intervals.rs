@@ -70,6 +70,7 @@ mod tests {
             deletes in prop::collection::vec((0u8..30, 0u8..31), 0..12),
             others in prop::collection::vec((0u8..30, 0u8..31), 0..4),
         ) {
+            // An end of 30 stands for an empty `range_end`, which deletes a single key.
             let delete = |&(start, end): &(u8, u8)| DeleteRange {
                 key: vec![b'a' + start].into(),
                 range_end: if end == 30 { bytes::Bytes::new() } else { vec![b'a' + end].into() },

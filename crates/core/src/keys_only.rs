@@ -19,7 +19,8 @@ const SLICE_BYTES: usize = 64 << 10;
 /// How far a read has got in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyCursor {
-    /// `key` and `range_end` of the rest of the range; `None` once the index is of no more use.
+    /// `key` and `range_end` of the rest of the range. `None` if there will be no more lookups,
+    /// because all keys were found or the index can no longer provide them.
     remaining_range: Option<(Bytes, Bytes)>,
     /// The next pairs; `None` for those that must be fetched.
     buffered: VecDeque<Option<KeyValue>>,
@@ -31,7 +32,7 @@ pub struct KeyLookup<'a> {
     cursor: &'a mut KeyCursor,
     /// The revision that the read sees.
     revision: i64,
-    /// The writes that it has yet to return, in the order of their keys.
+    /// The writes that the read has yet to return, in the order of their keys.
     pending: &'a [Revision],
 }
 
@@ -87,6 +88,8 @@ impl KeyLookup<'_> {
         let Some((first, end)) = self.cursor.remaining_range.take() else {
             return;
         };
+        // After a compaction past the read's revision, the index may lack its writes. The cursor
+        // stays empty, so all remaining records are fetched.
         if self.revision < *committed.start() {
             return;
         }
@@ -98,11 +101,12 @@ impl KeyLookup<'_> {
             KeyRange::new(&first, &end),
             self.revision,
             |key, entry, is_latest| {
-                // The others did not pass the filters.
+                // Skip keys that are not pending: the read's revision filters have excluded them.
                 if entry.revision() == pending[found.len()] {
                     let start = key_buffer.len();
                     key.append_to(&mut key_buffer);
-                    // Leases follow the writes of a transaction only when it ends.
+                    // The lease table has only the lease of a key's latest write. It is updated
+                    // when a transaction ends, so it lacks the writes of one that is still running.
                     let is_lease_known = is_latest && entry.main_revision() <= *committed.end();
                     found.push(FoundKey {
                         key_span: start..key_buffer.len(),

@@ -15,7 +15,7 @@ use crate::{Copied, KeyRange, Record, Revision, State};
 /// The records of one revision. Logs keep its encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LargeRevision {
-    /// The revision of the state whose keys it counts.
+    /// The revision of the state that it was packed for. The runs refer to the keys of that state.
     after: i64,
     /// The revision of the records.
     main: i64,
@@ -47,6 +47,7 @@ impl LargeRevision {
         while let [(at, record), ..] = rest {
             let (count, runs) = encode_deletions(state, rest);
             let piece = match count {
+                // Runs save nothing for a single deletion.
                 0 | 1 => PackedRecords::Record(record.clone()),
                 _ => PackedRecords::Deletions(Bytes::copy_from_slice(record.key()), runs),
             };
@@ -61,8 +62,9 @@ impl LargeRevision {
         }
     }
 
-    /// The batch that it stands for. In another state than it was packed for, that batch is
-    /// invalid, and changes nothing.
+    /// Expands the records into a batch. If `state` is not at the revision that they were packed
+    /// for, the runs may select the wrong keys. The batch then gets the invalid revision
+    /// `i64::MAX`, so that applying it fails and changes nothing.
     pub fn unpack(&self, state: &State) -> Copied {
         let mut records = Vec::new();
         for (first_sub, piece) in &self.pieces {
@@ -90,7 +92,8 @@ impl LargeRevision {
     }
 }
 
-/// How many records from the first on delete existing keys in order, and their runs.
+/// Run-length encodes the leading records that delete existing keys in ascending order. Returns the
+/// number of these records, and the runs for `PackedRecords::Deletions`.
 fn encode_deletions(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
     let (first_at, first) = &records[0];
     let mut count = 0;
@@ -105,12 +108,14 @@ fn encode_deletions(state: &State, records: &[(Revision, Record)]) -> (usize, Ve
             let Some((at, Record::Delete { key })) = records.get(count) else {
                 return false;
             };
+            // A piece stores only its first sub-revision, so the others must be consecutive.
             if at.sub != first_at.sub + count as i64 {
                 return false;
             }
 
             if stored_key.to_vec() != *key {
                 skipped_keys += 1;
+                // A piece must begin with a deleted key. If `count` is 0, that key does not exist.
                 return count > 0 && skipped_keys <= SKIPPED_KEYS_MAX;
             }
 

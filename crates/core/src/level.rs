@@ -76,6 +76,7 @@ impl State {
                     LevelEntry::Group(group)
                 }
                 None => {
+                    // Appending a zero byte gives the smallest key after this one.
                     start = Some([&key[..], &[0]].concat().into());
                     LevelEntry::Key(key.into())
                 }
@@ -118,7 +119,7 @@ mod tests {
         }
     }
 
-    /// A state with keys, some of which are deleted again.
+    /// A state in which all `keys` were put, and those that map to `false` were deleted again.
     fn state_with_keys(keys: &BTreeMap<Vec<u8>, bool>) -> State {
         let mut state = State::new();
         let mut apply = |command| {

@@ -11,7 +11,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Every segment of an archive repeats the ancestors, so older ones are forgotten.
+/// The number of ancestors that are kept. It is limited because every segment of an archive repeats
+/// the list.
 const ANCESTORS_MAX: usize = 16;
 /// Stands for an ancestor whose ID is not known, such as that of a backup file.
 const UNKNOWN_ID: u64 = 0;
@@ -22,7 +23,8 @@ const UNKNOWN_ID: u64 = 0;
 pub struct Lineage {
     /// The history's ID: random, and not 0.
     pub id: u64,
-    /// The revision at which it got this ID. Later ones were never archived without it.
+    /// The revision at which the history got this ID. Later revisions are always archived with the
+    /// ID.
     pub since: i64,
     /// The number of planned promotions so far.
     pub promotions: u64,
@@ -43,8 +45,8 @@ pub struct Fork {
     pub is_forced: bool,
 }
 
-/// The time during which one cluster is the primary of a history. A fence names it, so that a late
-/// one cannot stop a later primary.
+/// The time during which one cluster is the primary of a history. A fence names the term that it
+/// ends, so that a delayed fence cannot stop a later primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryTerm {
     /// [`Lineage::id`].
@@ -99,6 +101,7 @@ impl Lineage {
             revision,
             is_forced,
         };
+        // This history shares no more with an older ancestor than it took over from the parent.
         let earlier = parent
             .into_iter()
             .flat_map(|parent| &parent.ancestors)
@@ -122,8 +125,8 @@ impl Lineage {
         }
     }
 
-    /// The last revision that it has in common with another history, if that is itself or an
-    /// ancestor.
+    /// The last revision that this history shares with the history `id`: `i64::MAX` if they are the
+    /// same, and `None` if `id` is not a known ancestor.
     pub fn last_shared_revision(&self, id: u64) -> Option<i64> {
         if id == self.id {
             return Some(i64::MAX);
@@ -142,6 +145,7 @@ impl Lineage {
     /// ancestor. A restore replaces nothing.
     pub fn replaces(&self, other: &Lineage) -> bool {
         let ids = self.ancestry_ids(|fork| fork.is_forced);
+        // The first ID is this history's own. There are more only if its nearest fork was forced.
         ids.len() > 1 && may_intersect(&ids, &other.ancestry_ids(|fork| fork.is_forced))
     }
 
@@ -153,8 +157,10 @@ impl Lineage {
             .collect()
     }
 
-    /// Whether it got its ID when it already had data from elsewhere, such as a standby that was
-    /// promoted while it ran 0.1.2. Other clusters may then know the same history by another ID.
+    /// Whether the history got its ID when it already had data from elsewhere, such as a standby
+    /// that was promoted while it ran release 0.1.2. Other clusters may then know the same history
+    /// by another ID. Such a history has a single, unknown ancestor, which it did not replace by
+    /// force.
     pub fn may_have_another_id(&self) -> bool {
         matches!(
             self.ancestors[..],

@@ -155,6 +155,7 @@ impl MetadataEntry {
     pub fn from_bytes(key: &[u8], value: &[u8]) -> Result<MetadataEntry, UnreadableMetadata> {
         let entry: MetadataEntry =
             decode_limited(value, METADATA_BYTES_MAX).map_err(|_| UnreadableMetadata)?;
+        // bincode accepts several encodings of a number. Only the one that nodes write is valid.
         if entry.key().to_bytes() == key && entry.to_bytes() == value {
             Ok(entry)
         } else {

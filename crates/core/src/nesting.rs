@@ -24,6 +24,7 @@ thread_local! {
 struct DepthGuard;
 
 impl DepthGuard {
+    /// Enters the next level; `None` if that would exceed `NESTING_MAX`.
     fn enter() -> Option<DepthGuard> {
         let depth = DEPTH.get();
         if depth >= NESTING_MAX {
@@ -206,11 +207,12 @@ mod tests {
             revision: 0,
             result: Ok(Response::Compact),
         });
-        let head = &outcome.unwrap()[..1];
+        let revision_byte = &outcome.unwrap()[..1];
         let encode_outcome = |levels| {
-            // The response of an outcome has no revision for its header.
+            // An outcome is its revision, 0 for the variant `Ok`, and the response. Unlike a nested
+            // response, that one is not preceded by a revision, so its first byte is dropped.
             let response = encode_nested(&prefix, levels, &leaf_bytes);
-            [head, &[0], &response[1..]].concat()
+            [revision_byte, &[0], &response[1..]].concat()
         };
 
         assert!(decode_on_small_stack::<Outcome>(encode_outcome(NESTING_MAX)).is_ok());

@@ -5,8 +5,8 @@
 //! only the values that are returned are read, except when sorting by value.
 //!
 //! A read of keys without values can be finished from the index, too. It returns to the index for
-//! that, a slice at a time: with a copy of all keys, a plan would keep the lock for longer, and be
-//! large before anybody has agreed to its size.
+//! that, a slice at a time. A plan with a copy of all keys would keep the lock for longer, and
+//! would take its memory before the caller could check the size of the response.
 
 use std::cmp::Reverse;
 
@@ -22,7 +22,9 @@ use crate::{KeyRange, KeyValue, Range, RangeResult, Revision, SortOrder, SortTar
 pub struct Plan {
     /// The revision of the response's header: the current one when the plan was made.
     pub header_revision: i64,
+    /// The revision that the read sees.
     revision: i64,
+    /// The writes to fetch, one for each key.
     revisions: Vec<Revision>,
     memory_bytes: usize,
     /// How many of `revisions` [`Plan::next_piece`] has fetched.
@@ -30,8 +32,10 @@ pub struct Plan {
     count: i64,
     more: bool,
     keys_only: bool,
-    /// Present if the index can take the place of the values.
+    /// Provides the keys from the index, for a read without values. `None` if every pair must be
+    /// fetched.
     cursor: Option<Box<KeyCursor>>,
+    /// `None` unless the read sorts by value.
     value_sort: Option<ValueSort>,
 }
 
@@ -68,6 +72,7 @@ impl Plan {
             index.visit(keys, revision, |key, entry, _| {
                 count += 1;
                 if passes_filters(range, entry) {
+                    // Entries beyond the limit are not returned, so their keys take no memory.
                     if entries.len() < limit {
                         key_bytes += key.len();
                     }
@@ -77,12 +82,13 @@ impl Plan {
             });
         }
         if entries.len() == entries_max {
-            // The scan has stopped early, so it has not counted the whole range.
+            // The scan has stopped early or was skipped, so it has not counted the whole range.
             count = index.count(keys, revision);
         }
 
         let value_sort = sort_entries(range, limit, &mut entries);
         let more = entries.len() > limit;
+        // A sort by value needs all entries, and applies the limit afterwards.
         if value_sort.is_none() {
             entries.truncate(limit);
         }
@@ -155,7 +161,7 @@ impl Plan {
         values: &V,
         bytes_max: usize,
     ) -> Result<Vec<KeyValue>, V::Error> {
-        // The cursor would fall behind.
+        // Pairs that are fetched without the cursor would leave it at the wrong key.
         self.cursor = None;
         self.next_piece_with(|_| {}, values, bytes_max)
     }
@@ -200,7 +206,8 @@ impl Plan {
         let kv = match cursor.and_then(|cursor| cursor.next_pair(look_up, self.revision, pending)) {
             Some(kv) => kv,
             None => {
-                // The cursor has already moved on.
+                // The cursor has already moved past this pair. After an error it is dropped,
+                // because it would be one pair ahead when the fetch is retried.
                 let kv = values.get(pending[0]).inspect_err(|_| self.cursor = None)?;
                 let needs_value = !self.keys_only || self.value_sort.is_some();
                 if needs_value { kv } else { without_value(kv) }
@@ -265,7 +272,8 @@ impl Plan {
     }
 }
 
-/// Copies the key, which can share its memory with the value.
+/// Removes the value. The key is copied, because it can share a buffer with the value and would
+/// keep that alive.
 fn without_value(kv: KeyValue) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(&kv.key),

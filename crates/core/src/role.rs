@@ -7,7 +7,8 @@
 
 use crate::{ERA_REVISIONS, Source, State};
 
-/// Revisions between two forced promotions. Each skips to the beginning of a later epoch.
+/// The number of a span of `ERA_REVISIONS` revisions. Each forced promotion skips to the beginning
+/// of a later epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(pub i64);
 
@@ -52,7 +53,7 @@ pub enum Role {
     Fenced {
         /// The ID of the successor.
         by: u64,
-        /// Names the successor's attempt.
+        /// Identifies the successor's attempt at a promotion.
         token: u32,
     },
     /// A former primary that has seen its successor take over, and follows it.
@@ -84,6 +85,7 @@ impl Role {
             let token = (Source::fenced(id, 0).backup_revision - backup_revision) as u32;
             Role::Fenced { by: id, token }
         } else if backup_revision < 0 {
+            // The only other negative sentinel is that of `Source::succeeded`.
             Role::Succeeded { by: id }
         } else if id == 0 {
             Role::Unidentified
@@ -100,7 +102,7 @@ impl Role {
         }
     }
 
-    /// The stored form, without a promotion.
+    /// Encodes the role, with no promotion in progress. A primary has no source, and gives `None`.
     pub fn to_source(self) -> Option<Source> {
         let standby = |cluster_id, backup_revision| Source {
             cluster_id,
@@ -125,7 +127,8 @@ impl Role {
         }
     }
 
-    /// The ID of the cluster that it follows, or that has taken over from it.
+    /// The ID of the cluster that it follows, or that has taken over from it. `None` for a primary,
+    /// and for a standby that does not know the ID yet.
     pub fn remote_cluster_id(self) -> Option<u64> {
         self.to_source()
             .map(|source| source.cluster_id)
@@ -136,7 +139,8 @@ impl Role {
 /// A promotion that an operator has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promotion {
-    /// A promotion that waits for the primary's last write. The number is not 0.
+    /// A promotion that waits for the primary's last write, with the ID of the attempt, which is
+    /// not 0.
     Planned(u64),
     /// A promotion that proceeds without the primary.
     Forced,

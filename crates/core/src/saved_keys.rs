@@ -33,6 +33,8 @@ const SLICE_BYTES: usize = 256 << 10;
 const KEY_BYTES_MAX: usize = 32 << 20;
 /// The typical size of an encoded key, for the initial capacity of a slice.
 const ENCODED_KEY_BYTES_ESTIMATE: usize = 32;
+/// Additional initial capacity, for the last key of a slice, which extends beyond `SLICE_BYTES`.
+const LAST_KEY_SLACK_BYTES: usize = 1024;
 /// Nine groups of seven bits hold any non-negative `i64`.
 const VARINT_BYTES_MAX: usize = 9;
 
@@ -64,8 +66,8 @@ impl State {
     /// Keys without such writes count, but are left out.
     ///
     /// Start with `None` and continue with [`SavedKeys::next`]. Writes between the slices are
-    /// possible, but no sweep. Because of the leases, restoring the slices needs all records that
-    /// were written until the last slice was saved.
+    /// possible, but no sweep. A saved lease can come from a write after `through`, so restoring
+    /// the slices needs all records that were written until the last slice was saved.
     ///
     /// # Panics
     /// If `max_keys` is 0.
@@ -78,7 +80,7 @@ impl State {
             max_keys
                 .min(self.keys())
                 .saturating_mul(ENCODED_KEY_BYTES_ESTIMATE)
-                .min(SLICE_BYTES + 1024),
+                .min(SLICE_BYTES + LAST_KEY_SLACK_BYTES),
         );
         let mut key = Vec::new();
         let mut previous = Vec::new();
@@ -161,7 +163,7 @@ fn encode_varint(out: &mut Vec<u8>, mut number: u64) {
 /// Decodes and checks the keys of consecutive slices.
 #[derive(Debug, Default)]
 pub(crate) struct SavedKeysDecoder {
-    /// The previous key.
+    /// The previous key; `None` before the first one.
     key: Option<Vec<u8>>,
     entries: Vec<HistoryEntry>,
 }
@@ -169,13 +171,15 @@ pub(crate) struct SavedKeysDecoder {
 /// A decoded key.
 pub(crate) struct SavedKey<'a> {
     pub(crate) key: &'a [u8],
+    /// The lease of the key; 0 for none.
     pub(crate) lease: i64,
     /// The writes that are kept, in order.
     pub(crate) entries: &'a [HistoryEntry],
 }
 
 impl SavedKeysDecoder {
-    /// Takes a key from the front of `bytes`.
+    /// Takes a key from the front of `bytes`. Its writes are left out unless `should_keep` accepts
+    /// their revision.
     pub(crate) fn decode_key(
         &mut self,
         bytes: &mut &[u8],
@@ -239,6 +243,8 @@ fn decode_write(
         main: previous.main + decode_varint(bytes)?,
         sub: decode_varint(bytes)?,
     };
+    // `FIRST_REVISION` is that of an empty store, so every write has a later one. The index stores
+    // sub-revisions in 32 bits.
     if !(State::FIRST_REVISION + 1..=REVISION_MAX).contains(&at.main)
         || u32::try_from(at.sub).is_err()
     {

@@ -1,4 +1,5 @@
-//! The keys that a revert or a pruning import is about: one key, a prefix, or a pattern.
+//! Selects keys by name, prefix or pattern: those that a revert restores, or that an import deletes
+//! if its input lacks them.
 
 use bytes::Bytes;
 
@@ -37,6 +38,7 @@ impl KeySelector {
             .text
             .slice_ref(self.literals().next().unwrap_or_default());
         let end = prefix_end(&start);
+        // A request cannot have an empty key, so all keys are selected from the smallest valid one.
         if start.is_empty() {
             (Bytes::from_static(&[0]), end)
         } else {
@@ -79,8 +81,8 @@ impl KeySelector {
     }
 }
 
-/// The shortest beginning of `next` that is greater than `last`, which must be less than `next`.
-/// Keys can be too long for a URL.
+/// The shortest beginning of `next` that is greater than `last`, which must be less than `next`. It
+/// marks the boundary between two batches in place of a whole key, which can be too long for a URL.
 pub fn shortest_separator(last: &[u8], next: &[u8]) -> Bytes {
     let common_len = last.iter().zip(next).take_while(|(a, b)| a == b).count();
     Bytes::copy_from_slice(&next[..=common_len])

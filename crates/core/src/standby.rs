@@ -29,10 +29,11 @@ pub struct Source {
 /// the other: the one in the later era.
 pub const ERA_REVISIONS: i64 = 1_000_000_000_000;
 
-/// The `backup_revision` of a cluster that has diverged.
+/// The `backup_revision` of a cluster that has diverged. The 2^32 values below it encode the tokens
+/// of fenced clusters, counting down from token 0.
 const DIVERGED_SENTINEL: i64 = -1;
-/// The `backup_revision` of a fenced cluster whose successor is known to have taken over. Lower
-/// than the encoding of any token.
+/// The `backup_revision` of a fenced cluster whose successor is known to have taken over. It is the
+/// first value below the encodings of the tokens.
 const SUCCEEDED_SENTINEL: i64 = DIVERGED_SENTINEL - 2 - u32::MAX as i64;
 /// The `cutover` of a [`StandbyChange::Begin`] that is a redirection.
 const REDIRECT_SENTINEL: u64 = u64::MAX;
@@ -124,8 +125,9 @@ pub struct Copied {
     pub revision: i64,
     /// The compacted revision of the source, see [`crate::State::compacted`].
     pub compacted: i64,
-    /// The TTLs of all leases by ID, if this copy contains them. Other leases are removed if they
-    /// have no keys, and never end otherwise.
+    /// The TTLs of all leases by ID; `None` leaves the leases unchanged. A lease that is not listed
+    /// is removed if it has no keys. Otherwise it gets the longest TTL, because etcd also keeps
+    /// keys whose lease is gone.
     pub leases: Option<BTreeMap<i64, i64>>,
     /// Settings, users and roles, if this copy contains them. They replace the existing ones.
     pub auth: Option<Vec<AuthMetadata>>,
@@ -159,8 +161,8 @@ impl StandbyChange {
     pub const BYTES_MAX: u64 = 31 << 20;
 
     /// Replaces the source of a standby, or gives one to an empty cluster. With a fenced source, it
-    /// makes any cluster a standby. Earlier releases take it for a [`StandbyChange::Begin`], so all
-    /// members must run this one.
+    /// makes any cluster a standby. Releases without redirection take it for a
+    /// [`StandbyChange::Begin`], so it must not be proposed while a member runs one of them.
     pub fn redirect(source: Source) -> StandbyChange {
         StandbyChange::Begin(Source {
             cutover: REDIRECT_SENTINEL,
@@ -168,7 +170,7 @@ impl StandbyChange {
         })
     }
 
-    /// The source that [`StandbyChange::redirect`] was given.
+    /// The source that [`StandbyChange::redirect`] was given; `None` for any other change.
     pub fn redirection(&self) -> Option<Source> {
         match self {
             StandbyChange::Begin(source) if source.cutover == REDIRECT_SENTINEL => Some(Source {

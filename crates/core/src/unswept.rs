@@ -23,7 +23,7 @@ pub struct UnsweptWrite {
 
 impl UnsweptWrite {
     /// Scans up to `max_keys` keys, and appends to `writes` those of their writes whose revision
-    /// satisfies `is_wanted`. Returns the key to continue with.
+    /// satisfies `is_wanted`. Returns the key to continue with, or `None` after the last key.
     pub fn collect(
         state: &State,
         from: &[u8],

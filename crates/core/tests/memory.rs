@@ -97,6 +97,7 @@ const WORKLOADS: [(&str, Workload); 8] = [
 /// of items.
 fn fill_state(workload: Workload) -> (State, u64) {
     let mut state = State::new();
+    // Item 1 is always the lease that the workload "keys of one lease" needs.
     let mut commands = vec![grant(1)];
     let mut items = 1;
 
@@ -126,6 +127,7 @@ fn the_estimate_is_close_to_the_resident_memory() {
         (name, bytes * 100 / ESTIMATE_BYTES, state)
     });
 
+    // The estimate assumes the worst case, so it may be far too high, but only slightly too low.
     for (name, percent, _) in measured {
         assert!(
             (40..=115).contains(&percent),

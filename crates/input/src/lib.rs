@@ -27,6 +27,7 @@ pub fn read(path: impl AsRef<Path>, bytes_max: usize) -> io::Result<Vec<u8>> {
 /// See [`read`].
 pub fn read_from(input: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
+    // One byte more than the limit shows whether the input exceeds it.
     input
         .take((bytes_max as u64).saturating_add(1))
         .read_to_end(&mut bytes)?;

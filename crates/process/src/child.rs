@@ -163,7 +163,8 @@ impl Restartable {
         Ok(())
     }
 
-    /// The exit status, if the process has ended although nobody stopped it here.
+    /// The exit status, if the process has ended by itself. It is returned only once. `None` if the
+    /// process is still running, or was not started, or was stopped through this type.
     ///
     /// # Errors
     /// If the system call fails.
@@ -220,7 +221,7 @@ impl Restartable {
 }
 
 /// The process group of a child that was started with `process_group(0)`. All its processes are
-/// killed when this is dropped.
+/// killed when this is dropped. It holds `None` if there is nothing to kill, as after `release`.
 #[derive(Debug)]
 pub struct Group(Option<Pid>);
 
@@ -328,6 +329,7 @@ impl Running {
     /// If the system call fails.
     pub fn kill_now(self) -> io::Result<()> {
         self.signal(Signal::KILL)?;
+        // `NOWAIT` leaves it to tokio, which owns the child, to reap the process.
         waitid(
             WaitId::Pid(self.pid),
             WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,

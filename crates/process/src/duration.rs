@@ -17,6 +17,7 @@ const UNITS: [(&str, u64); 7] = [
 
 /// Parses a duration such as `500ms`, `1.5h` or `1h30m`; `None` if it is invalid or negative.
 pub fn parse(text: &str) -> Option<Duration> {
+    // As in Go, zero is the only duration that needs no unit.
     if text == "0" {
         return Some(Duration::ZERO);
     }
@@ -50,6 +51,7 @@ pub fn with_days(text: &str) -> Option<Duration> {
         return None;
     }
 
+    // `parse` has no unit for days, so read the number as hours and multiply by 24.
     let days_as_hours = parse(&format!("{days}h"))?;
     days_as_hours.checked_mul(24)?.checked_add(parse(rest)?)
 }

@@ -70,9 +70,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// server cannot block it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a program on a new runtime, by default with as many threads as `TOKIO_WORKER_THREADS` says,
-/// or else one per core. Without worker threads, everything runs on the thread that calls this. A
-/// panic ends the process.
+/// Runs a program on a new runtime. If `worker_threads` is `None`, it has as many threads as
+/// `TOKIO_WORKER_THREADS` says, or else one per core. With `Some(0)`, everything runs on the thread
+/// that calls this. A panic ends the process.
 ///
 /// # Errors
 /// If the runtime cannot be created, for example because the variable is invalid.
@@ -97,6 +97,7 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> 
 /// full, are dropped.
 pub fn log(filter: Targets) {
     tracing_subscriber::fmt()
+        // Lift the default limit of INFO, so that only `filter` decides.
         .with_max_level(LevelFilter::TRACE)
         .fmt_fields(plain::LogFields)
         .with_writer(io::stderr)

@@ -92,7 +92,8 @@ impl SharedState {
         let name = self.name;
         let mut is_failing = false;
         while let Some((batch, dropped_lines)) = self.queue.take_batch() {
-            // A failed write may have ended within a line.
+            // A failed write may have ended within a line. End that line, so that the next one is
+            // not appended to it.
             let line_terminated = if is_failing {
                 output.write(b"\n")
             } else {
@@ -124,6 +125,7 @@ enum LogOutput {
     File {
         path: PathBuf,
         file: File,
+        /// When it was last checked whether the file has been moved away.
         checked_at: Instant,
     },
 }

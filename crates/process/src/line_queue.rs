@@ -30,7 +30,8 @@ struct QueueState {
     bytes: VecDeque<u8>,
     /// The time at which each line was added, and its length in bytes.
     lines: VecDeque<(Instant, usize)>,
-    /// The number of lines that have been written one by one.
+    /// The number of lines that the thread of `start` has written. Batches are not counted, because
+    /// nobody waits for them.
     written: u64,
     /// The number of lines dropped since the last report.
     dropped: u64,
@@ -103,7 +104,8 @@ impl LineQueue {
         self.line_added.notify_one();
     }
 
-    /// Waits for lines, and removes all of them. Also returns the number of dropped lines.
+    /// Waits for lines, and removes all of them. Also returns the number of dropped lines. `None`
+    /// once the queue is closed and empty.
     pub(crate) fn take_batch(&self) -> Option<(Vec<u8>, u64)> {
         let mut state = self.wait_for_lines()?;
         state.lines = VecDeque::new();
@@ -140,7 +142,8 @@ impl LineQueue {
         Some(state.bytes.range(..length).copied().collect())
     }
 
-    /// Returns the number of dropped lines, if there are some and this line was the last.
+    /// Removes the line that was just written. If the queue is now empty and lines were dropped,
+    /// returns their number and resets it.
     fn remove_oldest(&self) -> Option<u64> {
         let mut state = self.state.lock();
         let (_, length) = state.lines.pop_front()?;

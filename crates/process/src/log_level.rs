@@ -76,8 +76,8 @@ const MOVED_IN_NODE: &[ModuleMove] = &[
 ];
 
 /// Rewrites a level, or a list such as `kv_node=debug,info`, to a filter that has a level for all
-/// modules. That is `default` if there is none, but at most `warn` if levels are only given for
-/// modules. `warn` is told about words that are probably misspelled levels.
+/// modules. If the input has no such level, `default` is used, but at most WARN if the input sets
+/// levels for modules. The callback `warn` is told about words that are probably misspelled levels.
 pub fn normalize(input: &str, default: LevelFilter, warn: &mut dyn FnMut(String)) -> String {
     let mut directives = Vec::new();
     let mut has_level = false;
@@ -100,6 +100,7 @@ pub fn normalize(input: &str, default: LevelFilter, warn: &mut dyn FnMut(String)
                     .map(|module| format!("{module}={module_level}")),
             );
         } else {
+            // A word with `_` or `:` is probably meant as a module, and not as a level.
             if !text.contains(['_', ':']) {
                 warn(format!(
                     "{text:?} is not a log level, and is taken as the name of a module: the levels are error, warn, info and debug"
@@ -121,7 +122,8 @@ pub fn normalize(input: &str, default: LevelFilter, warn: &mut dyn FnMut(String)
     directives.join(",")
 }
 
-/// The current paths of what a former module contained.
+/// The current paths of the moved modules that a filter for `target` used to match. `target` is
+/// either inside a moved module, or contains one that has moved out of it.
 fn moved_module_paths(target: &str) -> impl Iterator<Item = String> {
     let (crate_name, module) = target.split_once("::").unwrap_or_default();
     let moves = MOVED

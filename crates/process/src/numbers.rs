@@ -44,7 +44,7 @@ pub fn id(text: &str) -> Option<u64> {
 }
 
 /// The ID that somebody meant if they typed a short decimal number, which [`id`] has read as
-/// hexadecimal.
+/// hexadecimal. `None` if the digits include letters, or mean the same in both bases.
 #[must_use]
 pub fn id_if_decimal(parsed_as_hex: u64) -> Option<u64> {
     format!("{parsed_as_hex:x}")

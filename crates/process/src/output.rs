@@ -50,6 +50,7 @@ pub fn print(text: impl AsRef<[u8]>) -> io::Result<()> {
 /// Whether standard output is a pipe or a terminal whose reader is gone. This is known without
 /// writing to it.
 pub fn is_closed() -> bool {
+    // The default timeout is zero, so this does not wait.
     poll_stdout_closed(Some(&Timespec::default())).unwrap_or(false)
 }
 
@@ -76,9 +77,11 @@ pub async fn closed() {
     while READER_GONE.clone().changed().await.is_ok() {}
 }
 
-/// Waits until standard output has no reader, or for the timeout.
+/// Waits until standard output has no reader, or for the timeout, if there is one. Returns whether
+/// the reader is gone.
 fn poll_stdout_closed(timeout: Option<&Timespec>) -> Result<bool, Errno> {
     let stdout = io::stdout();
+    // No events are requested, because `poll` always reports errors and hang-ups.
     let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
     poll(&mut fds, timeout)?;
     Ok(fds[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))

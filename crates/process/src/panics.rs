@@ -37,7 +37,7 @@ fn is_contained() -> bool {
     IS_CONTAINED.try_get().unwrap_or(false)
 }
 
-/// Runs `work`. If it panics, the process continues.
+/// Runs `work`. If it panics, the panic unwinds to the caller instead of ending the process.
 pub fn contain<T>(work: impl FnOnce() -> T) -> T {
     IS_CONTAINED.sync_scope(true, work)
 }

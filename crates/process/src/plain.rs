@@ -66,6 +66,8 @@ impl Write for EscapingWriter<'_> {
 pub fn json(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
+        // In strings, JSON has already escaped the lower control characters. Outside them, they are
+        // white space and must stay.
         if c >= '\x7f' && is_control(c) {
             out.push_str(&format!("\\u{:04x}", u32::from(c)))
         } else {
@@ -99,6 +101,7 @@ impl Visit for LogVisitor<'_> {
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
+        // As in the default format, strings are quoted, except for the message.
         match field.name() {
             "message" => self.record_debug(field, &format_args!("{value}")),
             _ => self.record_debug(field, &value),

@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 /// server finds its port free.
 const FIRST_PORT: u16 = 15_000;
 const PORT_COUNT: u16 = 15_000;
+/// How many ports apart two processes with consecutive IDs start their search.
+const PORTS_PER_PROCESS_ID: u32 = 97;
 
 /// Reserves consecutive TCP ports on the loopback interface, and returns the first one.
 ///
@@ -30,7 +32,7 @@ pub fn reserve(count: u16) -> io::Result<u16> {
     let mut reserved = RESERVED.lock();
 
     // Concurrent processes start their search at different ports, so they rarely conflict.
-    let start = std::process::id().wrapping_mul(97) % u32::from(PORT_COUNT);
+    let start = std::process::id().wrapping_mul(PORTS_PER_PROCESS_ID) % u32::from(PORT_COUNT);
     for offset in (start..u32::from(PORT_COUNT)).chain(0..start) {
         let first = FIRST_PORT + offset as u16;
         if first + count > FIRST_PORT + PORT_COUNT {
@@ -51,6 +53,8 @@ pub fn reserve(count: u16) -> io::Result<u16> {
     )))
 }
 
+/// Returns the UDP socket that marks a port as reserved. The TCP port is bound only for a moment,
+/// to check that it is free.
 fn reserve_port(port: u16) -> io::Result<UdpSocket> {
     let marker = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;

@@ -28,7 +28,7 @@ static INITIAL_UMASK: OnceLock<Mode> = OnceLock::new();
 /// user.
 pub fn keep_all() {
     let previous = umask(Mode::RWXG | Mode::RWXO);
-    // The first call counts: later ones would find our own.
+    // Only the first call stores it. Later ones would see the umask that the first has set.
     let _ = INITIAL_UMASK.set(previous);
 }
 
@@ -42,6 +42,7 @@ pub fn share(path: &Path) -> io::Result<()> {
             let mode = (Mode::RWXU | Mode::RWXG | Mode::RWXO) - *umask;
             ignore_refusal(chmod(path, mode).map_err(Into::into))
         }
+        // `keep_all` was not called, so the file already has the usual mode.
         None => Ok(()),
     }
 }
@@ -146,6 +147,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 /// If the file system returns an error.
 pub fn shut(dir: &Path, is_selected: impl Fn(&str) -> bool) -> io::Result<bool> {
     let mode = fs::metadata(dir)?.permissions().mode();
+    // Other users cannot reach anything in a private directory, whatever the modes of its entries.
     if mode & NON_OWNER_BITS == 0 {
         return Ok(false);
     }
@@ -177,7 +179,8 @@ pub fn shut(dir: &Path, is_selected: impl Fn(&str) -> bool) -> io::Result<bool> 
 fn make_private_recursive(path: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(path)?;
     let mode = metadata.permissions().mode();
-    // The target of a symbolic link may belong to something else.
+    // Symbolic links are not followed, because their targets may be unrelated files. A private
+    // directory already protects everything in it.
     if metadata.is_symlink() || mode & NON_OWNER_BITS == 0 {
         return Ok(false);
     }
@@ -222,8 +225,9 @@ pub fn hand_over_entries(dir: &Path, is_selected: fn(&str) -> bool) -> io::Resul
     chown_recursive(dir.as_fd(), owner, group, is_selected)
 }
 
-/// The owner can change the directory at the same time. So names are looked up in open directories
-/// and links are not followed: otherwise, the owner could get any file of the machine.
+/// Gives the selected entries of `dir` that belong to root, and those below them, to `owner`. That
+/// user can change the directory at the same time. So names are looked up in open directories and
+/// links are not followed: otherwise, the user could take over any file of the machine.
 fn chown_recursive(
     dir: BorrowedFd<'_>,
     owner: Uid,
@@ -239,7 +243,7 @@ fn chown_recursive(
 
         let stat = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
         let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
-        // A file with another name may belong to something else.
+        // A file with several hard links may be a file of root from outside this directory.
         if stat.st_uid == 0 && (is_dir || stat.st_nlink == 1) {
             chownat(
                 dir,
@@ -325,7 +329,7 @@ mod tests {
         let secret = outside_dir.path().join("secret");
         fs::write(&secret, "").unwrap();
 
-        // What its owner could do to get files of others.
+        // Links with which the owner of the directory could try to take over files of root.
         fs::hard_link(&secret, dir.path().join("file")).unwrap();
         symlink(outside_dir.path(), dir.path().join("folder")).unwrap();
         lchown(dir.path(), Some(7), Some(8)).unwrap();

@@ -44,6 +44,8 @@ fn quote_with_printf(bytes: &[u8]) -> String {
     let mut format = String::new();
     for chunk in bytes[..bytes.len() - trailing_newlines].utf8_chunks() {
         for c in chunk.valid().chars() {
+            // Quotes and `!` are special to the shell, and `\` and `%` to `printf`, which would
+            // also take a leading `-` for an option.
             if is_hidden(c) || r#"'"\%!"#.contains(c) || (c == '-' && format.is_empty()) {
                 format += &escape_octal(c.to_string().as_bytes());
             } else {

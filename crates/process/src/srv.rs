@@ -128,6 +128,7 @@ async fn query_server(server: SocketAddr, name: &str) -> Result<Vec<String>> {
 
     let response = exchange_udp(server, &bytes).await?;
     let packet = Packet::parse(&response).map_err(Error::other)?;
+    // A response that is too large for UDP is truncated, and must be requested again over TCP.
     if !packet.has_flags(PacketFlag::TRUNCATION) {
         return srv_targets(&packet);
     }
@@ -147,7 +148,8 @@ async fn exchange_udp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     let mut response = vec![0; DATAGRAM_BYTES];
     loop {
         let length = socket.recv(&mut response).await?;
-        // The first two bytes are the ID of the query. Others may be forged.
+        // The first two bytes are the ID of the query. A response with another ID may be forged,
+        // and is ignored.
         if response[..length].starts_with(&query[..2]) {
             response.truncate(length);
             return Ok(response);
@@ -155,7 +157,7 @@ async fn exchange_udp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     }
 }
 
-/// Each message is preceded by its length.
+/// Sends a query over TCP, where each message is preceded by its length, and returns the response.
 async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(query.len()).map_err(Error::other)?;
@@ -171,6 +173,7 @@ async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
 /// The `host:port` of each SRV record in a response.
 fn srv_targets(response: &Packet<'_>) -> Result<Vec<String>> {
     match response.rcode() {
+        // `NameError` means that the name does not exist, which gives an empty list.
         RCODE::NoError | RCODE::NameError => {}
         code => return Err(Error::other(format!("{code:?}"))),
     }

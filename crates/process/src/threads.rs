@@ -19,6 +19,7 @@ const QUOTED_CHARS_MAX: usize = 40;
 #[derive(Debug, PartialEq, Eq)]
 pub struct InvalidThreads {
     value: String,
+    /// Whether the value is a number above `THREADS_MAX`, which only causes a warning.
     is_too_large: bool,
 }
 

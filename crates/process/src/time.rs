@@ -50,6 +50,7 @@ impl When {
         }
 
         let now = Timestamp::now();
+        // An unreadable local zone is an error only for a text that needs it.
         let when = match use_local_zone.then(local_zone).transpose() {
             Ok(zone) => freeform::parse(text, now, zone.as_ref()),
             Err(zone_error) if freeform::needs_local_zone(text, now) => Err(zone_error),
@@ -67,7 +68,8 @@ impl When {
 
         if let Some(seconds) = text.strip_prefix('@') {
             let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
-            // A nanosecond more, because the fraction may have been rounded down.
+            // `duration::parse` uses floating point, and can be a nanosecond short. Add one, so
+            // that truncating to milliseconds does not lose a whole millisecond.
             let fraction = duration::parse(&format!("0.{fraction}s"))? + Duration::from_nanos(1);
             let whole_ms = whole.parse::<u64>().ok()?.checked_mul(1000)?;
             let unix_ms = whole_ms.checked_add(fraction.subsec_millis().into())?;
@@ -81,7 +83,8 @@ impl When {
     }
 
     /// Like [`When::parse`], and also reads times without an offset, such as `2026-03-01 14:30`, in
-    /// the zone of this machine. Of two such times, as when summer time ends, it reads neither.
+    /// the zone of this machine. A local time that occurs twice, as when summer time ends, is
+    /// rejected.
     pub fn parse_local(text: &str) -> Option<When> {
         let use_local_zone = true;
         When::read(text, use_local_zone).ok()

@@ -104,7 +104,8 @@ pub struct Member {
     /// `healthy`, `impaired` if a finding blames it, `catching_up`, `stalled` if it stores nothing,
     /// `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
     pub health: String,
-    /// For how many milliseconds it has been silent, as far as is known.
+    /// For how many milliseconds it has not responded, as far as is known; `None` if it responds,
+    /// or has only just stopped.
     pub silent_for_ms: Option<u64>,
     /// Whether it may have been silent for longer: the reporting member has not seen the silence
     /// begin.
@@ -117,15 +118,17 @@ pub struct Member {
     pub next: Option<String>,
     /// Whether it voted for the current leader; `None` if that is not known.
     pub voted_for_leader: Option<bool>,
-    /// Round trip of a heartbeat from the leader, in microseconds.
+    /// Round trip of a heartbeat from the leader, in microseconds; `None` if the leader has
+    /// reported none.
     pub round_trip_us: Option<u64>,
-    /// How many entries it lacks that the leader has.
+    /// How many entries it lacks that the leader has; `None` if that is not known.
     pub lag: Option<u64>,
     /// Age of the fields below, in milliseconds; `None` if the member has never responded.
     pub age_ms: Option<u64>,
-    /// What it last said about itself.
+    /// What it last said about itself; `None` if it has never responded.
     pub node: Option<Node>,
-    /// Requests from clients in the last second.
+    /// Requests from clients in the last second. `None` until it has responded twice, and while it
+    /// does not respond.
     pub load: Option<Load>,
 }
 
@@ -155,9 +158,9 @@ pub struct Node {
     pub quota_bytes: u64,
     /// Size of the log on disk, in bytes.
     pub log_bytes: u64,
-    /// Free space on the disk, in bytes.
+    /// Free space on the disk in bytes, if known.
     pub free_bytes: Option<u64>,
-    /// Resident memory of the process, in bytes.
+    /// Resident memory of the process in bytes, if known.
     pub memory_bytes: Option<u64>,
     /// Writes that are waiting.
     pub pending: u64,
@@ -250,7 +253,8 @@ pub fn health(value: &str) -> String {
     }
 }
 
-/// A duration in milliseconds as people read it: `12 s`, `9 min`, `2 h`, `3 days`.
+/// A duration in milliseconds as people read it: `12 s`, `9 min`, `2 h`, `3 days`. It uses the
+/// largest unit of which there are at least two, and rounds down.
 #[must_use]
 pub fn duration(ms: u64) -> String {
     match ms / 1000 {
@@ -261,7 +265,7 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-/// Requests that clients sent to a member.
+/// Requests that clients sent to a member. A duration is `None` if there were no such requests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Load {

@@ -21,8 +21,8 @@ pub struct Copies {
     /// Present if the cluster has an archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<Archive>,
-    /// Present if the cluster rejects writes because another one has them, or if the leader has
-    /// `--standby-of`.
+    /// Present if the cluster rejects writes because another one is the primary, or if the leader
+    /// has `--standby-of`. It also remains after a forced promotion, to report the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<Standby>,
     /// The ID of the cluster's history, in hexadecimal. A cluster gets one when it first has an
@@ -40,7 +40,7 @@ pub struct Archive {
     pub url: String,
     /// The timeline of this cluster, once it is known.
     pub timeline: Option<u32>,
-    /// The last revision that it has.
+    /// The last revision in the archive; `None` if it has nothing from this leader yet.
     pub revision: Option<i64>,
     /// How long the archive has been behind the cluster, in milliseconds.
     pub lag_ms: u64,
@@ -71,7 +71,7 @@ pub struct Timeline {
     pub history: Option<String>,
     /// The size of its objects.
     pub bytes: u64,
-    /// Whether a restore takes it without being told.
+    /// Whether a restore uses it when no timeline is specified.
     pub is_default: bool,
     /// Whether its cluster was replaced by force.
     pub is_replaced: bool,
@@ -203,6 +203,7 @@ impl Standby {
         let revision = self.revision;
 
         match self.state() {
+            // A primary without a source reports a status only after a forced promotion.
             Some(StandbyState::Primary) if self.of.is_none() => {
                 "was promoted by force, and accepts writes".to_owned()
             }
@@ -228,7 +229,8 @@ impl Standby {
     fn describe_progress(&self, source: &str) -> String {
         let revision = self.revision;
         let behind = match self.source_revision {
-            // The source's last known revision is stale while the standby cannot follow.
+            // The source's last known revision is stale while the standby cannot follow. It is then
+            // shown only if it proves a lag, because "0 behind" would mislead.
             Some(source_revision) if self.error.is_none() || source_revision > revision => {
                 format!(" {} behind,", (source_revision - revision).max(0))
             }

@@ -13,8 +13,8 @@ use crate::rewrite::Change;
 pub struct History {
     /// The current revision.
     pub revision: i64,
-    /// The oldest revision that is not compacted; 0 if none is. Below it, only the last write of
-    /// each key that existed then is left.
+    /// The oldest revision that is not compacted; 0 before the first compaction. Below it, only the
+    /// last write of each key that existed then is left.
     pub compacted: i64,
     /// The revisions that wrote any of the keys, newest first.
     pub revisions: Vec<Revision>,
@@ -45,8 +45,8 @@ pub struct Revision {
     pub updated: usize,
     /// Number of keys that it deleted.
     pub deleted: usize,
-    /// The first of these keys, in order. They have values only if those were asked for, and are
-    /// not compacted.
+    /// The changes of the first keys that it wrote, in order. They have values only if those were
+    /// asked for, and are not compacted.
     pub changes: Vec<Change>,
 }
 
@@ -60,7 +60,8 @@ pub struct Mark {
     /// The revision that was undone, or reverted to. Missing if the values came from elsewhere.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// If it has taken several revisions: a revision before the first, which is the same for all.
+    /// If the operation was split over several revisions: the revision that was current before its
+    /// first part. It is the same for all parts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part_of: Option<i64>,
 }

@@ -67,6 +67,8 @@ mod tests {
     async fn read_until_headers(stream: &mut DuplexStream) {
         stream.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
 
+        // A frame header has nine bytes. The first three are the length, and the fourth is the
+        // type.
         let mut head = [0; 9];
         while head[3] != HEADERS {
             stream.read_exact(&mut head).await.unwrap();

@@ -37,6 +37,8 @@ impl Kind {
     }
 }
 
+// Generates `Service`, `Method` and the implementations of `Call` from the table below. A row has
+// the name of a method, its `Kind`, the request and response if it is unary, and its gateway paths.
 macro_rules! methods {
     ($($group:ident $service:literal { $($method:ident $kind:ident $(($request:path) -> $response:path)?, [$($path:literal)*])* })*) => {
         /// One of etcd's services.

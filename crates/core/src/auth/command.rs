@@ -36,7 +36,8 @@ pub enum AuthCommand {
     UserChangePassword {
         /// The user name.
         name: String,
-        /// As in [`AuthCommand::UserAdd`].
+        /// The hash of the new password. `None` removes the password. It is ignored for a user that
+        /// was added with `no_password`.
         password: Option<PasswordHash>,
     },
     /// Grants a role to a user.

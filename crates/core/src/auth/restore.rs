@@ -28,7 +28,8 @@ impl AuthRestorer {
         }
     }
 
-    /// Builds the [`Auth`]. Without settings, nothing was ever changed.
+    /// Builds the [`Auth`]. The settings are stored from the first change of users or roles on, so
+    /// without them the result is the initial state.
     pub(crate) fn finish(self) -> Auth {
         match self.settings {
             Some(settings) => Auth::from_parts(settings, self.users, self.roles),

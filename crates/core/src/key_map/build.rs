@@ -6,14 +6,16 @@
 use super::node::{Node, NodeEntries, Summary};
 use super::page::{ENTRIES_MAX, Page};
 
-/// Entries per page. There is room for more, or the first insertions would split a page each.
+/// Entries per page. Pages are not filled completely, so that the first insertion into each does
+/// not split it.
 pub(super) const ENTRIES_PER_PAGE: usize = ENTRIES_MAX - ENTRIES_MAX / 8;
 
 /// The pages of one level.
 #[derive(Debug)]
 pub(crate) struct KeyMapBuilder<V> {
     full_pages: Vec<Page<V>>,
-    /// Has whole keys, because its prefix is not known yet.
+    /// The page that is being filled. It stores whole keys, because their common prefix is not
+    /// known yet. `split_off(0)` moves them to a page that stores the prefix once.
     open_page: Page<V>,
 }
 
@@ -38,6 +40,7 @@ impl<V> KeyMapBuilder<V> {
     /// Returns the root.
     pub(super) fn finish<S: Summary<V>>(self) -> Node<V, S> {
         let mut level = self.into_parent_level(NodeEntries::Leaf);
+        // Add levels until one has a single entry, which is the root. An empty map has none.
         while level.open_page.values.len() > 1 || !level.full_pages.is_empty() {
             level = level.into_parent_level(NodeEntries::Inner);
         }
@@ -55,6 +58,7 @@ impl<V> KeyMapBuilder<V> {
 
         let mut parents = KeyMapBuilder::default();
         for (index, page) in self.full_pages.into_iter().enumerate() {
+            // The first page also receives future keys that are less than all existing ones.
             let lower_bound = if index == 0 {
                 Vec::new()
             } else {

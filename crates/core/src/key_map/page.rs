@@ -13,7 +13,7 @@ pub(super) const ENTRIES_MIN: usize = ENTRIES_MAX / 4;
 /// few entries: otherwise the tree would become as high as there are large keys.
 const BYTES_MAX: usize = 64 << 10;
 
-/// A key in two parts.
+/// A key as the common prefix of its page, followed by its own suffix.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyParts<'a> {
     prefix: &'a [u8],
@@ -169,7 +169,8 @@ impl<V> Page<V> {
             return None;
         }
 
-        // Keys that arrive in order leave full pages behind.
+        // If the new key is the greatest, split at the end. Keys that arrive in ascending order
+        // then leave nearly full pages behind, instead of half-empty ones.
         let middle = if index == entries {
             entries - 1
         } else {
@@ -185,6 +186,7 @@ impl<V> Page<V> {
     }
 
     pub(super) fn insert(&mut self, index: usize, key: &[u8], value: V) {
+        // The first key becomes the prefix, which later keys shorten to what they have in common.
         if self.values.is_empty() {
             self.bytes = key.to_vec();
             self.prefix_len = to_offset(key.len());
@@ -249,7 +251,8 @@ impl<V> Page<V> {
         self.values.push(value);
     }
 
-    /// Whether the page has this many entries, or enough large ones.
+    /// Whether the page has `entries_max` entries, or exceeds `BYTES_MAX` and has enough entries to
+    /// be split.
     pub(super) fn is_full(&self, entries_max: usize) -> bool {
         let entries = self.values.len();
         entries >= entries_max || entries >= ENTRIES_MIN && self.bytes.len() > BYTES_MAX
@@ -272,7 +275,8 @@ impl<V> Page<V> {
         *self = self.repack(0..values.len(), length, values);
     }
 
-    /// How many bytes the keys at these indexes have in common.
+    /// How many bytes the keys at these indexes have in common. The keys are sorted, so comparing
+    /// the first with the last is enough.
     fn longest_prefix_len(&self, indexes: Range<usize>) -> usize {
         self.prefix_len as usize
             + common_prefix_len(

@@ -184,6 +184,7 @@ fn keys_in_order_fill_the_leaves() {
     let keys =
         (0..10_000).map(|number| format!("/registry/pods/default/web-{number:05}").into_bytes());
     let (map, _) = insert_all(keys);
+    // A split at the end of a full leaf moves one of its entries to the new leaf.
     assert_eq!(
         check_invariants(&map.root, &[]),
         10_000_usize.div_ceil(ENTRIES_MAX - 1)
@@ -207,6 +208,7 @@ fn few_leaves_are_left_after_most_keys_are_removed() {
             .eq(remaining)
     );
     let leaves = check_invariants(&map.root, &[]);
+    // The 200 remaining keys must fill each leaf to half of `ENTRIES_MIN` on average.
     assert!(leaves <= 200 / (ENTRIES_MIN / 2), "{leaves}");
 }
 
@@ -219,6 +221,7 @@ fn large_keys_do_not_make_the_tree_high() {
         }
     }
 
+    // Each key alone exceeds the 64 KiB that a page is meant to hold.
     let numbers = (0..200_u8).chain((0..200).rev().map(|number| number + 1));
     let (map, model) =
         insert_all(numbers.map(|number| [&vec![b'a'; 70_000][..], &[number]].concat()));

@@ -152,9 +152,9 @@ fn revoke(role: &str, range: PermissionRange) -> AuthCommand {
     }
 }
 
-/// Changes in order, each with the response of etcd 3.5.1 and the auth revision after it. They were
-/// recorded by hand. Only the responses to the two grants of invalid ranges are those of etcd since
-/// 3.5.3.
+/// A sequence of changes, each with the expected error, or "ok" and the auth revision after it. The
+/// responses were recorded from etcd 3.5.1, except that the two grants of invalid ranges are
+/// rejected as in etcd 3.5.3 and later.
 #[test]
 fn changes_have_the_same_results_as_in_etcd() {
     use PermissionKind::{Read, Write};
@@ -501,6 +501,7 @@ fn collect_accesses(op: &Op, leases: &Leases, accesses: &mut Vec<KeyAccess>) {
             if put.prev_kv {
                 accesses.push(KeyAccess::read(&put.key, b""));
             }
+            // As in etcd, using a lease requires write access to all keys that are attached to it.
             for key in leases.keys_of(put.lease) {
                 accesses.push(KeyAccess::write(key, b""));
             }
@@ -526,6 +527,7 @@ fn collect_accesses(op: &Op, leases: &Leases, accesses: &mut Vec<KeyAccess>) {
 /// change only at the ends of ranges and right after a key, so these keys represent all others.
 fn is_allowed_by_model(granted: &[Permission], access: &KeyAccess) -> bool {
     let requested = access.key_range();
+    // An empty range is always denied. The check below would allow it, having no keys to test.
     if requested == KeyRange::Nothing {
         return false;
     }
@@ -662,6 +664,7 @@ proptest! {
         let has_no_empty_range =
             accesses.iter().all(|access| access.key_range() != KeyRange::Nothing);
         prop_assert_eq!(before.is_ok(), has_no_empty_range);
+        // An empty transaction touches no keys, so it needs no permission.
         if !accesses.is_empty() {
             prop_assert_eq!(authorize(&fixture), denied);
         }

@@ -7,7 +7,7 @@ use kv_core::{
 };
 use proptest::prelude::*;
 
-/// One step of a history.
+/// One step of a generated test case.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Apply(Command),

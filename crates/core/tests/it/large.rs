@@ -61,7 +61,8 @@ impl Fixture {
         self.disk.apply(&mut self.state, &command);
     }
 
-    /// A transaction that is undone after it has deleted and created keys.
+    /// Applies a transaction that deletes and creates keys, and is then rolled back because its
+    /// final read fails.
     fn apply_failing_txn(&mut self, number: u32) {
         let read = Range {
             key: key(0),
@@ -87,7 +88,7 @@ impl Fixture {
         self.disk.reads_left.set(None);
     }
 
-    /// Compares pages at a revision with what the records say.
+    /// Reads the first page of random ranges at a revision, and compares each with the records.
     fn check_pages(&mut self, revision: i64) {
         let records = self
             .disk
@@ -166,6 +167,7 @@ fn pages_and_sweeps_agree_with_the_records() {
         if round % 3 == 0 {
             fixture.compact_and_sweep(revision - 2000);
         }
+        // Restore from saved keys once, so that the later rounds test a restored index.
         if round == 7 {
             let keys_per_slice = 1000;
             let slices = save_all_keys(&mut fixture.state, revision - 500, keys_per_slice, |_| {});
@@ -176,6 +178,7 @@ fn pages_and_sweeps_agree_with_the_records() {
             fixture.state = restored;
         }
 
+        // The oldest of these revisions is the first one that the compaction above keeps.
         for age in [0, 20, 300, 2000] {
             fixture.check_pages(revision - age);
         }
@@ -259,7 +262,8 @@ fn keys_only_read_fetches_only_keys_that_were_written_again() {
         disk.apply(&mut state, &command);
     }
 
-    // The index no longer has the leases of the overwritten and the deleted key.
+    // The leases of the overwritten and the deleted key are no longer known, so only these two
+    // records must be fetched.
     let mut stale_plan = plan.clone();
     disk.reads_left.set(Some(2));
     actual.extend(

@@ -16,8 +16,10 @@ pub(crate) type Snapshot = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone)]
 pub(crate) struct Model {
-    /// The content at each revision; the first two are empty.
+    /// The content at each revision, indexed by revision. An empty store is at revision 1, so the
+    /// first two are empty.
     pub(crate) snapshots: Vec<Snapshot>,
+    /// The compacted revision; -1 before the first compaction, as in etcd.
     pub(crate) compacted: i64,
     pub(crate) clock_ms: u64,
     /// TTL in seconds, and expiry on the cluster clock in milliseconds.
@@ -181,7 +183,8 @@ impl Model {
         kvs.map(|kv| kv.key.clone()).collect()
     }
 
-    /// Adds a revision if the lease had keys.
+    /// Deletes a lease, and adds a revision without its keys if it had any. `None` if the lease
+    /// does not exist.
     fn delete_lease(&mut self, id: i64) -> Option<()> {
         self.leases.remove(&id)?;
         let mut content = self.current().clone();
@@ -314,6 +317,7 @@ impl Model {
                 Op::DeleteRange(delete) => self.delete(pending, delete),
                 Op::Txn(inner) => self.execute_txn(pending, inner)?,
             };
+            // As in etcd, the header of a nested transaction has no revision.
             let revision = if matches!(op, Op::Txn(_)) {
                 0
             } else {
@@ -350,6 +354,8 @@ impl Model {
             .values()
             .filter(|kv| range_contains(&compare.key, &compare.range_end, &kv.key))
             .collect();
+        // An empty range counts as one missing key, whose numeric attributes are 0. It has no
+        // value, so comparing the value always fails.
         if kvs.is_empty() {
             return !matches!(compare.target, CompareTarget::Value(_))
                 && satisfies(&KeyValue::default());
@@ -401,7 +407,8 @@ fn read_range(content: &Snapshot, range: &Range) -> RangeResult {
     if range.count_only {
         kvs.clear();
     }
-    // Without a sort order or a filter, etcd applies the limit before it sorts.
+    // Without a sort order or a filter, etcd applies the limit before it sorts. It keeps one extra
+    // key to tell whether there are more.
     if range.sort_order == SortOrder::None && filters == [0; 4] {
         kvs.truncate(limit.saturating_add(1));
     }

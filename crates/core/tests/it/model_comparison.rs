@@ -174,7 +174,8 @@ impl Fixture {
         self.check_leases()
     }
 
-    /// The running total equals that of a state which has only ever had these contents.
+    /// The memory estimate, which is updated with each write, must equal that of a state that is
+    /// restored from the same records.
     fn check_memory(&self) -> TestCaseResult {
         let mut restorer = kv_core::Restorer::new();
         for (at, record) in &self.disk.records {
@@ -297,6 +298,8 @@ impl Fixture {
 
     fn check_previous_values(&self) -> TestCaseResult {
         for (at, record) in &self.disk.records {
+            // Skip writes for which the model has no valid expectation: the previous revision is
+            // compacted, or the previous value comes from the same transaction.
             if at.main <= self.model.compacted.max(1)
                 || self.has_earlier_write_in_same_txn(*at, record)
             {

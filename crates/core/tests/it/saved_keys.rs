@@ -90,6 +90,7 @@ fn repeated_slices_and_slices_after_records_are_rejected() {
         Err(SavedKeysError::OutOfOrder)
     );
 
+    // The slice ends at revision 5, so only records after it are accepted.
     let deletion = RecordHead::Delete { key: b"ab" };
     assert!(
         restorer
@@ -111,6 +112,7 @@ fn repeated_slices_and_slices_after_records_are_rejected() {
 fn large_keys_end_a_slice_early() {
     let mut state = State::new();
     let mut disk = MemoryStore::default();
+    // A slice ends once it exceeds 256 KiB, which is after the third of these keys.
     for letter in ["a", "b", "c", "d"] {
         disk.apply(
             &mut state,
@@ -158,6 +160,7 @@ proptest! {
     ) {
         let mut bytes = EXAMPLE_SLICE.to_vec();
         for (index, byte, times) in edits {
+            // Most edits replace one byte. A few insert nine, the length of the longest number.
             bytes.splice(index..=index, vec![byte; if times > 8 { times } else { 1 }]);
         }
         bytes.truncate(length);

@@ -164,6 +164,7 @@ impl ScriptRunner {
             "if" => open.txn.compare.push(parse_compare(args)?),
             "then" => open.in_else_branch = false,
             "else" => open.in_else_branch = true,
+            // `end` closes the innermost transaction.
             _ => {
                 let txn = self.open_txns.pop().ok_or("there is no txn")?.txn;
                 return self.run_op(Op::Txn(txn));
@@ -212,6 +213,7 @@ impl ScriptRunner {
                 ids: parse_lease_ids(args)?,
                 now_ms,
             }),
+            // The only remaining command is `expire`.
             _ => Command::LeaseExpire(LeaseExpire {
                 ids: parse_lease_ids(args)?,
                 now_ms,
@@ -326,6 +328,7 @@ fn parse_delete(args: &mut ArgumentConsumer<'_>) -> ScriptResult<DeleteRange> {
 }
 
 fn parse_range(args: &mut ArgumentConsumer<'_>) -> ScriptResult<Range> {
+    // The position of each word is its number in etcd's enum. The first one is the default.
     let orders = ["none", "ascend", "descend"];
     let targets = ["key", "version", "create", "mod", "value"];
     let mut choice_option = |name: &str, choices: &[&str]| -> ScriptResult<i32> {

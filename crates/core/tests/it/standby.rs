@@ -34,7 +34,8 @@ impl TestCluster {
         self.apply(Command::Standby(change))
     }
 
-    fn run(&mut self, steps: &[Step]) {
+    /// Applies the commands and sweeps among `steps`, and ignores the other steps.
+    fn apply_steps(&mut self, steps: &[Step]) {
         for step in steps {
             match step {
                 Step::Apply(command) => drop(self.apply(command.clone())),
@@ -48,8 +49,8 @@ impl TestCluster {
         }
     }
 
-    /// Copies everything that a standby lacks, a few revisions at a time, and restarts it in
-    /// between.
+    /// Copies everything that a standby lacks, a few revisions at a time. After each batch, checks
+    /// that a restart would restore the same state.
     fn copy_to(&self, standby: &mut TestCluster, revisions_per_copy: usize) {
         let from = standby.state.revision();
         let compacted = self.state.compacted();
@@ -97,6 +98,7 @@ impl TestCluster {
     fn stream_to(&mut self, standby: &mut TestCluster, commands: &[Command]) {
         let mut changes = Changes::default();
         for command in commands {
+            // `MemoryStore::apply` does not return the effects, so get them from a clone.
             let mut effects = Effects::default();
             let outcome = self
                 .state
@@ -169,16 +171,17 @@ proptest! {
     ) {
         let mut source = TestCluster::default();
         let mut standby = TestCluster::default();
-        source.run(&before);
+        source.apply_steps(&before);
         standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
         source.copy_to(&mut standby, revisions_per_copy);
 
-        // What is compacted now may not have been copied yet, so a source keeps it for a while.
+        // Leave out compactions and sweeps, which could discard records that the standby has not
+        // copied yet.
         let after: Vec<Step> = after
             .into_iter()
             .filter(|step| !matches!(step, Step::Sweep(_) | Step::Apply(Command::Compact(_))))
             .collect();
-        source.run(&after);
+        source.apply_steps(&after);
         source.copy_to(&mut standby, revisions_per_copy);
 
         let revision = source.state.revision();
@@ -365,7 +368,8 @@ fn only_the_last_cutover_can_promote_or_be_abandoned() {
     assert!(standby.state.source().is_some());
 }
 
-/// The settings of an etcd without users are those of a new cluster, which are not stored.
+/// Besides complete data, the cases cover copies that leave nothing to store: an empty one, the
+/// initial settings of an etcd without users, and a user without settings.
 #[test]
 fn copied_users_survive_a_restart() {
     let settings = |revision| Settings {
@@ -397,6 +401,7 @@ fn copied_users_survive_a_restart() {
     ] {
         let mut standby = TestCluster::default();
         standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
+        // The second copy replaces what the first one has stored.
         for _ in 0..2 {
             let copied = Copied {
                 auth: Some(auth.clone()),
@@ -420,6 +425,8 @@ fn invalid_copies_change_nothing() {
 
     let at = |main, sub| Revision { main, sub };
     let delete = |key: &'static str| Record::Delete { key: key.into() };
+    // In order: descending revisions, a repeated revision, a negative sub-revision, an empty key, a
+    // put whose revisions and version are 0, and a revision beyond the maximum.
     let copies = [
         vec![(at(3, 0), delete("a")), (at(2, 0), delete("a"))],
         vec![(at(2, 1), delete("a")), (at(2, 1), delete("b"))],
@@ -435,6 +442,7 @@ fn invalid_copies_change_nothing() {
         vec![(at(i64::MAX, 0), delete("a"))],
     ];
 
+    // 0 is not a valid lease ID.
     let leases = Some(BTreeMap::from([(0, 60)]));
     let copies = copies.map(|records| Copied {
         records,

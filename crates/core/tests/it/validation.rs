@@ -219,6 +219,7 @@ fn operations_are_counted_by_the_longest_list_of_each_level() {
         assert_eq!(validate(Command::Txn(too_long)), Err(Error::TooManyOps));
     }
 
+    // A nested transaction may use what the outer list leaves of the 128 operations.
     assert_eq!(validate_ops(vec![nested_txn(reads(127), vec![])]), Ok(()));
     assert_eq!(
         validate_ops(vec![nested_txn(reads(128), vec![])]),
@@ -340,7 +341,7 @@ fn duplicate_writes_are_rejected_across_nested_transactions() {
         Ok(())
     );
 
-    // For nested transactions, the order matters.
+    // As in etcd, a nested deletion conflicts with later nested puts, but not with earlier ones.
     assert_eq!(
         validate_ops(vec![
             nested_txn(vec![delete("a", "c")], vec![]),

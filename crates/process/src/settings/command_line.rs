@@ -9,14 +9,15 @@ use super::value::{self, ValueError};
 
 type RemainingWords<'w> = Peekable<Iter<'w, OsString>>;
 
-/// A command line with clean values.
+/// A command line whose flag values are rewritten to the form that their parsers expect.
 pub(super) struct CommandLine<'a> {
     pub(super) words: Vec<OsString>,
     /// The flags of its subcommand, including global ones.
     pub(super) known_flags: Vec<&'a Arg>,
     /// The flags that occur in the command line.
     pub(super) present_flags: Vec<&'a Id>,
-    /// The position after the name of its subcommand.
+    /// Where `add_flag` inserts a word: right after the name of the subcommand, where it cannot
+    /// become an argument after `--`.
     flag_insert_index: usize,
 }
 
@@ -54,6 +55,7 @@ impl<'a> CommandLine<'a> {
                 line.enter_command(command);
                 positionals = command.get_positionals();
             } else if positionals.next().is_some_and(Arg::is_trailing_var_arg_set) {
+                // All remaining words are values of this argument, even if they look like flags.
                 break;
             }
         }
@@ -114,6 +116,7 @@ impl<'a> CommandLine<'a> {
         self.present_flags.push(arg.get_id());
 
         let mut normalize = |value: &str| {
+            // clap rejects `--switch=VALUE`, so a switch is rewritten even if it is not a setting.
             if is_setting(arg) || value::is_valueless_switch(arg) {
                 value::normalize(arg, flag, value, warn)
             } else {
@@ -126,6 +129,7 @@ impl<'a> CommandLine<'a> {
                 self.words
                     .extend(format_flag(arg, name, &normalize(value)?))
             }
+            // A word that is not UTF-8 stays as it is, because the lossy text would corrupt it.
             Some(_) => self.words.push(word.clone()),
             None => {
                 self.words.push(flag.into());
@@ -174,7 +178,8 @@ fn next_value<'w>(arg: &Arg, rest: &mut RemainingWords<'w>) -> Option<&'w OsStri
     })
 }
 
-/// A flag with a value as one word. A switch that takes no value is given or left out.
+/// A flag with its value as one word. A switch that takes no value becomes its name alone if it is
+/// on, and `None` if it is off.
 fn format_flag(arg: &Arg, name: &str, value: &str) -> Option<OsString> {
     match (value::is_valueless_switch(arg), value) {
         (true, "true") => Some(format!("--{name}").into()),

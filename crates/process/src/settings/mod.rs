@@ -71,6 +71,7 @@ fn normalize_arguments(
         else {
             continue;
         };
+        // Hide the variable from clap: the flag takes precedence, and an empty value means unset.
         if line.present_flags.contains(&arg.get_id()) || raw.is_empty() {
             replaced_variables.push(name.to_owned());
             continue;
@@ -80,7 +81,8 @@ fn normalize_arguments(
         };
 
         let normalized = value::normalize(arg, &name.to_string_lossy(), raw, warn)?;
-        // To clap, a switch that is off would still require other flags.
+        // The variable of a switch is always replaced. Otherwise, clap would count the switch as
+        // given even if it is off, and demand the flags that it requires.
         if normalized != raw || value::is_valueless_switch(arg) {
             replaced_variables.push(name.to_owned());
             if !normalized.is_empty() {
@@ -93,6 +95,7 @@ fn normalize_arguments(
     Ok((remove_env_bindings(command, &replaced_variables), arguments))
 }
 
+/// Stops clap from reading these variables, for the command and all its subcommands.
 fn remove_env_bindings(command: Command, variables: &[OsString]) -> Command {
     if variables.is_empty() {
         return command;

@@ -9,7 +9,8 @@ use std::{
 
 use clap::{Arg, ArgAction};
 
-/// The most items in a list. Some lists are compared item by item.
+/// The maximum number of items in a list. It bounds the work for lists that are compared item by
+/// item.
 const ITEMS_MAX: usize = 4096;
 
 /// Why a value cannot be used. The message names its flag or variable.
@@ -46,6 +47,7 @@ pub fn doubts(source: &str, raw: &str) -> Option<String> {
     let suspected_content = if value.contains(" #") {
         "a comment"
     } else if value.split("\r\n").any(|line| line.contains('\r')) {
+        // CRLF may separate list items. A lone CR suggests a file whose lines were not split.
         "several lines"
     } else {
         return None;
@@ -82,7 +84,8 @@ pub fn has_contents(path: &Path) -> bool {
     has_contents_besides(path, Path::new(""))
 }
 
-/// `ignored` can be in `path`: a carriage return after `data/` is the name of a subdirectory.
+/// Like `has_contents`, but does not count the entry `ignored`. The raw form of a path can be
+/// inside its clean form: `data/` followed by a carriage return names a subdirectory of `data/`.
 fn has_contents_besides(path: &Path, ignored: &Path) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries
@@ -107,6 +110,7 @@ pub fn path<'a>(
         return Ok(clean);
     }
 
+    // If two different directories have data, only the user knows which one is right.
     if Path::new(raw).is_dir()
         && has_contents_besides(Path::new(clean), Path::new(raw))
         && fs::canonicalize(raw).ok() != fs::canonicalize(clean).ok()
@@ -171,8 +175,8 @@ pub(super) fn normalize(
             "{source} has more than {ITEMS_MAX} items"
         )));
     }
-    // Nothing but commas is left where a template has lost all items. That must not become the
-    // default.
+    // A template that has lost all items leaves only commas. They are passed on, because an empty
+    // value would silently select the default.
     if items.is_empty() {
         return Ok(clean(raw).to_owned());
     }
@@ -184,8 +188,10 @@ pub(super) fn normalize(
     Ok(items.join(&delimiter.to_string()))
 }
 
-/// Any character can be part of a password, and the user may have been created with the same value.
+/// Leaves a password as it is: any character can be part of one, and the user may have been created
+/// with the same value.
 fn normalize_password<'a>(source: &str, raw: &'a str, warn: &mut dyn FnMut(String)) -> &'a str {
+    // This is an empty value in an env file with CRLF line ends.
     if raw == "\r" {
         return "";
     }
@@ -216,6 +222,7 @@ fn normalize_item(arg: &Arg, text: &str) -> String {
             .any(|value_type| parser.type_id() == *value_type)
             && text.contains(['_', 'x', 'X'])
         {
+            // clap only parses plain decimal numbers, without underscores or `0x`.
             integer(text).map(|number| number.to_string())
         } else {
             let ignore_case = true;

@@ -75,7 +75,8 @@ impl fmt::Display for ParseTimeError {
     }
 }
 
-/// Reads a text. `local_zone` is the zone of a time that names none.
+/// Parses a time. `local_zone` is the zone of a time that names none. If it is `None`, such a time
+/// is rejected.
 pub(super) fn parse(
     text: &str,
     now: Timestamp,
@@ -86,7 +87,8 @@ pub(super) fn parse(
     }
 
     let text = strip_filler(text);
-    // To Grafana, `1M` is a month.
+    // To Grafana, `1M` is a month. In lower case it would be misread as a minute, so it is
+    // rejected.
     if let Some(ago) = parse_relative(&text.to_lowercase())
         && !text.ends_with('M')
     {
@@ -111,8 +113,8 @@ pub(super) fn needs_local_zone(text: &str, now: Timestamp) -> bool {
     }
 }
 
-/// Removes what has no meaning: the brackets of logs, special spaces, and the comma or "at" before
-/// the time of day.
+/// Removes what has no meaning: the brackets of logs, special spaces, commas after words, and
+/// filler words such as "at" or the "Date:" of git.
 fn strip_filler(text: &str) -> String {
     let words = text.trim_matches(['[', ']']).split_whitespace();
     let mut words: Vec<&str> = words
@@ -124,7 +126,7 @@ fn strip_filler(text: &str) -> String {
     words.join(" ")
 }
 
-/// `10 minutes ago`, `now-5m`, `now`.
+/// Parses a time relative to now, such as `10 minutes ago`, `now-5m` or `now`.
 fn parse_relative(text: &str) -> Option<When> {
     let span = match text.strip_prefix("now").map(str::trim_start) {
         Some("") => "0s",
@@ -133,11 +135,12 @@ fn parse_relative(text: &str) -> Option<When> {
     };
     let span = match span.split_once(' ') {
         Some(("a" | "an", rest)) => format!("1 {rest}"),
-        // A duration can also be written like a time of day.
+        // jiff would also read `14:30:00` as a duration, but here it is a time of day.
         _ if span.contains(':') => return None,
         _ => span.to_owned(),
     };
 
+    // Any other duration counts backwards from now, but a plus sign asks for the future.
     if span.starts_with('+') {
         return None;
     }
@@ -150,6 +153,7 @@ fn parse_relative(text: &str) -> Option<When> {
 fn is_unix_time(text: &str) -> bool {
     let first = text.split(' ').next().unwrap_or_default();
     let number = first.trim_start_matches('@').parse::<f64>();
+    // 10^9 seconds were reached in 2001. A date such as `20260301` is a smaller number.
     number.is_ok_and(|seconds| seconds.is_finite() && seconds > 1e9)
 }
 
@@ -204,9 +208,11 @@ fn parse_absolute(
 
     let is_other_day = is_relative && (parts.day != DaySpec::Today || parts.shift.changes_date());
     match parts.day {
+        // The zone of the text and this machine have different dates, and `yesterday` or `-1 day`
+        // could count from either.
         _ if is_other_day && today != local_date(now) => Err(ParseTimeError::AmbiguousDay),
-        // On an evening in America, UTC has reached the next day, but `23:30 UTC` is still a time
-        // of today.
+        // A time of day alone that would be in the future may mean the local today. On an evening
+        // in America, UTC has reached the next day, but `23:30 UTC` is still a time of today.
         DaySpec::Today
             if today != local_date(now)
                 && time.as_second() > now.as_second() + CLOCK_SKEW_SECONDS_MAX =>
@@ -220,8 +226,8 @@ fn parse_absolute(
     }
 }
 
-/// The moment at which a clock in the zone of a text shows this time. A comment on the zone must
-/// not contradict it.
+/// The moment at which a clock in the zone of a text shows `civil_time`. If the text describes the
+/// zone twice, as in `+0100 CET`, both must give the same moment.
 fn resolve_timestamp(
     parts: &TimeParts<'_>,
     civil_time: DateTime,
@@ -237,7 +243,8 @@ fn resolve_timestamp(
         .map(|comment| resolve_in_zone(comment, civil_time, local_zone))
     {
         Some(Ok(other)) if other != time => Err(ParseTimeError::UnknownFormat),
-        // After a numeric offset, programs print the zone's name in any language.
+        // An unknown description is accepted only after a numeric offset, where programs print the
+        // zone's name in any language.
         Some(Err(error)) if !zone.contains(['+', '-']) => Err(error),
         _ => Ok(time),
     }
@@ -248,7 +255,9 @@ fn resolve_in_zone(
     civil_time: DateTime,
     local_zone: Option<&TimeZone>,
 ) -> Result<Timestamp, ParseTimeError> {
-    // With `TZ=UTC-8`, the local zone is called UTC, but that is not what a text means by it.
+    // An abbreviation that the local zone uses means that zone, even if it is ambiguous elsewhere.
+    // Names of UTC are excepted: with `TZ=UTC-8`, the local zone is called UTC, but that is not
+    // what a text means by it.
     if let Some(zone) = local_zone
         && syntax::parse_offset(name).is_none()
         && let Some(time) = resolve_by_abbreviation(zone, civil_time, name)
@@ -290,8 +299,8 @@ fn resolve_unambiguous(zone: &TimeZone, civil_time: DateTime) -> Result<Timestam
     }
 }
 
-/// The time at which a zone has shown this time under this name. That also tells the two hours
-/// apart when summer time ends.
+/// The moment at which `zone` shows `civil_time` while its abbreviation is `name`, if there is one.
+/// The abbreviation also tells the two hours apart when summer time ends.
 fn resolve_by_abbreviation(zone: &TimeZone, civil_time: DateTime, name: &str) -> Option<Timestamp> {
     let time = zone.to_ambiguous_timestamp(civil_time);
     let mut candidates = [time.earlier(), time.later()].into_iter().flatten();

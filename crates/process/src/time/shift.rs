@@ -68,7 +68,8 @@ impl TimeShift {
     }
 }
 
-/// A number needs a sign: `2 days` means later to GNU `date`, but earlier on its own.
+/// Parses words that form exactly one term. A number needs a sign, because the direction would be
+/// unclear: GNU `date` adds `2 days`, while here that text alone means two days ago.
 fn parse_term(words: &[&str]) -> Option<TimeShift> {
     let text = words.join(" ").to_ascii_lowercase();
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());

@@ -161,6 +161,7 @@ pub(super) fn parse_parts(text: &str) -> Result<TimeParts<'_>, SyntaxError> {
     }
     zones.extend(in_parentheses);
 
+    // A text has at most a zone and its description, and needs a date or a time of day.
     if zones.len() > 2 || (time.is_none() && date.is_empty()) {
         return Err(SyntaxError::UnknownFormat);
     }
@@ -229,6 +230,7 @@ fn take_time(words: &mut Vec<&str>) -> Option<Time> {
         let word = words[index];
         let suffix = word.trim_start_matches(|c: char| is_digit(c) || matches!(c, ':' | '.' | ','));
         let digits = &word[..word.len() - suffix.len()];
+        // `am` or `pm` is either attached to the digits, or the next word.
         let next = if suffix.is_empty() {
             words.get(index + 1).copied()
         } else {
@@ -261,6 +263,8 @@ fn parse_meridiem(word: &str) -> Option<i8> {
     }
 }
 
+/// Parses `14:30` or `14:30:15.5`. `meridiem_hour` is the result of `parse_meridiem` for a 12-hour
+/// time, in which the hour alone is enough, and `None` for a 24-hour time.
 fn parse_time_of_day(text: &str, meridiem_hour: Option<i8>) -> Option<Time> {
     let fields: Vec<&str> = text.split(':').collect();
     let (hour, minute, second) = match fields[..] {
@@ -311,7 +315,7 @@ fn parse_day(words: &[&str]) -> Result<DaySpec, SyntaxError> {
     }
 
     // Spreadsheets and old HTTP headers write a year with two digits. Unless the weekday confirms
-    // it, an early one is more likely a day.
+    // it, one below 20 is more likely a day, and POSIX reads one from 69 on as 19xx.
     let is_short_year = |text: &str| {
         parse_small_number(text).is_some_and(|year| weekday.is_some() || (20..69).contains(&year))
     };
@@ -396,6 +400,7 @@ fn find_name_index(names: &[&str], word: &str) -> Option<i8> {
 
 /// Whether a word can only be meant as a zone, even if it is not a known one.
 fn is_zone(word: &str) -> bool {
+    // In upper case, these words would look like the abbreviation of a zone.
     let is_date_word = month_number(word).is_some()
         || find_name_index(&WEEKDAYS, word).is_some()
         || word == "TODAY";
@@ -406,7 +411,7 @@ fn is_zone(word: &str) -> bool {
         || (is_abbreviation(word) && !is_date_word)
 }
 
-/// Whether a word looks like `Europe/Berlin`.
+/// Whether a word looks like `Europe/Berlin`, and not like the date `Mar/01/2026`.
 pub(super) fn is_region(word: &str) -> bool {
     word.split_once('/').is_some_and(|(area, _)| {
         area.starts_with(|c: char| c.is_ascii_uppercase()) && month_number(area).is_none()
@@ -429,6 +434,7 @@ pub(super) fn parse_offset(word: &str) -> Option<Offset> {
     };
     let (hours, minutes) = match amount.split_once(':') {
         Some(hours_and_minutes) => hours_and_minutes,
+        // Without a colon, the last two of three or four digits are the minutes.
         None if amount.len() > 2 => amount.split_at_checked(amount.len() - 2)?,
         None => (amount, "0"),
     };

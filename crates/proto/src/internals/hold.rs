@@ -41,7 +41,8 @@ pub const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 pub const DEFAULT_HOLD: Duration = Duration::from_secs(60);
 /// How long a call is held if its sender will repeat it.
 const BRIEF_HOLD: Duration = Duration::from_secs(1);
-/// Each attempt of the Go client is held for at least this fraction of its remaining time.
+/// Each attempt of the Go client is held for its remaining time divided by this, within the limits
+/// of `hold_duration`. Its 100 attempts then last until a deadline of up to three minutes.
 const GO_HOLD_DIVISOR: u32 = 30;
 /// The longest hold of one attempt of the Go client, which equals etcd's request timeout.
 const GO_HOLD_MAX: Duration = Duration::from_secs(7);
@@ -74,8 +75,9 @@ pub struct HoldPolicy {
     pub is_grpc: bool,
     /// Whether the client prefers an error to waiting at a member without a leader.
     pub requires_leader: bool,
-    /// The time that the client had left when it sent the request.
+    /// The time that the client had left when it sent the request; `None` without a deadline.
     pub timeout: Option<Duration>,
+    /// Whether a balancer will send the call again if this node refuses it.
     is_repeated_by_balancer: bool,
 }
 
@@ -150,9 +152,12 @@ impl HoldPolicy {
         }
 
         match (self.go_retry(), self.timeout) {
+            // This is the only attempt, so it is held until shortly before its deadline, if any.
             (GoRetry::Never, None) => DEFAULT_HOLD,
             (GoRetry::Never, Some(remaining)) => remaining - REFUSAL_MARGIN.min(remaining / 4),
+            // The client reopens a stream without a limit, so its attempts need not be stretched.
             (GoRetry::Reconnect, _) => self.brief_hold_duration(),
+            // The client gives up after 100 attempts, so they are stretched to last.
             (_, None) => GO_HOLD_MAX,
             (_, Some(remaining)) => {
                 (remaining / GO_HOLD_DIVISOR).clamp(self.brief_hold_duration(), GO_HOLD_MAX)
@@ -160,7 +165,8 @@ impl HoldPolicy {
         }
     }
 
-    /// How long to hold a call that will be repeated, and that another member may serve.
+    /// How long to hold a call that will be repeated, and that another member may serve. It is at
+    /// most a quarter of the remaining time, which leaves time for further attempts.
     #[must_use]
     pub fn brief_hold_duration(self) -> Duration {
         self.timeout
@@ -175,6 +181,8 @@ impl HoldPolicy {
             self.is_repeated_by_balancer = false;
         }
 
+        // With too little time for another attempt, treat the Go client like one that does not
+        // retry, so that it learns the cause of a failure.
         if self.client == Client::EtcdGo
             && self
                 .timeout
@@ -267,6 +275,7 @@ mod tests {
         for seconds in 1..=180 {
             let mut remaining = Duration::from_secs(seconds);
             for attempt in 1..=100 {
+                // Each attempt also takes 1 ms for the round trip.
                 let pause = Duration::from_millis(if attempt % 3 == 0 { 26 } else { 1 });
                 let hold = policy(Method::Put.path(), &[GRPC, GO], Some(remaining)).hold_duration();
                 remaining = remaining.saturating_sub(hold + pause);
