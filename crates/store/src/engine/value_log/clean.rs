@@ -163,14 +163,11 @@ impl ValueLog {
             .iter_from(borrow_bound(from))
             .zip(1..)
         {
+            // An unreadable value, and thus its file, stays until the value is repaired or deleted.
             if let Location::Extent(extent) = location
                 && files.contains(&extent.file)
+                && let Ok(value) = self.files.file_for(extent).read(extent)
             {
-                // An unreadable value, and thus its file, stays until the value is repaired or
-                // deleted.
-                let Ok(value) = self.files.file_for(extent).read(extent) else {
-                    continue;
-                };
                 bytes += value.len();
                 moved.push((Bytes::copy_from_slice(key), Some(value)));
             }
