@@ -83,16 +83,21 @@ impl LockQueue {
         }
     }
 
+    /// The read that returns the oldest entry.
+    pub(super) fn oldest_entry_range(&self) -> Range {
+        Range {
+            sort_order: SortOrder::Ascend,
+            ..self.range_by_create_revision()
+        }
+    }
+
     /// The oldest entry, which holds the lock, and the revision of the store.
     pub(super) async fn oldest_entry(
         &self,
         session: &Session,
         consistency: Consistency,
     ) -> Result<(i64, Option<KeyValue>), ApiError> {
-        let range = Range {
-            sort_order: SortOrder::Ascend,
-            ..self.range_by_create_revision()
-        };
+        let range = self.oldest_entry_range();
         let (revision, mut result) = session.range(&range, consistency).await?;
         Ok((revision, result.kvs.pop()))
     }

@@ -73,7 +73,7 @@ async fn read_next_piece(
     };
     let is_last = remaining.is_fetched();
     if is_last {
-        response.header = Some(api.header(remaining.header_revision()));
+        response.header = Some(session.header(remaining.header_revision()));
         response.more = remaining.more();
         response.count = remaining.count();
     }
