@@ -31,9 +31,9 @@ fn member_names(members: &[Member]) -> Vec<String> {
     names
 }
 
-/// Whether the user's cluster is as large as before, and survives as many failures. Nothing more is
-/// promised there: containers can swap their data, and autopilot promotes a spare learner when
-/// another node comes or goes.
+/// Whether a cluster is as large as before, and survives as many failures. This is all that is
+/// required of a user's own cluster, unlike a temporary one that the run has started: containers
+/// can swap their data, and autopilot promotes a spare learner when another node comes or goes.
 fn keeps_size_and_fault_tolerance(before: &[Member], now: &[Member]) -> bool {
     let tolerance = |members: &[Member]| {
         let voters = members.iter().filter(|member| !member.is_learner).count();
@@ -152,7 +152,8 @@ async fn describe_first_difference(cluster: &Cluster, last: i64) -> anyhow::Resu
     let mut first_different = last;
     while first_different - last_equal > 1 {
         let middle = last_equal + (first_different - last_equal) / 2;
-        // Compacted revisions return an error, and the nodes may agree up to there.
+        // A compacted revision returns an error. It counts as equal, so that the search continues
+        // among the revisions that can still be read.
         match fetch_hashes(cluster, middle).await {
             Ok(hashes) if !are_all_equal(&hashes, |node| node.hash) => first_different = middle,
             Ok(_) | Err(_) => last_equal = middle,

@@ -44,7 +44,7 @@ pub struct Pause {
 }
 
 /// Detects write pauses while the load runs. Clones share their state, so a pause can begin in one
-/// history and end in the next.
+/// round of the demo's workload and end in the next.
 #[derive(Clone, Default)]
 pub(crate) struct PauseDetector(Arc<Mutex<PauseState>>);
 
@@ -59,8 +59,8 @@ struct PauseState {
 impl PauseState {
     /// The time since the latest write, if it is at least `min`.
     fn time_without_write(&self, now: Instant, min: Duration) -> Option<Duration> {
-        // Clients may arrive here in another order than that of their times. The difference is then
-        // zero.
+        // Concurrent clients may report their writes out of order, so `now` can be earlier than the
+        // latest write.
         let elapsed = now.saturating_duration_since(self.last_write?);
         (elapsed >= min).then_some(elapsed)
     }
@@ -156,8 +156,9 @@ pub(crate) fn acknowledgement_times(history: &[Record]) -> Vec<u64> {
     times
 }
 
-/// The longest gap for each fault, given the start times of all faults. Acknowledgements after the
-/// end of the load are ignored, because clients are not expected to write then.
+/// The longest gap for each fault, between its start and the start of the next one.
+/// Acknowledgements after the end of the load are ignored, because clients are not expected to
+/// write then.
 pub(crate) fn longest_per_fault(
     fault_starts_ns: &[u64],
     acknowledged: &[u64],
@@ -175,12 +176,14 @@ pub(crate) fn longest_per_fault(
         .collect()
 }
 
-/// The longest gap that ends in a period; `None` if no write was acknowledged in it.
+/// The longest gap that ends in a period; `None` if no write was acknowledged in it. `acknowledged`
+/// has the sorted times of the acknowledgements.
 pub(crate) fn longest_in_period(
     acknowledged: &[u64],
     from_ns: u64,
     to_ns: u64,
 ) -> Option<WriteGap> {
+    // The first gap begins with the last acknowledgement before the period.
     let first = acknowledged
         .partition_point(|time| *time <= from_ns)
         .saturating_sub(1);

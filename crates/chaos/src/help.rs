@@ -47,10 +47,13 @@ pub fn with_fault_help(command: Command, arguments: &[OsString]) -> Command {
 /// Whether the argument with this ID has any effect on a fault.
 fn applies_to_fault(id: &str, fault: Scenario) -> bool {
     match id {
+        // The fault has already been chosen, and `--again` checks an old run instead of injecting
+        // one.
         "fault" | "again" => false,
         "shape" => matches!(fault, Scenario::Partition | Scenario::Soak),
         "spinning" | "etcd" => fault == Scenario::Busy,
         "minio" | "lack" => fault == Scenario::LoseCluster,
+        // `--nodes-only` leaves out the balancer, which some faults need.
         "nodes_only" => !fault.required_capabilities().balancer,
         _ => true,
     }

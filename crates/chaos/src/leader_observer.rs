@@ -56,6 +56,7 @@ async fn observe(
 ) -> Vec<LeaderPeriod> {
     let mut periods: Vec<LeaderPeriod> = Vec::new();
     let mut clients: Vec<(Endpoint, Client)> = Vec::new();
+    // Makes the first iteration create the clients.
     endpoints.mark_changed();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -77,6 +78,7 @@ async fn observe(
         let from_ns = recorder.now_ns();
         let (term, leader) = poll_leader(&clients).await;
         let last = periods.last();
+        // A time without a leader is one period, even if failed elections raise the term.
         if last.is_none_or(|last| last.leader != leader || (leader.is_some() && last.term != term))
         {
             periods.push(LeaderPeriod {
@@ -94,6 +96,7 @@ async fn poll_leader(clients: &[(Endpoint, Client)]) -> (u64, Option<String>) {
         let endpoint = endpoint.clone();
         let client = client.clone();
         tokio::spawn(async move {
+            // The timeout keeps a frozen node from holding up the poll.
             let status =
                 tokio::time::timeout(2 * POLL_INTERVAL, client.status(&endpoint.url)).await;
             Some((endpoint.name, status.ok()?.ok()?))

@@ -1,5 +1,5 @@
-//! Finds the revisions that the web apps create in a temporary cluster, so that the history must
-//! still explain all others.
+//! Finds the revisions that the web apps create in a temporary cluster. The checkers can then
+//! require that an operation in the recorded history explains each of the other revisions.
 
 use std::convert::Infallible;
 
@@ -26,12 +26,16 @@ pub(crate) async fn record(
                 if let Err(error) = result {
                     errln!("The watch on the web apps' writes ended at revision {}: {error:#}", writes.through);
                 }
+                // The run continues without the watch. The checkers assume that the web apps may
+                // have created any revision that it has not delivered.
                 return std::future::pending().await;
             }
         }
     }
 }
 
+/// Watches all keys, and adds the revisions that change a key without this prefix to `writes`.
+/// `writes.through` is the last revision that was covered, after which a later call continues.
 async fn watch_writes(
     nodes: &[Endpoint],
     prefix: &str,

@@ -32,6 +32,7 @@ impl PartitionShape {
             PartitionShape::Bridge,
             PartitionShape::Ring,
         ];
+        // A small cluster gets any shape except the last one, the ring.
         let possible = if nodes < RING_NODES_MIN {
             &shapes[..3]
         } else {
@@ -53,10 +54,12 @@ impl PartitionShape {
             .collect();
         others.shuffle(rng);
         let leader = view.leader.clone();
+        // The size of the largest group that has fewer than half of the nodes.
         let minority = (view.nodes.len() - 1) / 2;
 
         let (description, cut_links) = match self {
             PartitionShape::Symmetric => {
+                // The isolated group has a random size, and one of its nodes is the leader.
                 let isolated_followers = rng.random_range(1..=minority.max(1)) - 1;
                 let isolated: Vec<String> =
                     others.drain(..isolated_followers).chain([leader]).collect();
@@ -75,6 +78,7 @@ impl PartitionShape {
             }
             PartitionShape::Bridge => {
                 let bridge = others.pop().unwrap_or_default();
+                // The leader's side has `minority` nodes, including the leader.
                 let isolated: Vec<String> = others.drain(..minority - 1).chain([leader]).collect();
                 let description = format!(
                     "{} isolated from {}, with {bridge} connected to both,",

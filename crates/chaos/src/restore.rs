@@ -22,13 +22,15 @@ pub(crate) const NODES_MIN: u16 = 3;
 pub(crate) struct RestorePlan {
     /// The follower that keeps its disk.
     intact: String,
-    /// Whether it is restarted before the others return.
+    /// Whether the intact follower is restarted before the others return, even if that is not
+    /// necessary.
     restarts: bool,
     /// The followers that are killed first.
     killed_first: Vec<String>,
     /// All nodes but the intact one, in the order of their starts.
     order: Vec<String>,
-    /// One of those killed first, which loses its disk and is replaced.
+    /// A follower from `killed_first` that loses its disk and is replaced; `None` if all nodes get
+    /// their earlier copies.
     emptied: Option<String>,
 }
 
@@ -78,7 +80,8 @@ impl RestorePlan {
 
         // A running member remembers the entries and votes that the others have confirmed to it as
         // a leader or in an election. They would learn from it that their disks were rolled back,
-        // exit, and leave no quorum.
+        // exit, and leave no quorum. The intact node may have such knowledge if it has led, in
+        // which case its term is `None`, or if its term has changed.
         let may_detect_rollback =
             term.is_none() || cluster.term_as_follower(&self.intact).await? != term;
         if self.restarts || may_detect_rollback {

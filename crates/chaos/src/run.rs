@@ -114,6 +114,8 @@ pub(crate) async fn run(
         .transpose()?;
 
     let mut outside = OutsideWrites::default();
+    // Visitors make the web apps write, outside the history. Those revisions are recorded only in a
+    // temporary cluster, which has no other writers.
     let records_outside = visitors.is_some() && cluster.is_temporary();
     let recording = outside_writes::record(cluster.endpoints(), recorder.prefix(), &mut outside);
     let injecting = inject_under_load(
@@ -151,7 +153,8 @@ pub(crate) async fn run(
     Ok(run)
 }
 
-/// Starts the store's clients, injects and undoes the faults, and stops the clients.
+/// Starts the store's clients, injects and undoes the faults, and stops the clients. The caller
+/// fills in `site` and `outside_writes` of the results.
 async fn inject_under_load(
     cluster: &mut Cluster,
     schedule: &Schedule,
@@ -175,6 +178,7 @@ async fn inject_under_load(
 
     let mut faults = Vec::new();
     let interrupted = Cell::new(false);
+    // Only sets the flag and never completes, so that the current fault is still undone.
     let shutdown_requested = async {
         shutdown.await;
         interrupted.set(true);
@@ -279,6 +283,7 @@ async fn heal_and_stop_workload(
         && healed.is_ok()
     {
         let frontend_ready = cluster.wait_for_frontend().await;
+        // Visitors are asked for a last registration only if the site has recovered.
         if frontend_ready.is_ok() {
             visitors.begin_shutdown();
         }
@@ -317,11 +322,14 @@ async fn heal_and_stop_workload(
 
 /// Checks that there is no finding between the faults.
 struct NoFindingsCheck<'a> {
+    /// `None` if the run does not check the diagnosis.
     status_poller: Option<&'a StatusPoller>,
     verdict: anyhow::Result<()>,
 }
 
 impl NoFindingsCheck<'_> {
+    /// Waits until the findings of the finished `faults` have cleared. After the first timeout,
+    /// which becomes the verdict, it no longer waits.
     async fn wait(&mut self, faults: &[InjectedFault]) {
         if let Some(status_poller) = self.status_poller
             && self.verdict.is_ok()
@@ -331,6 +339,8 @@ impl NoFindingsCheck<'_> {
     }
 }
 
+/// Injects faults one after another until the schedule ends or the user interrupts it, and adds
+/// them to `faults`. `feature_checks` exist only in an upgrade.
 async fn inject_faults(
     cluster: &mut Cluster,
     schedule: &Schedule,

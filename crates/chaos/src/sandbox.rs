@@ -46,6 +46,7 @@ pub(crate) fn detect_capabilities() -> (Capabilities, Vec<String>) {
 
 fn check_network_support() -> anyhow::Result<()> {
     let requirement = "cutting connections requires namespaces and the Debian packages iproute2, nftables and util-linux";
+    // Tests whether the system permits namespaces. Inside the sandbox, that is already known.
     if !is_in_sandbox() {
         let mut unshare = unshare_command();
         let status = unshare

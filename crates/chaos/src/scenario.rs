@@ -17,7 +17,7 @@ const DOWNTIME_MS: std::ops::RangeInclusive<u64> = 500..=1_500;
 /// Duration of most other faults: longer than an election and than the request timeout of a client.
 const FAULT_DURATION_MS: std::ops::RangeInclusive<u64> = 2_000..=6_000;
 /// Time for which a web app is frozen: longer than a visitor should have to wait, and sometimes
-/// longer than its announcement lasts.
+/// longer than the lease under which the web app announces itself to the balancer.
 const FROZEN_WEB_APP_MS: std::ops::RangeInclusive<u64> = 4_000..=8_000;
 /// Duration of clock faults: long enough for leases of this workload to expire.
 const CLOCK_FAULT_MS: std::ops::RangeInclusive<u64> = 6_000..=10_000;
@@ -98,8 +98,8 @@ pub(crate) struct FaultOptions {
 
 impl Scenario {
     /// All scenarios that a soak uses. Upgrades need another build, and a busy machine is judged by
-    /// its elections, which other faults cause as well. A further scenario would change what every
-    /// seed does.
+    /// its elections, which other faults cause as well. Adding a scenario would change the faults
+    /// that every seed produces.
     const SOAK_SCENARIOS: [Scenario; 18] = [
         Scenario::KillLeader,
         Scenario::KillRandom,
@@ -209,12 +209,16 @@ impl Scenario {
             Scenario::KillLeader => (FaultKind::Kill(leader), DOWNTIME_MS),
             Scenario::KillRandom => (FaultKind::Kill(victim), DOWNTIME_MS),
             Scenario::LoseCluster => {
+                // The cluster is destroyed only at the end of the run. Until then, each fault
+                // freezes the archive's server and kills the leader. With `None`, the server
+                // continues before the kill.
                 let leader = rng.random_bool(0.5).then_some(leader);
                 (FaultKind::PauseArchive { leader }, FAULT_DURATION_MS)
             }
             Scenario::AddNode => (FaultKind::AddNode, DOWNTIME_MS),
             Scenario::RemoveNode => (FaultKind::RemoveNode(victim), DOWNTIME_MS),
             Scenario::Pause => (FaultKind::Pause(leader), FAULT_DURATION_MS),
+            // This cluster can only disconnect a whole node, so no shape can be built.
             Scenario::Partition if capabilities.partitioning == PartitionSupport::Nodes => {
                 (FaultKind::Disconnect(leader), FAULT_DURATION_MS)
             }

@@ -39,6 +39,7 @@ impl StabilityStats {
         faults: &[InjectedFault],
         history: &[Record],
     ) -> Option<StabilityStats> {
+        // Elections are counted only during the fault that keeps the machine busy.
         let (fault, elections) = faults
             .iter()
             .find_map(|fault| Some((fault, fault.elections?)))?;

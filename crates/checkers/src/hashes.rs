@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::history::{Record, Reply};
 use crate::{Check, Verdict};
 
+/// Returns `None` if the history has no hashes.
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
     // The responses and their hashes, by compacted revision and last revision.
     let mut by_revisions: BTreeMap<(u64, u64), Vec<(&Record, u64)>> = BTreeMap::new();

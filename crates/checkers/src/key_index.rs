@@ -37,7 +37,7 @@ impl KeyIndex {
         &self.0[id as usize]
     }
 
-    /// The number of a key; `None` if it does not occur in the history.
+    /// The number of a key; `None` if no request puts it and no response contains it.
     pub(crate) fn id(&self, key: &str) -> Option<KeyId> {
         self.0
             .binary_search_by(|name| (**name).cmp(key))
@@ -82,7 +82,8 @@ pub(crate) fn lock_owner_key(name: &str, lease: i64) -> String {
     format!("{name}/{lease:x}")
 }
 
-/// Calls `visit` for every key that the record contains.
+/// Calls `visit` for every key that the request may create or that the response contains. A key
+/// that is only asked for, compared or deleted never exists, and needs no number.
 fn for_each_key(record: &Record, visit: &mut impl FnMut(&str)) {
     if let Some(call) = KvCall::from_request(&record.request) {
         for op in call.then.iter().chain(&call.otherwise) {

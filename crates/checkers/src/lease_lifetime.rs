@@ -47,7 +47,7 @@ pub(crate) fn lease_lifetimes(history: &[Record]) -> BTreeMap<i64, LeaseLifetime
 }
 
 impl<'a> LeaseLifetime<'a> {
-    /// Until when the lease certainly existed.
+    /// Until when the lease certainly existed; 0 if no grant or renewal was acknowledged.
     pub(crate) fn guaranteed_until_ns(&self) -> u64 {
         let expiry_ns = self.earliest_expiry.map_or(0, |(expiry_ns, _)| expiry_ns);
         expiry_ns.min(self.revoked_ns.unwrap_or(u64::MAX))
@@ -65,6 +65,7 @@ impl<'a> LeaseLifetime<'a> {
         }
 
         let expiry_ns = record.start_ns + ttl_s * NS_PER_S;
+        // Each grant or renewal is a lower bound for the expiry, so the latest bound applies.
         if self
             .earliest_expiry
             .is_none_or(|(current_ns, _)| current_ns < expiry_ns)
@@ -73,6 +74,7 @@ impl<'a> LeaseLifetime<'a> {
         }
     }
 
+    /// Records that a client knew at this time that the lease had ended. The earliest time is kept.
     pub(crate) fn record_end(&mut self, at_ns: u64, evidence: impl FnOnce() -> String) {
         if self
             .observed_end

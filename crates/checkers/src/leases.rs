@@ -8,6 +8,9 @@ use crate::lease_lifetime::{LeaseLifetime, lease_lifetimes};
 use crate::revisions::{ReplayResult, RevisionTimes};
 use crate::{Check, Verdict};
 
+/// Returns `None` if no lease was granted. `replay` is the result of replaying the history on a
+/// model of the store, or `None` if that failed. `revision_times` says when each revision was
+/// known.
 pub(crate) fn check(
     history: &[Record],
     revision_times: &RevisionTimes,
@@ -39,6 +42,7 @@ pub(crate) fn check(
                 });
             }
         }
+        // A violation that only the replay shows is undecided if another replay might avoid it.
         verdicts.push(match worst_verdict(&lifetimes) {
             Verdict::Violation { explanation } => replay.violation_verdict(explanation),
             other => other,

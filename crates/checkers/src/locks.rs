@@ -72,10 +72,13 @@ fn collect_holds(history: &[Record]) -> BTreeMap<&str, Vec<LockHold<'_>>> {
             && let Some(Reply::Lock { key, fencing }) = record.answer().map(|answer| &answer.reply)
         {
             let key_releases = releases_by_key.get(key.as_str()).into_iter().flatten();
+            // The earliest time at which this hold can have been released. A release that ended
+            // before the acquisition belongs to an earlier hold with the same key.
             let released_ns = key_releases
                 .filter(|(_, end_ns)| *end_ns >= record.end_ns)
                 .map(|(start_ns, _)| record.end_ns.max(*start_ns))
                 .min();
+            // Without a known lease, the period in which the lock was certainly held is empty.
             let lease_end_ns = lease
                 .and_then(|lease| lifetimes.get(&lease))
                 .map_or(0, LeaseLifetime::guaranteed_until_ns);
@@ -140,6 +143,7 @@ fn find_fencing_violation(holds: &[LockHold<'_>]) -> Option<String> {
             }
         }
 
+        // An equal token is allowed if the same owner acquires the lock again.
         if let Some(largest) = largest
             && (hold.fencing_token < largest.fencing_token
                 || (hold.fencing_token == largest.fencing_token && hold.key != largest.key))
@@ -186,7 +190,7 @@ fn find_queue_violation(
     replay: &ReplayResult<'_>,
 ) -> Option<String> {
     let owner_keys = key_index.ids(KeySpan::Prefix(&format!("{lock}/")));
-    // By creation revision: the key, and the revision that deleted it.
+    // By creation revision: the key, and the revision that deleted it, or `u64::MAX` if none did.
     let mut lifetimes: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
     for change in replay
         .changes
@@ -220,6 +224,8 @@ fn find_queue_violation(
         let (_, (older_key, older_deleted_at)) = lifetimes
             .range(..hold.fencing_token)
             .max_by_key(|(_, (_, older_deleted_at))| *older_deleted_at)?;
+        // The lock was also granted before the owner's own key was deleted. All older keys must
+        // have been gone by then.
         (*older_deleted_at > granted_by.min(deleted_at - 1)).then(|| {
             format!(
                 "the older key {} still existed when the lock was granted:\n{}",

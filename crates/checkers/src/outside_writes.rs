@@ -17,7 +17,8 @@ pub struct OutsideWrites {
 }
 
 impl OutsideWrites {
-    /// Whether a client outside the history can have created this revision.
+    /// Whether a client outside the history can have created this revision. That includes all
+    /// revisions that the watch did not cover.
     pub(crate) fn may_include(&self, revision: u64) -> bool {
         revision <= self.after || revision > self.through || self.revisions.contains(&revision)
     }

@@ -11,6 +11,8 @@ pub const BALANCER_ENDPOINT: &str = "the balancer";
 /// Part of the error for a read at a revision that the node has not reached yet.
 const FUTURE_REVISION_ERROR: &str = "future revision";
 
+/// Returns `None` if no read follows a write that the same node acknowledged. Records that do not
+/// name their node are ignored.
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
     let mut records_by_node: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
     for record in history
@@ -96,6 +98,8 @@ fn is_read(request: &Request) -> bool {
     matches!(request, Request::Read { .. } | Request::SetRead { .. })
 }
 
+/// Whether the node had not reached the revision of `write` when it handled `read`: it answered
+/// with an older revision, or rejected a revision up to that of the write as a future one.
 fn is_stale_read(read: &Record, write: &Record) -> bool {
     match (&read.outcome, &read.request) {
         (Outcome::Ok(answer), _) => answer.revision < response_revision(write),

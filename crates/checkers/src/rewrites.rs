@@ -15,11 +15,12 @@ pub type Writes = BTreeMap<u64, Vec<(String, Option<String>)>>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rewrite {
-    /// Reverses a revision, even if its keys have changed since if the flag is set.
+    /// Reverses a revision. If its keys have changed since, the request is refused unless the flag
+    /// (force) is set.
     Undo(u64, bool),
     /// Makes all keys what they were at a revision.
     Revert(u64),
-    /// Writes these keys, and deletes all others if the flag is set.
+    /// Writes these keys. If the flag (prune) is set, all other keys are deleted.
     Import(Contents, bool),
 }
 
@@ -90,7 +91,8 @@ impl HistoryModel<'_> {
     }
 
     /// Finds one of the `unknown` requests for a revision, if necessary by reassigning the requests
-    /// of other revisions.
+    /// of other revisions. Each request is paired with the revision that it is assigned to so far.
+    /// `tried` has the indexes that this search has visited. Returns whether a request was found.
     fn assign_request(
         &self,
         revision: u64,

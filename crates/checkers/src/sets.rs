@@ -11,11 +11,12 @@ use crate::{Check, Verdict};
 struct SetOperations<'a> {
     /// By element, the operations that may have added it.
     adds: HashMap<&'a str, &'a Record>,
-    /// The acknowledged elements, in the order of their acknowledgements.
+    /// The acknowledged elements, each with the time of its acknowledgement, and sorted by it.
     acknowledged: Vec<(u64, &'a str)>,
     reads: Vec<(&'a Record, &'a [String])>,
 }
 
+/// Returns `None` if the history has no sets.
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
     let mut sets: BTreeMap<&str, SetOperations<'_>> = BTreeMap::new();
     for record in history {
@@ -57,6 +58,7 @@ impl SetOperations<'_> {
             return Verdict::Violation { explanation };
         }
 
+        // Only a linearizable read after the last addition can show that nothing was lost.
         let last_add_ns = self.acknowledged.last().map_or(0, |(end_ns, _)| *end_ns);
         let has_final_read = self
             .reads

@@ -40,6 +40,7 @@ pub(crate) fn possible_compactions(history: &[Record]) -> Vec<Compaction> {
 }
 
 impl<'a> WatchSession<'a> {
+    /// `None` if the record is not that of a watch that was created.
     pub(crate) fn from_record(
         record: &'a Record,
         key_index: &KeyIndex,
@@ -86,6 +87,7 @@ impl<'a> WatchSession<'a> {
     /// The last revision whose events were all delivered. If there was none, this is the revision
     /// before `start_revision`.
     pub(crate) fn delivered_through(&self) -> u64 {
+        // A response without events is a progress notification, which covers its own revision.
         let revisions = self.responses.iter().map(|response| {
             response
                 .events

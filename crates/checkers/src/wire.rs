@@ -149,7 +149,7 @@ pub fn span(keys: &Keys) -> (Vec<u8>, Vec<u8>) {
         Keys::Prefix(prefix) if prefix.is_empty() => (vec![0], vec![0]),
         Keys::Prefix(prefix) => {
             let mut end = prefix.clone().into_bytes();
-            // UTF-8 has no byte 0xff.
+            // The increment cannot overflow, because UTF-8 has no byte 0xff.
             if let Some(last) = end.last_mut() {
                 *last += 1;
             }

@@ -36,8 +36,9 @@ impl Alarms {
             .insert((alarm.member_id, alarm.kind), alarm.by_itself);
     }
 
-    /// Raises or clears an alarm and returns it. Raising it again has no effect, except that an
-    /// alarm raised by the member itself becomes the client's if a client raises it, too.
+    /// Raises or clears an alarm and returns it. Raising it again has no effect, with one
+    /// exception: if a client raises an alarm that the member has raised automatically, it stays
+    /// until a client clears it.
     pub(crate) fn apply(
         &mut self,
         change: &AlarmChange,
@@ -108,8 +109,9 @@ impl Command {
         // `bare` is the command without the wrapper that names its caller.
         match self.bare() {
             Command::Put(_) | Command::LeaseGrant(_) => true,
-            // A standby cluster grows by copying revisions from its primary. The start of an era
-            // only skips revisions for a forced promotion, which a full standby must allow.
+            // A standby cluster grows by copying revisions from its primary. The exception is the
+            // change with which a forced promotion skips revision numbers (`is_era_start`): it
+            // stores no key, and a full standby must allow it.
             Command::Standby(StandbyChange::Copy(copied)) => !copied.is_era_start(),
             Command::Txn(txn) => contains_put(&txn.success) || contains_put(&txn.failure),
             _ => false,

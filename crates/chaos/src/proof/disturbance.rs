@@ -50,7 +50,8 @@ pub(super) async fn find(
         return Ok(Some(Disturbance::Change(revision)));
     }
 
-    // This comes second, because a compaction may have erased a change during the search.
+    // Compactions are checked second, because one may have erased a change during the search above.
+    // Any history response has the compacted revision.
     let request = HistoryRequest::key(prefix.to_owned());
     let compacted = client.history(&request).await?.compacted;
     let is_affected = first_revision(round).is_some_and(|first| first < compacted.cast_unsigned());
@@ -61,6 +62,7 @@ pub(super) async fn find(
 async fn find_foreign_change(client: &Client, prefix: &str) -> Result<Option<i64>, Error> {
     let mut request = HistoryRequest::prefix(prefix.to_owned());
     request.limit = PAGE_REVISIONS;
+    // Only the authors are needed, not the keys that each revision changed.
     request.keys = 0;
 
     loop {
@@ -80,12 +82,15 @@ async fn find_foreign_change(client: &Client, prefix: &str) -> Result<Option<i64
     }
 }
 
+/// Whether the author is a client other than the checked workload, whose writes are recorded as
+/// coming from `CHECKER_ADDRESS`.
 fn is_foreign(author: &Author) -> bool {
     author.kind == "client" && author.address.as_deref() != Some(CHECKER_ADDRESS)
 }
 
-/// The revision at which a round began. Reads do not count, or an old compaction would excuse a
-/// stale one.
+/// The revision at which a round began; `None` if no response shows it. Reads do not count: a stale
+/// read could return a revision from before an old compaction, and the round would be skipped
+/// instead of reported.
 fn first_revision(round: &[Record]) -> Option<u64> {
     round
         .iter()
@@ -96,6 +101,7 @@ fn first_revision(round: &[Record]) -> Option<u64> {
             )
         })
         .filter_map(|record| Some(record.answer()?.revision))
+        // The record of a watch that was interrupted and never resumed has revision 0.
         .filter(|revision| *revision > 0)
         .min()
 }

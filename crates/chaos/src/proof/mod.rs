@@ -1,7 +1,7 @@
 //! A continuous workload, checked in rounds: `quorate demo` runs it while its console is open.
 //!
 //! Each round has keys of its own, so it can be checked without the earlier ones. The next round
-//! begins before the checks of the last one, and there is always load. A round with which the
+//! begins before the previous one is checked, so that there is always load. A round with which the
 //! demo's user has interfered is skipped.
 
 pub(crate) mod disturbance;
@@ -54,7 +54,7 @@ pub struct Proof {
     pub undecided: u64,
     /// The first violation of a guarantee.
     pub violation: Option<String>,
-    /// The latest pause, which may still last.
+    /// The latest unusually long time without an acknowledged write, which may still last.
     pub pause: Option<Pause>,
 }
 
@@ -182,7 +182,8 @@ async fn finish_round(
     endpoints: watch::Receiver<Vec<Endpoint>>,
 ) -> anyhow::Result<RoundOutcome> {
     workload.stop_requests().await?;
-    // Without a quorum, nothing can be read. The round ends when there is one again.
+    // The final read of the sets, to which clients have added elements, lets the checkers detect
+    // lost writes. It is repeated until the cluster has a quorum.
     let nodes = endpoints.borrow().clone();
     while workload::read_sets(&nodes, &recorder).await.is_err() {}
     let recorder = workload.stop().await?;
@@ -209,6 +210,7 @@ async fn check_round(client: &Client, recorder: Recorder) -> anyhow::Result<Roun
     }
 
     let settings = Settings {
+        // A round is too short for the usual minimum.
         operations_min: 0,
         // Other clients write to the cluster too.
         strangers: true,

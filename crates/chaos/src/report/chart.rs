@@ -17,7 +17,13 @@ use crate::visitors::{SiteHistory, VisitOutcome};
 
 /// The width of the time axis, unless the labels of the faults need more.
 const WIDTH_MIN: f64 = 1100.0;
+/// Limits the width if two faults are very close together.
 const WIDTH_PER_FAULT_MAX: f64 = 60.0;
+/// On a small screen, the chart shrinks to this fraction of its width, and then scrolls.
+const SCALE_MIN: f64 = 0.8;
+/// With a wider time axis, the hint to scroll is always shown. Otherwise, the CSS class `narrow`
+/// shows it only on small screens.
+const SCROLL_HINT_WIDTH: f64 = 1.3 * WIDTH_MIN;
 /// The margins beside the time axis.
 const MARGIN_LEFT: f64 = 60.0;
 const MARGIN_RIGHT: f64 = 20.0;
@@ -70,9 +76,9 @@ pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> String {
          aria-label=timeline>{background}{panels}</svg></div><p class='soft {hint}'>Scroll the chart sideways to see the whole run.</p>\
          <ul class=legend><li><i class=fault></i>fault, until every server has recovered{site_legend}{STORE_LEGEND}</ul>",
         height = chart.bottom + 2.0 * LINE_HEIGHT,
-        min_width = width * 0.8,
+        min_width = width * SCALE_MIN,
         background = chart.svg,
-        hint = if chart.width > 1.3 * WIDTH_MIN {
+        hint = if chart.width > SCROLL_HINT_WIDTH {
             ""
         } else {
             "narrow"
@@ -116,6 +122,7 @@ impl Chart {
             .windows(2)
             .map(|pair| pair[1].start_ns - pair[0].start_ns)
             .min();
+        // The width at which the two closest faults are one line of text apart.
         let needed = LINE_HEIGHT * end_ns as f64 / closest_ns.unwrap_or(end_ns) as f64;
         let width = needed
             .min(WIDTH_PER_FAULT_MAX * faults.len() as f64)
@@ -211,6 +218,7 @@ impl Chart {
                 VisitOutcome::Confirmed(_) | VisitOutcome::Taken(_) => &mut answered,
                 _ => &mut errors,
             };
+            // A line of length zero, which the style sheet's round line caps turn into a dot.
             let _ = write!(
                 dots,
                 "M{:.1} {:.1}h0",
@@ -269,7 +277,8 @@ impl Chart {
         self.draw_curve("max", timeline, |slice| scale.y(slice.max_ms));
     }
 
-    /// A line through all slices with answered operations.
+    /// A line through all slices with answered operations. A slice without any interrupts the line:
+    /// the SVG command `M` moves to the next point, whereas `L` draws a line to it.
     fn draw_curve(&mut self, class: &str, timeline: &Timeline, y: impl Fn(&TimeSlice) -> f64) {
         let mut path = String::new();
         let mut path_command = "M";
@@ -288,6 +297,7 @@ impl Chart {
 
     fn draw_time_axis(&mut self) {
         let seconds = self.end_ns / 1_000_000_000;
+        // Each label gets the width of ten characters.
         let ticks_max = self.width / (10.0 * CHARACTER_WIDTH);
         let mut steps = [1_usize, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1_800, 3_600].into_iter();
         let step = steps

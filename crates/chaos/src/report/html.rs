@@ -13,7 +13,8 @@ use super::{Conclusion, RunSummary, chart, checked_items, label_and_detail};
 use crate::fault::InjectedFault;
 use crate::visitors::VisitorImpact;
 
-/// The style sheet. Light or dark mode follows the system's setting.
+/// The style sheet. Light or dark mode follows the system's setting. The class `n` marks table
+/// cells with numbers.
 const STYLE: &str = include_str!("style.css");
 /// The console's icon.
 const ICON: &str = include_str!("icon.svg");
@@ -25,7 +26,7 @@ pub(super) fn render_page(summary: &RunSummary, history: &[Record]) -> String {
         section("Faults", &fault_table(summary)),
         section("Checks", &check_table(summary)),
     ];
-    // The reader of a run that did not pass looks for the reason first.
+    // If the run did not pass, the checks come first, because they show the reason.
     if summary.conclusion() != Conclusion::Passed {
         sections.rotate_right(1);
     }
@@ -147,6 +148,7 @@ fn diagnosis_cell(fault: &InjectedFault) -> String {
 
 fn check_table(summary: &RunSummary) -> String {
     let mut checks: Vec<_> = summary.checks.iter().collect();
+    // The checks that did not pass come first.
     checks.sort_by_key(|check| check.verdict == Verdict::Ok);
 
     let mut table = "<table class=checks>".to_owned();

@@ -54,7 +54,7 @@ pub(crate) struct RunSummary {
     /// The results of all checks of the cluster and the history.
     pub(crate) checks: Vec<Check>,
     /// The longest time without an acknowledged write for each fault, in milliseconds; `None` if no
-    /// write was acknowledged any more.
+    /// write was acknowledged before the next fault or the end of the load.
     pub(crate) gaps_ms: Vec<Option<f64>>,
     /// The median and the maximum of these times.
     pub(crate) gap_p50_and_max_ms: Option<(f64, f64)>,
@@ -69,6 +69,7 @@ pub(crate) struct RunSummary {
     /// Why the run had no visitors.
     #[serde(skip)]
     no_form_reason: Option<String>,
+    /// The observations from which `visitors` is computed.
     #[serde(skip)]
     site: Option<SiteHistory>,
     /// The number of operations that were answered through the balancer.
@@ -129,7 +130,9 @@ pub(crate) struct RunInfo {
     pub(crate) faults: Vec<InjectedFault>,
     pub(crate) leader_periods: Vec<LeaderPeriod>,
     pub(crate) stability: Vec<StabilityStats>,
+    /// The results of the checks on the cluster itself, as opposed to its history.
     pub(crate) harness_checks: Vec<Check>,
+    /// What visitors observed; `None` if the run had none.
     pub(crate) site: Option<SiteHistory>,
     /// Why there is no `site`.
     pub(crate) no_form_reason: Option<String>,

@@ -18,7 +18,8 @@ pub(crate) struct FeatureChecks {
     /// The standby's nodes have the same names as those of the primary.
     standby: Cluster,
     recorder: Recorder,
-    /// Two builds of one release have the same number.
+    /// Whether the builds before and after the upgrade have different version numbers. Two builds
+    /// of one release do not.
     versions_differ: bool,
     undo_results: AttemptResults,
     standby_results: AttemptResults,
@@ -26,8 +27,8 @@ pub(crate) struct FeatureChecks {
 }
 
 impl FeatureChecks {
-    /// Starts a standby of the first build. `None` if that is older than 0.1.2, which brought undo
-    /// and standbys.
+    /// Starts a standby with the build from before the upgrade. `None` if that is older than 0.1.2,
+    /// and so has neither undo nor standbys.
     pub(crate) async fn start(
         primary: &Cluster,
         recorder: &Recorder,
@@ -57,8 +58,9 @@ impl FeatureChecks {
         upgraded.map_err(|error| error.context("in the standby"))
     }
 
-    /// Tries undo and the status through every member, and lets the standby copy under each of
-    /// `standby_leaders`.
+    /// Tries undo and the status through every member. Then makes each of `standby_leaders` in turn
+    /// the leader of the standby, and checks that it replicates. `upgraded` are the nodes that
+    /// already run the new build.
     pub(super) async fn check(
         &mut self,
         primary: &Cluster,
@@ -76,6 +78,7 @@ impl FeatureChecks {
             primary.node_names()
         };
 
+        // The status's warning about different releases, if it has one.
         let mut warning = None;
         for node in primary.nodes() {
             let context = format!("{stage}, through {}", node.name);

@@ -10,6 +10,7 @@ pub(crate) use features::FeatureChecks;
 
 /// Replaces the nodes by this build, one after the other. While there are nodes of both builds,
 /// each build leads for a while, and sends its data to an empty node of the other build.
+/// `Build::Initial` is the old build, and `Build::Current` is this one.
 pub(crate) async fn run(
     cluster: &mut Cluster,
     order: &[String],
@@ -24,6 +25,7 @@ pub(crate) async fn run(
         cluster.upgrade(node).await?;
         step_timer.wait_for_duration_and_load().await;
 
+        // After the last node, the cluster no longer has both builds.
         let Some(old_node) = order.get(index + 1) else {
             break;
         };
@@ -46,6 +48,7 @@ pub(crate) async fn run(
     }
 
     if let Some(feature_checks) = feature_checks {
+        // All nodes now run the same build, so one leader of the standby is enough.
         let standby_leaders = [&order[0]];
         feature_checks
             .check(cluster, order, &standby_leaders)

@@ -42,6 +42,7 @@ pub(super) async fn check_promotion(standby: &Cluster, primary: &Cluster) -> any
         "the former primary is not fenced: {response:?}"
     );
 
+    // A hash at revision 0 covers all data, and reports the node's latest revision.
     let mut last_revision = 0;
     for node in primary.nodes() {
         last_revision = last_revision.max(node.hash_kv(0).await?.hash_revision);

@@ -11,15 +11,15 @@ use crate::cluster::{Build, Cluster, Node, retry};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const MIXED_VERSIONS_WARNING: &str = "The members run different releases";
 
-/// Whether the first build has another version than this one.
+/// Whether `Build::Initial` has another version than this build.
 pub(super) async fn initial_version_differs(cluster: &Cluster) -> anyhow::Result<bool> {
     let line = cluster.run_quorate(Build::Initial, &["--version"]).await?;
     Ok(!line.split_whitespace().any(|word| word == VERSION))
 }
 
 /// Waits until the status from a node shows this version for exactly the members in `upgraded`,
-/// because reports are a little behind. Returns the warning, which must be there as long as there
-/// are other members.
+/// because reports are a little behind. Returns the warning about different releases, which must be
+/// there until all members are upgraded, and is `None` afterwards.
 pub(super) async fn wait_until_reported(
     cluster: &Cluster,
     node: &Node,
@@ -34,6 +34,7 @@ pub(super) async fn wait_until_reported(
     .await
 }
 
+/// Checks one status report. Returns its warning about different releases, if it has one.
 fn check_report(
     report: &Report,
     members: &[String],

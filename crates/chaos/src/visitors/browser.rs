@@ -91,7 +91,8 @@ impl<'a> Browser<'a> {
         }
     }
 
-    /// `ticket` is an idempotency key; `unsure` says that an earlier attempt may have succeeded.
+    /// Sends the form until there is a final response. In the URL, the parameter `ticket` is an
+    /// idempotency key, and `unsure` tells the web app that an earlier attempt may have succeeded.
     async fn submit(&mut self, mut action: Url, name: &str) -> Page {
         // Web apps up to release 0.1.4 leave the ticket to the page's script.
         add_query_if_missing(
@@ -107,6 +108,7 @@ impl<'a> Browser<'a> {
                 .post(action.clone())
                 .header(header::ORIGIN, &origin);
             match self.try_request(request.form(&[("name", name)])).await {
+                // The page "Waiting for the store" has a form with the URL for the next attempt.
                 Some(page) if page.is_outage() => {
                     action = self
                         .resolve_link(page.form_action().as_deref())

@@ -14,12 +14,14 @@ pub(crate) struct SiteHistory {
     pub(crate) visits: Vec<Visit>,
     /// The updates of each live list, in the order of their arrival.
     pub(super) lists: Vec<Vec<ListUpdate>>,
-    /// The periods in which the site was closed.
+    /// The periods in which the site was closed: connections failed, or the balancer had no web
+    /// app.
     #[serde(rename = "closures")]
     pub(crate) outages: Vec<Range<u64>>,
     /// `None` if the store could not be read at the end.
     pub(super) stored: Option<StoredNames>,
-    /// `None` if the web apps were never all healthy for long enough at the end.
+    /// How the balancer distributed requests. `None` if the run was abandoned, or if the web apps
+    /// were never all healthy for long enough at the end.
     pub(super) shares: Option<Vec<RequestShares>>,
     /// Whether the run was abandoned without waiting for the site to recover.
     pub(super) is_abandoned: bool,

@@ -51,6 +51,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The running visitors.
 pub(crate) struct Visitors {
     home_url: Url,
+    /// When visitors who are still waiting give up; `None` until the run ends.
     deadline: watch::Sender<Option<Instant>>,
     visitor_tasks: JoinSet<Vec<Visit>>,
     /// The tasks that write to `lists` and `outages`.
@@ -85,6 +86,7 @@ impl Visitors {
         }
 
         let second = Duration::from_secs(1);
+        // The time between two registrations of all visitors together, who take turns.
         let spacing =
             (second * OPERATIONS_PER_NAME / ops_per_s.max(1)).max(second / NAMES_PER_S_MAX);
         let deadline = watch::Sender::new(None);
@@ -119,6 +121,7 @@ impl Visitors {
 
     /// Stops the visitors, completes their history with the final state, and removes their names.
     pub(crate) async fn finish(mut self, cluster: &Cluster) -> anyhow::Result<SiteHistory> {
+        // Without `begin_shutdown`, the site may not have recovered, so nothing waits for it.
         let is_abandoned = self.deadline.borrow().is_none();
         if is_abandoned {
             self.deadline.send_replace(Some(Instant::now()));

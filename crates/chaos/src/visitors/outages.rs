@@ -28,6 +28,7 @@ impl OutageProbe {
     pub(super) fn new(home_url: &Url) -> anyhow::Result<OutageProbe> {
         Ok(OutageProbe {
             http: browser::http_client_builder()
+                // Every request opens a new connection.
                 .pool_max_idle_per_host(0)
                 .timeout(REQUEST_TIMEOUT)
                 .build()?,
@@ -43,6 +44,7 @@ impl OutageProbe {
             let start_ns = clock.now_ns();
             let is_down = match self.http.get(self.url.clone()).send().await {
                 Ok(response) => !response.status().is_success(),
+                // A slow response on an open connection neither begins nor ends an outage.
                 Err(error) if error.is_timeout() && !error.is_connect() => was_down,
                 Err(_) => true,
             };

@@ -17,7 +17,9 @@ use super::page::Page;
 
 /// Requests of each kind per web app.
 const ROUNDS: usize = 10;
-/// The balancer restarts its rotations at most once in this many requests for other paths.
+/// The balancer keeps a round-robin rotation for each path, and restarts all of them when it has
+/// too many. That happens at most once in this many requests for other paths, and can shift a
+/// rotation by one turn.
 const REQUESTS_PER_RESTART: u64 = 100;
 
 #[derive(Deserialize)]
@@ -28,6 +30,7 @@ struct Statistics {
 #[derive(Deserialize)]
 struct Pool {
     kind: String,
+    /// `None` for the default pool, which has the web apps.
     route: Option<String>,
     requests: u64,
     retries: u64,
@@ -37,6 +40,7 @@ struct Pool {
 #[derive(Deserialize)]
 struct Backend {
     state: String,
+    /// How long the backend has been in this state.
     since_ms: u64,
 }
 
@@ -85,12 +89,16 @@ pub(super) async fn measure(
         "only {healthy} of {expected} web apps are up"
     );
     let after = fetch_web_pool(http, stats_url).await?;
+    // The same number are up as before, and none of them came up during the series.
     let stayed_up = after.count_up_for(elapsed_ms) == healthy && after.count_up_for(0) == healthy;
     ensure!(
         stayed_up && after.retries == before.retries,
         "the health of a web app changed"
     );
 
+    // The series itself sent a page request and a form per round and web app. Every request of
+    // another client may have taken a turn of the forms, whose path they share. The rotation of the
+    // pages is disturbed only by restarts.
     let other_requests = after
         .requests
         .saturating_sub(before.requests + (2 * ROUNDS * healthy) as u64);

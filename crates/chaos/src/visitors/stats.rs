@@ -20,7 +20,7 @@ pub(crate) struct VisitorStats {
     duplicated: Option<usize>,
     #[serde(flatten)]
     overall: VisitorImpact,
-    /// For each fault, the time from its start to that of the next one.
+    /// What visitors noticed of each fault, from its start to that of the next one.
     pub(crate) faults: Vec<VisitorImpact>,
 }
 
@@ -29,6 +29,7 @@ pub(crate) struct VisitorStats {
 pub(crate) struct VisitorImpact {
     /// From opening the form to the last page. `None` if there was no visit.
     longest_wait_ms: Option<f64>,
+    /// How long connections failed or the balancer had no web app.
     closed_ms: f64,
     pub(crate) error_pages: usize,
     /// Visitors who saw "Waiting for the store".

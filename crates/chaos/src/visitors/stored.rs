@@ -27,7 +27,9 @@ const DELETIONS_PER_TXN: usize = 120;
 /// The keys that hold some names, at one revision.
 struct Snapshot {
     revision: i64,
+    /// The primary key of each name, below `BY_NAME_PREFIX`.
     entries: Vec<(KeyValue, NameEntry)>,
+    /// The rows of the newest-first index.
     index: Vec<(KeyValue, NameEntry)>,
 }
 
@@ -84,7 +86,8 @@ fn delete_op(key: &str) -> RequestOp {
     }
 }
 
-/// The counterpart of a row in the other index, whose hexadecimal digits are inverted.
+/// The key of the same row in the oldest-first index, whose hexadecimal digits are inverted. `None`
+/// if the key does not have the format of the newest-first index.
 fn oldest_first_key(newest_first_key: &str) -> Option<String> {
     let digits = newest_first_key.strip_prefix(NEWEST_FIRST_PREFIX)?.chars();
     let inverted: Option<String> = digits
@@ -94,6 +97,7 @@ fn oldest_first_key(newest_first_key: &str) -> Option<String> {
 }
 
 async fn read_snapshot(client: &Client, names: &BTreeSet<String>) -> anyhow::Result<Snapshot> {
+    // This read only gets the current revision, at which all following reads are made.
     let any_key = RangeRequest {
         key: BY_NAME_PREFIX.into(),
         ..RangeRequest::default()
@@ -112,6 +116,7 @@ async fn read_snapshot(client: &Client, names: &BTreeSet<String>) -> anyhow::Res
         names,
     )
     .await?;
+    // `scan` selects keys by their values, but only a name's own key registers it.
     entries.retain(|(kv, entry)| kv.key == format!("{BY_NAME_PREFIX}{}", entry.name));
     let index = scan(client, NEWEST_FIRST_PREFIX, revision, names).await?;
     Ok(Snapshot {

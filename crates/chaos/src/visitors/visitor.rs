@@ -16,6 +16,10 @@ use crate::workload::Recorder;
 const CONTESTED_EVERY: u32 = 4;
 /// The longest pause of a visitor on an overloaded machine.
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
+/// A visitor pauses for at least this multiple of the duration of its fastest recent visit.
+const BACKOFF_FACTOR: u32 = 3;
+/// The number of visits that count as recent.
+const RECENT_VISITS: usize = 3;
 
 pub(super) struct Visitor {
     pub(super) number: u32,
@@ -36,6 +40,7 @@ impl Visitor {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
 
         let mut visits = Vec::new();
+        // Each visitor counts from its own number, so that they contest names in different rounds.
         for round in self.number.. {
             let deadline = tokio::select! {
                 biased;
@@ -43,6 +48,7 @@ impl Visitor {
                 _ = join(ticks.tick(), tokio::time::sleep(backoff(&visits))) => None,
             };
 
+            // There is no last visit if the deadline has already passed.
             if deadline.is_none_or(|deadline| Instant::now() < deadline) {
                 let name = format!("{NAME_PREFIX}{:016x}", rand::random::<u64>());
                 let browsers = if round % CONTESTED_EVERY == 0 { 2 } else { 1 };
@@ -73,7 +79,7 @@ impl Visitor {
         }
     }
 
-    /// Waits until the deadline is set.
+    /// Waits until the deadline is set, and returns it. If its sender is gone, the deadline is now.
     async fn wait_for_deadline(&self) -> Instant {
         let mut receiver = self.deadline.clone();
         let deadline = receiver
@@ -89,10 +95,10 @@ impl Visitor {
 /// on a slow machine. It follows the fastest recent visit, so that the wait for one fault does not
 /// make a visitor miss the next fault.
 fn backoff(visits: &[Visit]) -> Duration {
-    let recent = visits.iter().rev().take(3);
+    let recent = visits.iter().rev().take(RECENT_VISITS);
     let fastest_ns = recent
         .map(|visit| visit.end_ns - visit.start_ns)
         .min()
         .unwrap_or(0);
-    (3 * Duration::from_nanos(fastest_ns)).min(BACKOFF_MAX)
+    (BACKOFF_FACTOR * Duration::from_nanos(fastest_ns)).min(BACKOFF_MAX)
 }

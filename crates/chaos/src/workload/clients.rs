@@ -69,7 +69,8 @@ pub(super) async fn run(
 }
 
 /// Runs one operation, or two for a transaction. `last_values` contains the last value of each
-/// register that this client saw.
+/// register that this client saw, or `None` if the register did not exist. A compare-and-set
+/// expects that value.
 async fn run_random_operation(
     session: &mut ClientSession,
     rng: &mut StdRng,
@@ -185,6 +186,7 @@ async fn run_transfer(
     let compares = keys.iter().zip(&results).map(|(key, result)| {
         let revision = match result {
             OpReply::Read(kvs) => kvs.first().map_or(0, |kv| kv.mod_revision),
+            // The transaction has only reads, so these do not occur.
             OpReply::Put | OpReply::Delete(_) => 0,
         };
         Compare {

@@ -122,7 +122,8 @@ async fn send_request(client: &Client, request: &Request) -> Result<Answer, Erro
         Request::LeaseTimeToLive { lease } => {
             let with_keys = false;
             let response = client.lease_time_to_live(*lease, with_keys).await?;
-            // The TTL is 0 in the last second, and -1 if the lease does not exist.
+            // The API returns 0 in the last second of a lease, but in a history, 0 means that the
+            // lease does not exist.
             let ttl_s = if response.ttl == 0 { 1 } else { response.ttl };
             Ok(answer_from_header(response.header, lease_reply(ttl_s)))
         }
@@ -146,6 +147,7 @@ pub(crate) fn answer_from_header(header: Option<ResponseHeader>, reply: Reply) -
     }
 }
 
+/// A reply with this TTL. The API's -1 for a lease that does not exist becomes 0.
 fn lease_reply(ttl_s: i64) -> Reply {
     Reply::Lease {
         ttl_s: u64::try_from(ttl_s).unwrap_or(0),

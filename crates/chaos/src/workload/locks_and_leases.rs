@@ -104,7 +104,7 @@ async fn write_under_lock(session: &mut ClientSession, lease: i64) -> anyhow::Re
 }
 
 /// Acquires the lock, and reads the owner's key to get a revision at which the lock was certainly
-/// held.
+/// held. `None` if the key is already gone, because its lease has ended.
 async fn acquire(client: &Client, lease: i64, name: &str) -> Result<Option<Answer>, Error> {
     let lease = client.keep_alive(lease).await?;
     let lock = client.lock(&lease, name.as_bytes()).await?;
@@ -147,8 +147,9 @@ pub(super) async fn run_lease_client(
                 })
                 .await?;
 
-            // Revoking a lease without keys creates no revision, so nothing would show that a
-            // visitor did it.
+            // A renewal that finds the lease gone counts as an early expiry, unless the visitor is
+            // known to have revoked it. Revoking a lease without keys creates no revision that
+            // would show this, so the demo renews only after a successful put.
             let is_checkable =
                 matches!(put, Outcome::Ok(_)) || session.recorder.role() == WorkloadRole::ChaosRun;
             if rng.random_range(0..2) == 0 && is_checkable {

@@ -125,6 +125,9 @@ impl Workload {
             clients.tasks.spawn(key_client);
         }
 
+        // Two clients compete for a lock, and one uses leases. Their random number generators are
+        // numbered down from `u32::MAX`, to differ from those of the clients above.
+        // `new_session(1)` uses the balancer, if there is one.
         for index in [0, 1] {
             let lock_client = locks_and_leases::run_lock_client(
                 new_session(index),
@@ -137,6 +140,7 @@ impl Workload {
         clients.tasks.spawn(lease_client);
 
         let mut watchers = ClientGroup::new();
+        // One watcher uses any node, and the other one only the first node.
         for pinned_node in [None, Some(0)] {
             let watch_client = watcher::run(
                 recorder.clone(),
@@ -167,7 +171,8 @@ impl Workload {
     }
 }
 
-/// The random number generator of one client.
+/// The random number generator of one client. The large multiplier keeps runs with consecutive
+/// seeds from sharing generators.
 fn client_rng(seed: u64, client: u32) -> StdRng {
     StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(u64::from(client)))
 }
@@ -188,6 +193,7 @@ impl TargetNodes {
     fn for_client(client: u32, balancer: Option<&str>) -> TargetNodes {
         let index = client as usize;
         match (index % 6, balancer) {
+            // This is every third client, so the division assigns them to consecutive nodes.
             (2 | 5, _) => TargetNodes::Only(index / 3),
             (1, Some(url)) => TargetNodes::Balancer(url.to_owned()),
             _ => TargetNodes::Any(index),
@@ -202,6 +208,7 @@ struct ClientSession {
     targets: TargetNodes,
     endpoints: watch::Receiver<Vec<Endpoint>>,
     stop: watch::Receiver<bool>,
+    /// The client and the name of its endpoint in the history; `None` if it must be created.
     client: Option<(Client, String)>,
 }
 
@@ -347,7 +354,7 @@ pub(crate) async fn read_sets(endpoints: &[Endpoint], recorder: &Recorder) -> an
     Ok(())
 }
 
-/// Reads all keys of the run at a revision.
+/// Reads all keys of the run at the revision to which the cluster was restored, and records that.
 ///
 /// # Errors
 /// If the cluster does not answer.
@@ -367,7 +374,9 @@ pub(crate) async fn read_all_at(
     let start_ns = recorder.now_ns();
     let mut outcome = execute::execute(&Client::new(config)?, &request).await;
     match &mut outcome {
-        // Leases may have expired since, in revisions that the history has for other writes.
+        // Leases may have expired since the cluster was restored to `revision`. That reuses
+        // revisions which the history has for lost writes, so the header's revision is not
+        // recorded.
         Outcome::Ok(response) => response.revision = revision,
         Outcome::Failed(error) | Outcome::Unknown(error) => {
             anyhow::bail!("cannot read revision {revision}: {error}")

@@ -14,7 +14,8 @@ use quorate_checkers::history::{Outcome, Record, Request};
 pub(crate) const OPERATIONS_DURING_FAULT_MIN: usize = 30;
 
 /// Whether this is an operation of the clients that keep up the load. The clients of locks and
-/// leases have their own pace, and watches last as long as the run.
+/// leases have their own pace, and watches last as long as the run. Puts with a lease and
+/// transactions do not count, because the clients of leases and locks send such requests.
 pub(crate) fn is_key_operation(request: &Request) -> bool {
     match request {
         Request::Put { lease, .. } => lease.is_none(),

@@ -43,6 +43,8 @@ pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Re
     Ok(())
 }
 
+/// Undoes a revision that changed one key. On success, the outcome has `reply`, which is that of
+/// the equivalent ordinary write.
 async fn undo(client: &Client, revision: u64, reply: Reply) -> anyhow::Result<Outcome> {
     let force = false;
     let previewed_revision = None;

@@ -27,8 +27,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A record of the watch in progress.
 struct PendingRecord {
     start_ns: u64,
+    /// `None` if the watch starts after `created_revision`.
     start_revision: Option<u64>,
     endpoint: String,
+    /// The revision at which the watch was created, or after which it was resumed. It is 0 while an
+    /// interrupted watch has not resumed yet.
     created_revision: u64,
     responses: Vec<WatchResponse>,
 }
@@ -68,8 +71,9 @@ pub(super) async fn run(
 }
 
 impl Watcher {
-    /// Opens the watch and records it until it is reopened. Returns the revision at which it
-    /// continues.
+    /// Opens the watch and records it until it must be reopened. Returns the `start_revision` for
+    /// the next call. That is `None`, which starts after the current revision, until the watch has
+    /// been opened once.
     async fn watch_once(&mut self, start_revision: Option<u64>) -> anyhow::Result<Option<u64>> {
         let (client, endpoint) = self.client()?;
         let start_ns = self.recorder.now_ns();
@@ -112,6 +116,8 @@ impl Watcher {
         Ok(Some(next_revision))
     }
 
+    /// Adds responses to `pending` until the watch ends or it is time to close it. The client
+    /// library resumes an interrupted watch by itself, which begins a new record.
     async fn receive_responses(
         &mut self,
         watch: &mut Watch,
@@ -217,6 +223,7 @@ impl Watcher {
         endpoint.map_or_else(|| address.to_owned(), |endpoint| endpoint.name.clone())
     }
 
+    /// A new client for the current nodes, and the name of its endpoint in the history.
     fn client(&mut self) -> anyhow::Result<(Client, String)> {
         let endpoints = self.endpoints.borrow_and_update().clone();
         match self.pinned_node {

@@ -14,12 +14,12 @@ use crate::{Check, Verdict};
 use search::SearchResult;
 use step::{KeyUsage, Register};
 
-/// Search positions that are tried before giving up: per operation on the key, and the minimum for
-/// short histories.
+/// The number of search positions that are tried before giving up, per operation on the key.
 const POSITIONS_PER_STEP_MAX: u64 = 200;
+/// The search tries at least this many positions before giving up, even for a short history.
 const POSITIONS_MIN: u64 = 1_000_000;
 
-/// Operations without a valid position that are shown in an explanation, at most.
+/// The maximum number of operations that an explanation lists as unable to come next.
 const SHOWN_MAX: usize = 10;
 
 /// The result for the report: how many keys were checked, and the worst verdict. `None` if no key

@@ -174,7 +174,8 @@ impl Search<'_> {
             first_end_ns = first_end_ns.min(self.steps[index].end_ns);
         }
 
-        // A step ends before it starts if its value was read before it was written.
+        // A write counts as ending no later than any operation that saw its value. If the value was
+        // seen before the write began, the write ends before it starts, and can never be placed.
         candidates.retain(|&index| self.steps[index].start_ns <= first_end_ns);
 
         // Only the first one of several equivalent uncertain steps has to be tried.
@@ -207,6 +208,7 @@ impl Search<'_> {
 
             let step = &self.steps[index];
             self.value = step.new_value.unwrap_or(self.value);
+            // A read has no alternatives, so only the positions after writes are remembered.
             if step.new_value.is_none() || self.visited.insert(self.position()) {
                 if step.is_certain {
                     self.certain_remaining -= 1;
@@ -240,7 +242,8 @@ impl Search<'_> {
     }
 }
 
-/// One bit per flag, without trailing words that are zero.
+/// One bit per flag. Trailing words that are zero are dropped, so that equal positions compare as
+/// equal although `window_end` does not shrink when the search backtracks.
 fn pack_bits(flags: &[bool]) -> Box<[u64]> {
     let mut words: Vec<u64> = flags
         .chunks(64)

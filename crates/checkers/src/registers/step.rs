@@ -220,12 +220,14 @@ fn resolve_unknown_writes(steps: &mut Vec<Step>, interner: &mut ValueInterner<'_
     let has_inequality = steps
         .iter()
         .any(|step| matches!(step.precondition, Precondition::IsNot(_)));
+    // Deletions always stay: a client that saw a missing key does not show which one took effect.
     steps.retain(|step| step.is_certain || has_inequality || step.new_value == Some(ABSENT));
 
     merge_unseen_values(steps, interner);
 }
 
-/// Marks each write as certain if a certain step saw its value.
+/// Marks each write as certain if a certain step saw its value. The write then ends no later than
+/// that step, and is likely to come just before it.
 fn confirm_observed_writes(steps: &mut [Step], value_count: usize) {
     let mut writers = vec![Vec::new(); value_count + 1];
     for (index, step) in steps.iter().enumerate() {
@@ -244,9 +246,11 @@ fn confirm_observed_writes(steps: &mut [Step], value_count: usize) {
         let end_ns = steps[observer].end_ns;
         let hint = steps[observer].order_hint.saturating_sub(1);
 
+        // A value identifies its write only if no other step writes it.
         if let [writer] = writers[value as usize][..] {
             let writer_step = &mut steps[writer];
             let ends_later = writer_step.end_ns > end_ns;
+            // A compare-and-set that becomes certain has in turn seen the value that it replaced.
             if !writer_step.is_certain || (ends_later && writer_step.order_hint == u64::MAX) {
                 observers.push(writer);
             }

@@ -18,6 +18,9 @@ impl KeyGroups {
         let mut joined_prefixes: HashSet<&str> = HashSet::new();
 
         for record in history {
+            // The end of a lease deletes all its keys at once, so they form a group. Transactions
+            // and deletions of a prefix are handled by `union_call_keys`. Other requests connect no
+            // keys.
             let attached = match &record.request {
                 Request::Put {
                     key,
@@ -53,6 +56,8 @@ impl KeyGroups {
         key_groups
     }
 
+    /// Joins the keys that a call compares or changes, and those that share a lease with them.
+    /// `joined_prefixes` are the deleted prefixes whose keys already form a group.
     fn union_call_keys<'a>(
         &mut self,
         call: &KvCall<'a>,

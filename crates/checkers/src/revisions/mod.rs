@@ -29,6 +29,8 @@ pub(crate) struct RevisionChecks<'a> {
     pub(crate) replay: Option<ReplayResult<'a>>,
 }
 
+/// Replays the history on a model of the store, and reports separately on reads of past states and
+/// on all other operations. `outside_writes` is `None` if only the recorded clients write.
 pub(crate) fn check<'a>(
     history: &'a [Record],
     key_index: &'a KeyIndex,
@@ -112,7 +114,8 @@ fn replay_history<'a>(
         Err(ReplayError::Undecided(why)) => Some(why),
     };
 
-    // Locks, leases and watches have their own checkers, so their violations are ignored here.
+    // The replay is repeated without the constraints of locks, leases and watches. These have their
+    // own checkers, which report a violation from the result of this replay.
     replayer.checks_lock_order = false;
     replayer.checks_lease_expiry = false;
     replayer.observations = Observations::default();

@@ -55,7 +55,7 @@ pub(super) struct OriginIndex<'a> {
     lock_attempts: HashMap<String, Vec<CandidateRequest>>,
     lock_releases: HashMap<String, Vec<CandidateRequest>>,
     /// By lease ID, the time until which the lease certainly exists, in nanoseconds since the run
-    /// began.
+    /// began. It is 0 if the lease may end at any time.
     lease_guarantees_ns: BTreeMap<i64, u64>,
 }
 
@@ -98,6 +98,7 @@ impl<'a> OriginIndex<'a> {
                         .entry(key.clone())
                         .or_default()
                         .push(candidate);
+                    // An attempt that is given up may delete the owner's key again.
                     if record.is_unknown() {
                         origins
                             .lock_releases
@@ -182,6 +183,8 @@ impl<'a> OriginIndex<'a> {
             by_key.values().flatten().copied().collect()
         };
 
+        // The first observed change is enough to narrow down the candidates. The replay compares
+        // the others after it has applied an origin.
         let (writes, attempts, releases) = match observed_changes {
             [] => (
                 &self.unseen_writes[..],
@@ -230,6 +233,7 @@ impl<'a> OriginIndex<'a> {
             }
         }
 
+        // The end of a lease only deletes keys, and cannot come before its guaranteed time.
         if observed_changes
             .iter()
             .all(|observed| observed.new_value.is_none())
@@ -289,6 +293,7 @@ impl<'a> OriginIndex<'a> {
             (RevisionOrigin::Write(chosen), RevisionOrigin::Write(other)) => {
                 self.history[chosen].request == self.history[other].request
             }
+            // An origin that can be used repeatedly is still available after it was chosen.
             _ => !chosen.is_single_use(),
         }
     }

@@ -20,9 +20,10 @@ use crate::key_index::{KeyId, KeyIndex};
 use crate::outside_writes::OutsideWrites;
 use crate::report::Verdict;
 
-/// Revisions that are replayed after the first contradiction before giving up: per revision of the
-/// history, and the minimum for short histories.
+/// The number of revisions that are replayed after the first contradiction before giving up, per
+/// revision of the history.
 const RETRIES_PER_REVISION_MAX: u64 = 10;
+/// At least this many revisions are replayed before giving up, even for a short history.
 const RETRY_LIMIT_MIN: u64 = 200_000;
 
 /// A successful replay.
@@ -35,6 +36,7 @@ pub(crate) struct ReplayResult<'a> {
     /// origin.
     pub(crate) guess_count: u64,
     /// Why it could not be decided whether there is an order that also satisfies locks and leases.
+    /// `None` if this order satisfies them, or if it is certain that no order does.
     pub(super) undecided_reason: Option<String>,
 }
 
@@ -489,6 +491,9 @@ impl<'a> OriginSearch<'_, 'a> {
         Err(Contradiction { reason, keys })
     }
 
+    /// The contradiction for a response that differs from the model's result. `before_or_after`
+    /// says which state the explanation describes: that before `revision` for a write, and that
+    /// after it for a read.
     fn response_contradiction(
         &self,
         record: &Record,
@@ -510,7 +515,8 @@ impl<'a> OriginSearch<'_, 'a> {
         Contradiction { reason, keys }
     }
 
-    /// Checks the reads of revisions before the first one of the history.
+    /// Checks the reads of revisions before the first one of the history, at which no key may
+    /// exist.
     fn check_reads_before(&mut self, first: u64) -> Result<(), Contradiction> {
         let count = self
             .reads
@@ -533,6 +539,7 @@ impl<'a> OriginSearch<'_, 'a> {
             .input
             .outside_writes
             .is_some_and(|writes| writes.may_include(revision));
+        // Outside clients write only other keys, so none created a revision whose change was seen.
         if observed_changes.is_empty() && (revision <= self.base_revision || may_be_outside) {
             origins.insert(0, RevisionOrigin::OutsideClient(revision));
         }
@@ -578,6 +585,7 @@ impl<'a> OriginSearch<'_, 'a> {
         let mut contradiction = self.no_origin_contradiction(revision);
         if let Some(mismatch) = last_mismatch {
             contradiction.reason = mismatch.reason;
+            // An empty list already stands for all keys.
             if !contradiction.keys.is_empty() {
                 contradiction.keys.extend(mismatch.keys);
             }
@@ -663,6 +671,7 @@ impl<'a> OriginSearch<'_, 'a> {
 
     /// Whether a choice affects keys with contradictions.
     fn affects_contradiction(&self, choice: &ChoicePoint) -> bool {
+        // If no client saw the revision, its other origins can change any key.
         if !self.observed_changes.contains_key(&choice.revision)
             || self.contradicted_groups.contains(&None)
         {

@@ -56,7 +56,7 @@ impl RevisionTimes {
     }
 
     /// The latest revision that can have existed at a time: writes that began later have larger
-    /// ones.
+    /// ones. `u64::MAX` if no acknowledged write began later.
     pub(crate) fn upper_bound_at(&self, time_ns: u64) -> u64 {
         let later = self
             .write_starts
@@ -138,7 +138,7 @@ pub(super) fn writers_by_revision(history: &[Record]) -> Result<HashMap<u64, usi
 }
 
 /// Checks that the revision of every answered operation, except serializable reads, is consistent
-/// with what clients knew when the operation began.
+/// with what clients knew when the operation began. Returns the number of checked operations.
 pub(super) fn check_real_time_order(
     history: &[Record],
     revision_times: &RevisionTimes,
@@ -178,7 +178,8 @@ pub(super) fn check_real_time_order(
     Ok(checked)
 }
 
-/// An operation that proves that a revision was known before a time.
+/// An operation that proves that a revision was known before a time. For a write, `revision_min` is
+/// one more than the known revision, so a witness may be one below it.
 fn describe_witness(history: &[Record], before_ns: u64, revision_min: u64) -> String {
     let witnesses = history.iter().filter(|record| {
         record.answer().is_some_and(|answer| match &answer.reply {
@@ -233,6 +234,7 @@ pub(super) fn unclaimed_changes<'a>(
                     }
                 }
             }
+            // The owner's key is created with an empty value, at the revision of the fencing token.
             Some(Reply::Lock { key, fencing }) => add_change(
                 *fencing,
                 ObservedChange {

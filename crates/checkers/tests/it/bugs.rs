@@ -7,6 +7,8 @@ use crate::simulated::{Bug, Plan, run};
 /// Most of these runs contain the bug.
 const SEEDS: std::ops::Range<u64> = 0..6;
 
+/// Simulates runs with a bug. In each run in which it occurs, every one of `expected_checkers`,
+/// which are parts of the checkers' names, must report a violation.
 fn assert_detected(bug: Bug, expected_checkers: &[&str]) {
     let mut runs_with_bug = 0;
     for seed in SEEDS {
@@ -100,8 +102,7 @@ fn lost_set_element_is_detected() {
 }
 
 /// An attempt to acquire a lock can only have created revision 3 if it began before clients knew of
-/// that revision. (In a run of the simulation, revisions were attributed to attempts that began
-/// minutes later, until there were too many possibilities to check.)
+/// that revision. Without this rule, a long history has too many possibilities to check.
 #[test]
 fn revision_is_not_attributed_to_a_later_lock_attempt() {
     let put = |revision: u64| {
@@ -115,6 +116,7 @@ fn revision_is_not_attributed_to_a_later_lock_attempt() {
         )
     };
 
+    // Clients know of revision 3 from 45 ns on, when the put of revision 4 ends.
     for (start_ns, is_possible) in [(30, true), (60, false)] {
         let lines = [put(2), lock(start_ns), put(4)].join("\n");
         let history = history::read(lines.as_bytes()).expect("the lines are a valid history");

@@ -19,6 +19,7 @@ proptest! {
     #[test]
     fn random_workload_passes(seed: u64) {
         let report = check_plan_passes(&Plan::new(seed))?;
+        // Nearly all checkers must have found something to check.
         prop_assert!(report.checks.len() >= 12, "{}", report);
     }
 
@@ -55,6 +56,7 @@ fn assert_history_passes(lines: &[&str]) {
     let history =
         history::read(lines.join("\n").as_bytes()).expect("the lines are a valid history");
     for check in check(&history, &Settings::default()).checks {
+        // These histories are too short for the check that a run has enough operations.
         let is_triviality_check = check.checker.contains("trivial");
         assert!(
             is_triviality_check || check.verdict == Verdict::Ok,
@@ -64,8 +66,8 @@ fn assert_history_passes(lines: &[&str]) {
 }
 
 /// Revision 4, which no client saw, is the end of one of two leases with one key each, and only one
-/// of the leases could have expired by then. (In a run of the simulation, the checker chose the
-/// other lease and reported that it ended early.)
+/// of the leases could have expired by then. Choosing the other lease would report that it ended
+/// early.
 #[test]
 fn unseen_revision_is_attributed_to_the_lease_that_could_expire() {
     let record = |start_s: u64, request: &str, revision: u64, reply: &str| {
@@ -99,7 +101,7 @@ fn unseen_revision_is_attributed_to_the_lease_that_could_expire() {
 }
 
 /// A write whose response was lost came before all acknowledged writes, and is visible only in its
-/// effects. (The run with this seed was reported as a violation.)
+/// effects. The seed produces such a history.
 #[test]
 fn the_first_write_may_be_unacknowledged() {
     let report = check(
@@ -125,8 +127,8 @@ fn the_first_write_may_be_unacknowledged() {
 }
 
 /// No client saw revision 3, which either of two writes with unknown outcomes could have created.
-/// But a watch shows the previous state of a key that was deleted later. (A run of the simulation
-/// ended undecided, because a compaction had hidden the revision.)
+/// But a watch shows the previous state of a key that was deleted later, which rules out one of
+/// them.
 #[test]
 fn watch_events_decide_which_operation_made_a_revision() {
     let put = |client: u32, key: &str, outcome: &str| {
@@ -161,7 +163,7 @@ fn watch_events_decide_which_operation_made_a_revision() {
 
 /// No client saw revision 3, which either of two writes with unknown outcomes could have created.
 /// But a watch that covers the key of one of them received all events up to revision 4, and none
-/// for that write. (A run of the simulation ended undecided, because the checker chose that write.)
+/// for that write.
 #[test]
 fn a_write_without_a_watch_event_did_not_happen() {
     let put = |client: u32, key: &str, outcome: &str| {

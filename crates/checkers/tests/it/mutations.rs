@@ -180,6 +180,7 @@ fn event_before_start_revision_is_detected() {
                 } => Some(start_revision),
                 _ => None,
             });
+        // The watch has received events from revision 2 on, which now precede its start.
         *watch_start.expect("there is a watch over all keys") = Some(20);
     });
 }
@@ -203,7 +204,8 @@ fn watch_resumed_at_wrong_revision_is_detected() {
     });
 }
 
-/// Replaces the response to one read with an older one.
+/// Replaces the result of one read with that of an older read of the same key. The revision in the
+/// response is replaced too if `use_old_revision` is set.
 fn make_read_stale(history: &mut [Record], random: &mut Random, use_old_revision: bool) {
     let reads: Vec<usize> = (0..history.len())
         .filter(|&index| {
@@ -216,6 +218,7 @@ fn make_read_stale(history: &mut [Record], random: &mut Random, use_old_revision
     let (read, older) = reads[start..]
         .iter()
         .find_map(|&read| {
+            // A much older read, so that the key has almost certainly changed in between.
             let older = reads[..start / 2]
                 .iter()
                 .rev()

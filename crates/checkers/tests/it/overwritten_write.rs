@@ -29,6 +29,8 @@ fn an_unacknowledged_write_explains_a_version() {
 fn a_version_that_no_write_explains_is_a_violation() {
     // Without the locks and leases, the search is short enough to rule out every explanation.
     let registers = HISTORY.lines().filter(|line| line.contains(r#""r/"#));
+    // `1-5` is the value of the first put. Without it, the model reaches only version 3 where a
+    // client read version 4.
     let without_first_put: Vec<_> = registers
         .filter(|line| !line.contains(r#""1-5""#))
         .collect();

@@ -17,10 +17,13 @@ pub(super) fn find_violations(history: &SiteHistory, stored: &StoredNames) -> Ve
     let mut violations = Vec::new();
     for (number, updates) in (1..).zip(&history.lists) {
         let mut problems = Vec::new();
+        // How many of the names in `by_revision` the updates so far have covered.
         let mut delivered_count = 0;
         for update in updates {
             let existing_count =
                 by_revision.partition_point(|(_, entry)| entry.revision <= update.revision);
+            // A page replaces the whole list, whereas an event adds only the names since the
+            // previous update.
             let first = match update.source {
                 UpdateSource::Page { .. } => 0,
                 UpdateSource::Event => existing_count.min(delivered_count),
@@ -33,6 +36,7 @@ pub(super) fn find_violations(history: &SiteHistory, stored: &StoredNames) -> Ve
             delivered_count = existing_count;
         }
 
+        // An abandoned run has not waited for the lists to catch up.
         if let Some((name, _)) = by_revision.get(delivered_count)
             && !history.is_abandoned
         {
@@ -71,6 +75,8 @@ fn compare_rows(
         }
     }
 
+    // A page shows only the newest names. Those that are not newer than its last row may be on
+    // further pages.
     if let UpdateSource::Page { ends_at: Some(end) } = &update.source {
         expected.retain(|(_, registered_at)| *registered_at > end);
     }

@@ -72,6 +72,8 @@ pub(crate) fn check(history: &SiteHistory) -> Vec<Check> {
     ]
 }
 
+/// Checks that every visit got an answer other than an error page. A visit may still be waiting if
+/// the run was abandoned, that is, ended without waiting for the site to recover.
 fn check_responses(history: &SiteHistory) -> Verdict {
     let mut violations = Vec::new();
     for visit in &history.visits {

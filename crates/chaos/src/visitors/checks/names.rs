@@ -46,7 +46,8 @@ pub(in crate::visitors) fn find_lost(visits: &[Visit], stored: &StoredNames) -> 
     violations
 }
 
-/// Names that were stored more than once, whether confirmed or not.
+/// Names that were stored more than once, whether confirmed or not. A repeated registration shows
+/// as another row in the index, or as a higher version of the name's key.
 pub(in crate::visitors) fn find_duplicated(stored: &StoredNames) -> Vec<String> {
     let mut writes: BTreeMap<&str, u64> = BTreeMap::new();
     for row in &stored.index {

@@ -43,6 +43,8 @@ fn shares(first: u64, second: u64, other_turns: u64) -> Vec<RequestShares> {
 }
 
 /// Five names, of which the first is contested. The list begins with a page that has room for two.
+/// `visits[0]` is told that `name1` is taken, and `visits[n]` registers the name with number n at
+/// revision n.
 fn correct_history() -> SiteHistory {
     let mut visits = vec![visit("name1", VisitOutcome::Taken("time1".into()))];
     let mut stored = StoredNames {
@@ -108,6 +110,7 @@ fn stored_names(history: &mut SiteHistory) -> &mut StoredNames {
 #[test]
 fn correct_histories_pass() {
     assert_eq!(failed_verdicts_after(|_| {}), []);
+    // A list may receive a name that was registered after the store was read.
     assert_eq!(
         failed_verdicts_after(|history| history.lists[0].push(event(6))),
         []

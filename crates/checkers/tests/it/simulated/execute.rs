@@ -9,9 +9,10 @@ use super::random::Random;
 use super::store::{Bug, Lease, Store};
 
 const NS_PER_S: u64 = 1_000_000_000;
-/// How often a bug occurs, out of 1000 opportunities, and the same for bugs with few opportunities.
+/// How often a bug occurs, out of 1000 opportunities.
 const BUG_RATE_PER_MILLE: u64 = 30;
-const RARE_BUG_RATE_PER_MILLE: u64 = 500;
+/// The rate for bugs that have few opportunities in a run.
+const HIGH_BUG_RATE_PER_MILLE: u64 = 500;
 /// How far a node that answers a serializable read can lag behind.
 const LAG_REVISIONS: u64 = 20;
 /// No bug occurs up to this revision.
@@ -23,7 +24,7 @@ impl Store {
     /// Whether the bug occurs now.
     fn should_inject(&mut self, bug: Bug, random: &mut Random) -> bool {
         let per_mille = if bug == Bug::MixedRead || bug == Bug::TwoOwners {
-            RARE_BUG_RATE_PER_MILLE
+            HIGH_BUG_RATE_PER_MILLE
         } else {
             BUG_RATE_PER_MILLE
         };
@@ -53,6 +54,7 @@ impl Store {
             }
             Request::SetAdd { set, element } => {
                 if self.should_inject(Bug::LostElement, random) {
+                    // The addition is acknowledged with a new revision, but nothing is stored.
                     self.revision += 1;
                 } else {
                     self.write(vec![put(&format!("{set}{element}"), element, None)], random);
@@ -129,6 +131,7 @@ impl Store {
         })
     }
 
+    /// Applies operations as one transaction, which a bug may apply twice or lose.
     fn write(&mut self, ops: Vec<Op>, random: &mut Random) -> TxnReply {
         let txn = Txn {
             then: ops,
@@ -214,6 +217,8 @@ impl Store {
         Answer { revision, reply }
     }
 
+    /// Joins the queue of a lock, unless the lease already has a key in it. Returns `None` if an
+    /// older key still holds the lock, or if the lease does not exist.
     fn lock(&mut self, name: &str, lease: i64, random: &mut Random) -> Option<Answer> {
         let key = format!("{name}/{lease:x}");
         if !self.leases.contains_key(&lease) {

@@ -95,6 +95,7 @@ struct Simulation {
     value_counter: u64,
 }
 
+/// Simulates the clients of a plan, and returns their history.
 pub(crate) fn run(plan: &Plan) -> Run {
     let mut simulation = Simulation {
         plan: plan.clone(),
@@ -126,6 +127,7 @@ pub(crate) fn run(plan: &Plan) -> Run {
 }
 
 impl Simulation {
+    /// Advances the clock, expires leases, and sometimes executes one of the delayed requests.
     fn tick(&mut self) {
         self.store.now_ns += 1 + self.random.below(TICK_NS_MAX);
         self.store.expire_leases();
@@ -137,6 +139,7 @@ impl Simulation {
         }
     }
 
+    /// Lets a client take its next step: send a request, have it executed, or receive the response.
     fn advance(&mut self, client: &mut Client) {
         let now_ns = self.store.now_ns;
         client.state = match std::mem::replace(&mut client.state, ClientState::Idle) {
@@ -171,6 +174,7 @@ impl Simulation {
             start_ns: self.store.now_ns,
             end_ns: 0,
             request,
+            // `serve` replaces this, unless the request is planned to fail.
             outcome: Outcome::Failed("no leader".into()),
         };
         ClientState::Requesting(record, planned)
@@ -201,6 +205,7 @@ impl Simulation {
             }
             PlannedOutcome::Unknown => {
                 record.outcome = Outcome::Unknown("timeout".into());
+                // The request is executed never, now or later, with equal probability.
                 match self.random.below(3) {
                     0 => {}
                     1 => {
@@ -219,6 +224,8 @@ impl Simulation {
             client.state
         {
             record.end_ns = self.store.now_ns;
+            // A request that is still waiting has its initial outcome, `Failed`, although a lock
+            // request has already created its key by then.
             if matches!(record.outcome, Outcome::Failed(_)) {
                 record.outcome = Outcome::Unknown("the run ended".into());
             }
@@ -226,6 +233,7 @@ impl Simulation {
         }
     }
 
+    /// Completes the history with a final read of each set, and with the records of the watches.
     fn finish(mut self) -> Run {
         for set in 0..self.plan.sets {
             let request = Request::SetRead {

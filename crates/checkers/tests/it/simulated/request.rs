@@ -14,6 +14,7 @@ impl Simulation {
         }
 
         let key = self.random_key();
+        // Each range is the share of a kind of request, in percent.
         match self.random.below(100) {
             0..30 => Request::Read {
                 keys: Keys::Key(key),
@@ -82,6 +83,7 @@ impl Simulation {
         if self.random.chance_per_mille(800) {
             current
         } else {
+            // The first value of the run, with which the comparison almost always fails.
             Some("v1".into())
         }
     }
@@ -112,6 +114,7 @@ impl Simulation {
             value: self.next_value(),
             lease: None,
         };
+        // A transaction must not put the same key twice.
         let then = if first == second {
             vec![Op::Read(Keys::Prefix("t/".into())), put(first)]
         } else {

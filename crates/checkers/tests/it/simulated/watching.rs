@@ -8,6 +8,14 @@ use super::{NODES, Plan};
 
 /// The maximum delay of an event.
 const DELAY_NS_MAX: u64 = 3_000_000;
+/// The numbers of the watches that break and resume. The watch over all keys has number 0.
+const RESUMING_WATCHES: std::ops::Range<u64> = 1..6;
+/// How often each of these watches is opened, at most.
+const RECORDS_PER_WATCH_MAX: usize = 3;
+/// The most revisions that such a watch covers before it breaks.
+const REVISIONS_PER_RECORD_MAX: u64 = 100;
+/// Watches get client IDs from here on, above those of the other clients.
+const FIRST_WATCH_CLIENT_ID: u32 = 100;
 
 /// A watch over all keys, and some watches that start at a random revision, break and resume.
 pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) -> Vec<Record> {
@@ -27,7 +35,7 @@ pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) 
         return records;
     }
 
-    for watch in 1..6 {
+    for watch in RESUMING_WATCHES {
         let keys = match watch {
             1 => Keys::Key("r/1".into()),
             2 => Keys::Prefix("t/".into()),
@@ -35,13 +43,14 @@ pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) 
         };
 
         let mut start_revision = 1 + random.below(store.revision);
-        for _ in 0..3 {
-            let end_revision = start_revision + random.below(100);
+        for _ in 0..RECORDS_PER_WATCH_MAX {
+            let end_revision = start_revision + random.below(REVISIONS_PER_RECORD_MAX);
             let Some(record) =
                 watch_record(watch, &keys, start_revision, end_revision, store, random)
             else {
                 break;
             };
+            // A watch that has received nothing resumes at the same revision.
             start_revision = last_delivered_revision(&record).max(start_revision - 1) + 1;
             records.push(record);
         }
@@ -124,7 +133,7 @@ fn watch_record(
     }
 
     Some(Record {
-        client: 100 + watch as u32,
+        client: FIRST_WATCH_CLIENT_ID + watch as u32,
         endpoint: format!("n{}", 1 + random.below(u64::from(NODES))),
         start_ns: first.at_ns,
         end_ns: at_ns + 1,
