@@ -97,6 +97,7 @@ impl Session {
         Ok(Exit::Ok)
     }
 
+    /// Reads the keys that `get` selects. With `--decode`, Kubernetes objects are replaced by text.
     pub(super) async fn read_range(
         &self,
         range: &RangeArgs,
@@ -181,12 +182,15 @@ impl Session {
         Ok(Exit::Ok)
     }
 
+    /// Runs `del`. `is_range_intended` is `--range`, which skips the warning about a second
+    /// argument. `is_confirmed` is `--yes`, which skips only the pause after a warning.
     pub(super) async fn del(
         &self,
         args: &DelArgs,
         is_range_intended: bool,
         is_confirmed: bool,
     ) -> CommandResult {
+        // Under the name `etcdctl`, all keys are deleted without a warning, as etcdctl does.
         let request = args.request();
         let should_warn_all_keys =
             is_all_keys(&request.key, &request.range_end) && self.caller != Caller::Etcdctl;
@@ -214,6 +218,8 @@ impl Session {
             formats
         });
 
+        // A terminal always gets the undo command. A script gets it only after a warning, and never
+        // under the name `etcdctl`.
         let may_be_accident =
             should_warn_all_keys || (should_warn_range && self.caller != Caller::Etcdctl);
         if response.deleted > 0 && (may_be_accident || std::io::stderr().is_terminal()) {
@@ -236,6 +242,7 @@ impl Session {
             script::read(&mut *lines, prompt).map_err(|error| usage_error(error.to_string()))?;
 
         if script.is_input_empty {
+            // etcdctl fails on empty input.
             if self.caller == Caller::Etcdctl {
                 return Err(usage_error("standard input is empty".to_owned()));
             }
@@ -252,6 +259,7 @@ impl Session {
             deletes_all_keys(&script.request.success) || deletes_all_keys(&script.request.failure);
         let should_warn_all_keys = may_delete_all && self.caller != Caller::Etcdctl;
         if should_warn_all_keys {
+            // The keys are not counted, so that the transaction stays a single request.
             let key_count = None;
             all_keys::warn_of_deletion(key_count);
             pause_for_cancel().await;
@@ -260,6 +268,7 @@ impl Session {
         let required_permissions =
             RequiredPermissions::for_request(&Request::RequestTxn(script.request.clone()));
         let response = match self.client.txn(script.request).await.map_err(Failure::from) {
+            // The server's error does not name the missing permission, so the hint does.
             Err(denied) if denied.is_denied() => {
                 let hint = Box::pin(required_permissions.into_hint(self.config.clone())).await;
                 return Err(Failure::new(denied.exit, denied.message, hint));
@@ -267,10 +276,12 @@ impl Session {
             response => response?,
         };
         if should_warn_all_keys && all_keys::has_deleted_keys(&response) {
+            // With `ZERO_KEY` as both bounds, a range has all keys.
             self.offer_undo(response.header.as_ref(), ZERO_KEY, ZERO_KEY)
                 .await;
         }
 
+        // Each request has a view, which says how to print its response.
         let views = if response.succeeded {
             &script.success_views
         } else {
@@ -315,6 +326,7 @@ fn read_failure(error: Error, consistency: Consistency) -> Failure {
         {
             "; omit --rev to read the current revision"
         }
+        // This is tonic's message for a response that exceeds the client's size limit.
         Error::Rejected { message, .. } if message.contains("decoded message length") => {
             "; raise --max-recv-bytes, or read fewer keys with --limit"
         }

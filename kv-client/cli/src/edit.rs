@@ -76,6 +76,7 @@ impl Session {
         }
     }
 
+    /// Reads the key, and rejects a binary value. A missing key gives `absent_key_value`.
     async fn read_editable(&self, key: &Bytes) -> Result<KeyValue, Failure> {
         let request = RangeRequest {
             key: key.clone(),
@@ -103,6 +104,7 @@ impl Session {
         ))
     }
 
+    /// Writes the edited value if the key is still as in `original`. The key keeps its lease.
     async fn store_draft(&self, draft: Draft, original: &KeyValue, value: Bytes) -> CommandResult {
         let request = PutRequest {
             key: original.key.clone(),
@@ -121,14 +123,16 @@ impl Session {
                 Err(self.report_edit_conflict(&draft, &original.key, current))
             }
             Err(error) => {
-                // This is also safe after an unknown outcome: if the write was executed, the
-                // condition is false.
+                // The printed `put` is safe even after an unknown outcome: if this write was
+                // executed, the key has a new revision, and that `put` writes nothing.
                 self.print_draft_instructions(&draft, original);
                 Err(error.into())
             }
         }
     }
 
+    /// Prints how to resolve a conflict, and returns the failure. `current` is the key as it is
+    /// now, or `None` if it has been deleted.
     fn report_edit_conflict(
         &self,
         draft: &Draft,

@@ -39,6 +39,7 @@ struct EndpointResponse<T> {
 }
 
 impl<T> EndpointResponse<T> {
+    /// The response, or the error as it is printed next to the endpoint's name.
     fn display_result(&self) -> Result<&T, NoResponse> {
         self.result
             .as_ref()
@@ -47,6 +48,7 @@ impl<T> EndpointResponse<T> {
 }
 
 impl Session {
+    /// Prints the status of each endpoint. `default` is the output format unless `-w` is given.
     pub(super) async fn status(&self, args: EndpointArgs, default: WriteOut) -> CommandResult {
         let client = &self.status_client()?;
         let responses =
@@ -245,9 +247,10 @@ fn response_fields<T>(
     })
 }
 
-/// Checks whether an endpoint can serve linearizable reads, and how long that takes. A permission
-/// error counts as healthy, because the member has to consult the quorum to return it. As in
-/// etcdctl, a member of a cluster with an alarm is unhealthy: it answers reads, but rejects writes.
+/// Checks whether an endpoint can serve linearizable reads, and returns the duration of one as
+/// text. A permission error counts as healthy, because the member has to consult the quorum to
+/// return it. As in etcdctl, a member of a cluster with an alarm is unhealthy: it answers reads,
+/// but rejects writes.
 async fn check_health(global: &Global, endpoint: String) -> Result<String, Error> {
     let config = Config {
         endpoints: vec![endpoint],
@@ -270,6 +273,7 @@ async fn check_health(global: &Global, endpoint: String) -> Result<String, Error
     }
     let took = started.elapsed();
 
+    // For a user who may not list the alarms, the read alone decides.
     let alarms = match client.alarm(AlarmRequest::default()).await {
         Err(error) if !is_denied(&error) => return Err(error),
         response => response.map(|response| response.alarms).unwrap_or_default(),
@@ -307,7 +311,8 @@ where
     join_all(requests).await
 }
 
-/// Returns a failure if an endpoint did not respond, or rejected the request.
+/// Returns a failure if an endpoint did not respond, or rejected the request. The first error
+/// decides the exit code. `hint` is used unless that error has a more specific one.
 fn check_responses<T>(responses: &[EndpointResponse<T>], hint: &'static str) -> CommandResult {
     let failed = responses
         .iter()
@@ -320,6 +325,7 @@ fn check_responses<T>(responses: &[EndpointResponse<T>], hint: &'static str) -> 
         return Ok(Exit::Ok);
     };
 
+    // This endpoint has responded, so the message below would be wrong.
     if let Error::Rejected { .. } = error {
         return Err(error.clone().into());
     }

@@ -134,7 +134,8 @@ impl From<Error> for Failure {
                 )
             }
             Error::Timeout { message } => {
-                // Otherwise the endpoints that refuse are not those that time out.
+                // If an endpoint has timed out, a connection error in the message is that of
+                // another endpoint, and does not explain the timeout.
                 let hint =
                     connection_hint(&message).filter(|_| !message.contains("no response within"));
                 let hint = hint.unwrap_or(

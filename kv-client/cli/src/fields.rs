@@ -74,6 +74,7 @@ impl Fields {
         self.id(name, id.to_string(), format!("{id:016x}"))
     }
 
+    /// Adds an ID in decimal, and records its position, so that `render` can replace it with `hex`.
     fn id(self, name: &str, decimal: String, hex: String) -> Fields {
         let mut fields = self.plain(name, &decimal);
         let line_end = fields.text.len() - 1;
@@ -81,6 +82,7 @@ impl Fields {
         fields
     }
 
+    /// The text, with the IDs in hexadecimal if `notation` asks for that.
     pub(super) fn render(self, notation: Notation) -> String {
         if notation == Notation::Text {
             return self.text;

@@ -57,12 +57,13 @@ impl Session {
     }
 }
 
-/// The lines for sorted keys. A folder that contains all of them is always opened.
+/// The lines for sorted keys. A folder that contains all of them is never reduced to one line.
 fn summarize<'a>(keys: &[&'a [u8]]) -> Vec<ListingLine<'a>> {
     if keys.len() <= SCREEN_KEYS {
         return keys.iter().copied().map(ListingLine::Key).collect();
     }
 
+    // The keys are sorted, so a prefix of both the first and the last is a prefix of all.
     let pairs = keys[0].iter().zip(keys[keys.len() - 1]);
     let common_prefix_len = pairs.take_while(|(first, last)| first == last).count();
 
@@ -103,6 +104,7 @@ mod tests {
             ListingLine::Key(b"/names/ada"),
         ];
         assert_eq!(summarize(&keys), expected);
+        // Without the first 8 keys, the list just fits on a screen.
         assert_eq!(summarize(&keys[8..]).len(), SCREEN_KEYS);
     }
 }

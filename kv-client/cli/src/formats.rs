@@ -1,4 +1,5 @@
-//! Output formats of a response. Formats that etcdctl does not support for a command are rejected.
+//! Output formats of a response. Before a command runs, `run.rs` rejects the formats that etcdctl
+//! does not support for it.
 
 use kv_proto::etcdserverpb::ResponseHeader;
 use prost::Message;

@@ -77,6 +77,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    /// Runs the fuzz target as an ordinary property test.
     #[test]
     fn twin() {
         quorate_fuzzing::run_as_property_test("command-line", super::seeds(), super::line);

@@ -62,7 +62,7 @@ impl Global {
         config
     }
 
-    /// A client with this configuration, and with the flags that a configuration lacks.
+    /// A client with this configuration, and with the transport flags, which `Config` cannot hold.
     pub(crate) fn connect(&self, config: Config) -> Result<Client, Error> {
         self.connect_with(config, self.transport.options())
     }
@@ -75,6 +75,7 @@ impl Global {
         self.connect_with(config, options)
     }
 
+    /// Creates a client that reads `--password-file` again whenever its password is rejected.
     fn connect_with(&self, config: Config, options: Options) -> Result<Client, Error> {
         // A migration also connects as another user, to whom the file does not belong.
         let is_same_user = config.credentials == self.credentials();
@@ -104,6 +105,7 @@ impl Global {
     }
 
     /// Reads the password file or prompts for the password, if there is a user without one.
+    /// `--user NAME:PASSWORD` includes it, and a token makes it unnecessary.
     pub(crate) fn resolve_password(&mut self) -> Result<(), Failure> {
         if let Some(user) = &self.user
             && self.password.is_none()

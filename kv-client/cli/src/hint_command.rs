@@ -24,6 +24,7 @@ const CLIENT_SUBCOMMANDS: [&str; 5] = ["alarm", "compact", "defrag", "member", "
 
 /// The program and the flags with which this command reached its cluster.
 pub(crate) struct HintCommandBuilder {
+    /// The quoted name of the program. `None` at the interactive prompt.
     program: Option<String>,
     flags: Vec<String>,
 }
@@ -74,6 +75,7 @@ impl HintCommandBuilder {
     }
 }
 
+/// `None` for the default endpoint, unless `ETCDCTL_ENDPOINTS` is set and could override it.
 fn endpoints_flag(global: &Global) -> Option<String> {
     let is_default =
         global.endpoints == [DEFAULT_ENDPOINT] && env::var_os("ETCDCTL_ENDPOINTS").is_none();
@@ -99,7 +101,9 @@ fn tls_flags(global: &Global) -> Vec<String> {
     flags
 }
 
-/// `None` also if a variable holds the secret, because the flag would override that variable.
+/// The flag that selects the token or user, without its secret: a token is replaced by the shell
+/// variable `TOKEN`. `None` if there is neither, or if an `ETCDCTL_` variable holds the secret,
+/// because the flag would override that variable.
 fn login_flag(global: &Global) -> Option<String> {
     if global.transport.has_token() {
         let is_flag = env::var_os("ETCDCTL_AUTH_JWT_TOKEN").is_none();
@@ -138,6 +142,7 @@ pub(crate) fn key_arguments(key: &[u8], range_end: &[u8]) -> String {
     };
 
     let mut words: Vec<String> = keys.iter().map(|key| shell_quote_key(key)).collect();
+    // A key that begins with a hyphen must come after `--`, and the flag before it.
     if keys.iter().any(|key| key.starts_with(b"-")) {
         words.splice(..0, flag.into_iter().chain(["--"]).map(str::to_owned));
     } else {

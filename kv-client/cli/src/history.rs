@@ -74,6 +74,7 @@ impl Session {
             );
         }
 
+        // An empty result is an error only for the whole history of a single key.
         if !history.revisions.is_empty() || args.prefix || args.since.or(args.until).is_some() {
             for note in incompleteness_notes(args, &history) {
                 errln!("note: {note}");
@@ -81,6 +82,7 @@ impl Session {
             return Ok(Exit::Ok);
         }
 
+        // `compacted` is the oldest revision that is not compacted, or 0 without a compaction.
         let compaction_note = match history.compacted {
             0 => String::new(),
             oldest => format!("; keys deleted before revision {oldest} have been compacted"),
@@ -135,6 +137,8 @@ fn incompleteness_notes(args: &HistoryArgs, history: &History) -> Vec<String> {
         ));
     }
 
+    // A compaction matters only if the list goes back that far. It does not if `next` names a
+    // further page, or if `--since` excludes the compacted revisions.
     let starts_after_compaction =
         matches!(args.since, Some(When::Revision(since)) if since >= history.compacted);
     if history.compacted > 0 && history.next.is_none() && !starts_after_compaction {
@@ -203,6 +207,7 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
             }
         }
 
+        // With `--keys 0`, no key is listed, and the row already has their number.
         if !entry.changes.is_empty() && key_count > entry.changes.len() {
             out += &format!("{indent}… and {} more\n", key_count - entry.changes.len());
         }
@@ -216,6 +221,7 @@ fn describe_change(change: &Change) -> String {
         .object
         .as_ref()
         .map_or(String::new(), |object| format!(": {object}"));
+    // The letter d turns `create`, `update` and `delete` into their past tense.
     plain(format!(
         "{}d {}{object}",
         change.action,

@@ -29,6 +29,7 @@ impl Interrupts {
         })
     }
 
+    /// Waits for SIGINT, SIGTERM or SIGHUP.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -48,6 +48,7 @@ impl MemoryLines<'_> {
     }
 }
 
+/// `is_finished` is always false, because reading to the end cannot block.
 #[cfg(any(test, feature = "fuzzing"))]
 impl LineSource for MemoryLines<'_> {
     fn next_line(&mut self) -> io::Result<Option<String>> {
@@ -65,21 +66,23 @@ pub(super) struct SharedStdin;
 /// The encoding of [`SharedStdin`], which only its first line shows.
 static ENCODING: Mutex<Encoding> = Mutex::new(Encoding::Unknown);
 /// Whether `repl` runs the lines of a file or pipe.
-static HAS_COMMANDS: AtomicBool = AtomicBool::new(false);
+static IS_REPL_SCRIPT: AtomicBool = AtomicBool::new(false);
 
 impl SharedStdin {
     /// Notes that standard input is a script of commands.
     pub(super) fn for_commands() -> SharedStdin {
-        HAS_COMMANDS.store(true, Ordering::Relaxed);
+        IS_REPL_SCRIPT.store(true, Ordering::Relaxed);
         SharedStdin
     }
 
     /// Whether the rest of standard input consists of further commands.
     pub(super) fn is_repl_script() -> bool {
-        HAS_COMMANDS.load(Ordering::Relaxed)
+        IS_REPL_SCRIPT.load(Ordering::Relaxed)
     }
 }
 
+/// `is_finished` is always true, because what follows a script belongs to the next command or has
+/// not been typed yet.
 impl LineSource for SharedStdin {
     fn next_line(&mut self) -> io::Result<Option<String>> {
         let mut encoding = ENCODING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -148,7 +151,8 @@ impl Encoding {
                 .transpose()?,
         };
 
-        // A value may contain NUL, but no line begins with a value.
+        // In UTF-16, one of the two bytes of an ASCII character is NUL. A valid line can contain
+        // NUL only in a value, and never begins with a value.
         match line {
             Some(line) if line.bytes().take(2).any(|byte| byte == 0) => Err(invalid_data(
                 "it is binary, or UTF-16 without a byte order mark: save the text as UTF-8",
@@ -190,8 +194,10 @@ fn read_utf16_line(input: &mut impl BufRead, bom: [u8; 2]) -> io::Result<Option<
     };
 
     let mut input = input.take(INPUT_BYTES_MAX as u64);
+    // `kv_input::decode` takes the byte order from the mark.
     let mut bytes = bom.to_vec();
-    // The byte of a newline is also half of other characters.
+    // The byte of a newline also occurs in other characters. So after each such byte, complete the
+    // two-byte unit, and check whether all of it is a newline.
     while input.read_until(b'\n', &mut bytes)? > 0 {
         input
             .by_ref()

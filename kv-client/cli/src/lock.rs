@@ -88,7 +88,8 @@ impl Session {
             },
         };
 
-        // Even if the outcome of this is unknown, the lock ends with the lease.
+        // Revoking the lease releases the lock. If that fails, the lock ends when the lease
+        // expires.
         let unlock_result = lease.revoke().await;
         let exit = result?;
         match (unlock_result, exit) {
@@ -104,6 +105,7 @@ impl Session {
     }
 
     pub(super) async fn elect(&self, args: &ElectArgs) -> CommandResult {
+        // The proposal is missing only with `--listen`.
         let Some(proposal) = &args.proposal else {
             return self.observe_election(&args.name).await;
         };
@@ -118,7 +120,7 @@ impl Session {
 
         let result = match self.show_owner_key(leadership.key(), true).await {
             Ok(_) => hold_until_interrupted(&lease, &mut interrupts).await,
-            // Without this program, nobody would lead until the lease ends.
+            // Returning here would skip the revocation, and nobody could lead until the lease ends.
             failed => failed,
         };
 
@@ -182,13 +184,13 @@ async fn hold_until_interrupted(lease: &Lease, interrupts: &mut Interrupts) -> C
     }
 }
 
-/// Standard output was closed.
+/// Leaves the queue of a lock or election because standard output was closed, which is no error.
 async fn revoke_on_closed_output(lease: Lease) -> CommandResult {
     lease.revoke().await?;
     Ok(Exit::Ok)
 }
 
-/// Interrupted while waiting.
+/// Leaves the queue of a lock or election because of a signal, and fails.
 async fn revoke_on_interrupt(lease: Lease) -> CommandResult {
     lease.revoke().await?;
     Err(Failure::new(

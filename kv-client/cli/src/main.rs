@@ -1,5 +1,6 @@
 //! The `kv-client` command without the servers, for `cargo build -p kv-cli`. It is implemented in
-//! [`kv_cli`]. Every other `kv-client` runs `quorate`.
+//! [`kv_cli`]. The workspace's root package has another `kv-client` binary, which only runs
+//! `quorate` under that name.
 
 use std::process::ExitCode;
 

@@ -41,6 +41,7 @@ impl Session {
             MemberRef::Text(text) => (numbers::id(text), text.clone()),
         };
 
+        // etcdctl accepts only IDs.
         if self.caller == Caller::Etcdctl {
             let message = format!("{name:?} is not a member ID in hexadecimal");
             return id.ok_or_else(|| {
@@ -63,11 +64,13 @@ impl Session {
         )
     }
 
+    /// Whether an argument that is valid both as `id` and as `name` means the ID. It does unless
+    /// only the name matches a member. If neither does, the server reports the unknown ID.
     async fn should_treat_as_id(&self, id: u64, name: &str) -> Result<bool, Error> {
         let is_linearizable = false;
         let members = match self.client.member_list(is_linearizable).await {
             Ok(response) => response.members,
-            // The command itself gets the server's verdict, and is audited.
+            // Send the command anyway, so that the server itself decides on it, and audits it.
             Err(Error::Rejected { .. }) => return Ok(true),
             Err(error) => return Err(error),
         };

@@ -105,6 +105,7 @@ impl Subcommand for MemberAction {
     }
 }
 
+/// Adds `--consistency` to `list`, and lets the commands that take an ID also take a name.
 fn with_added_args(command: Command) -> Command {
     match command.get_name() {
         "list" => ListArgs::augment_args(command),
@@ -127,6 +128,7 @@ fn parse_id_or_placeholder(text: &str) -> Result<u64, &'static str> {
     }
 }
 
+/// The argument that selects a member, if it is a name. `None` for an ID, or without that argument.
 fn member_name_arg(matches: &ArgMatches) -> Option<String> {
     let (_, arguments) = matches.subcommand()?;
     let text = arguments.try_get_raw("id").ok()??.next()?.to_str()?;
@@ -194,8 +196,8 @@ impl Session {
         self.with_member_hint(id, outcome).await
     }
 
-    /// If there is no such member, but its digits as a decimal number are the ID of one, says so.
-    /// It is never used in its place.
+    /// Adds a hint to a failure if no member has this hexadecimal ID, but one has the same digits
+    /// as a decimal ID. The command is never applied to that member instead.
     async fn with_member_hint<T>(
         &self,
         id: u64,
@@ -369,9 +371,11 @@ impl Session {
         self.show(formats.protobuf(&response))
     }
 
-    /// Transfers leadership. Also returns the old leader.
+    /// Transfers leadership through the endpoint of the leader or, failing that, through any member
+    /// of Quorate. Also returns the old leader.
     async fn transfer_leadership(&self, id: u64) -> Result<(u64, MoveLeaderResponse), Failure> {
         let mut last_error = None;
+        // `make_leader` below has no response, so one is built from the last status, if any.
         let mut fallback_result = None;
         for endpoint in &self.endpoints {
             let status = match self.client.status(endpoint).await {
@@ -399,8 +403,8 @@ impl Session {
             break;
         }
 
-        // Each member of Quorate can pass the request on to the leader. etcd does not know this
-        // call.
+        // With `make_leader`, each member of Quorate can pass the request on to the leader. etcd
+        // lacks that call, and already rejects `cluster`.
         if let Some(fallback_result) = fallback_result
             && let Ok(cluster) = self.client.cluster().await
         {
@@ -588,7 +592,8 @@ fn startup_variables(name: &str, added: &Member, members: &[Member]) -> String {
     for member in members {
         let name = match &member.name {
             _ if member.id == added.id => name.to_owned(),
-            // The other members are recognized by their URLs.
+            // Such a name would break the list. The ID can replace it, because the new member
+            // recognizes the others by their URLs.
             name if name.contains(NAME_DELIMITERS) => text::format_id(member.id),
             name => name.clone(),
         };

@@ -88,6 +88,7 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> CommandResult {
                 .source
                 .check_alarms(migration.standby.has_cutover)
                 .await?;
+            // Catch up while etcd still accepts writes, so that the pause in writes is short.
             let source_revision = migration.source.revision().await?;
             migration.follow(Some(source_revision)).await?;
             migration.copy_leases().await?;
@@ -108,14 +109,15 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> CommandResult {
         }
     };
 
+    // If the new cluster is no longer a standby, another run has promoted it meanwhile.
     if migration.standby.source.is_none() {
         errln!("The new cluster accepts writes now. Stop etcd, and do not disarm its alarms.");
         return Ok(Exit::Ok);
     }
 
     if args.abandon {
-        // Instead of a cutover that may still be running: only the last one can promote the new
-        // cluster.
+        // Only the latest cutover can promote the new cluster. Beginning one and abandoning it
+        // therefore cancels any other that may still be running.
         let id = migration.begin_cutover().await?;
         migration.abandon(id).await?;
         print("Clients can write to etcd again.\n")?;
@@ -131,6 +133,7 @@ struct Migration {
     config: Config,
     global: Global,
     client: Client,
+    /// The last known status of the new cluster. Its `source` is `None` unless it is a standby.
     standby: Standby,
     /// The compacted revision of the source, as far as it was copied.
     compacted_revision: i64,
@@ -183,6 +186,7 @@ impl Migration {
             ))
         };
 
+        // Without a source, the new cluster is not a standby. An empty cluster is at revision 1.
         match source_id {
             None if *revision > 1 => reject(
                 "already contains data",
@@ -223,6 +227,7 @@ impl Migration {
         self.send_with_retry(StandbyChange::Begin(kv_core::Source {
             cluster_id: self.source.cluster_id(),
             backup_revision: revision,
+            // No cutover is in progress.
             cutover: 0,
         }))
         .await?;
@@ -249,8 +254,8 @@ impl Migration {
         .await
     }
 
-    /// Copies every write of the source as it happens, up to this revision, or until another
-    /// command has promoted the new cluster.
+    /// Copies every write of the source as it happens, up to `target_revision`. If that is `None`,
+    /// continues until another run has promoted the new cluster.
     async fn follow(&mut self, target_revision: Option<i64>) -> Result<(), Failure> {
         if target_revision.is_some_and(|target_revision| self.standby.revision >= target_revision) {
             return Ok(());
@@ -273,6 +278,7 @@ impl Migration {
                         Failure::new(Exit::Other, "etcd ended the watch", "run the command again to continue")
                     })?;
                     let copied = self.copy_responses(ready).await;
+                    // A cluster that another run has promoted rejects further data.
                     if copied.is_err() && self.is_promoted().await.unwrap_or(false) {
                         return Ok(());
                     }
@@ -317,6 +323,7 @@ impl Migration {
         let Some(revision) = self.source.compacted_after(self.compacted_revision).await? else {
             return Ok(());
         };
+        // The new cluster has not reached that revision yet. A later poll compacts it.
         if revision > self.standby.revision {
             return Ok(());
         }
@@ -333,6 +340,7 @@ impl Migration {
         Ok(())
     }
 
+    /// Refreshes `self.standby`, and returns whether the new cluster is no longer a standby.
     async fn is_promoted(&mut self) -> Result<bool, Failure> {
         self.standby = self.client.standby().await.map_err(new_cluster_failure)?;
         Ok(self.standby.source.is_none())
@@ -343,6 +351,7 @@ impl Migration {
         responses: Vec<Result<WatchItem, Error>>,
     ) -> Result<(), Failure> {
         let mut parts = Parts::default();
+        // The position of the last record: `main` is its revision, and `sub` its index in that.
         let mut last = None;
         for response in responses {
             match response.map_err(watch_failure)? {
@@ -405,6 +414,7 @@ impl Migration {
 
             let backup = SourceBackup::download(&self.source).await?;
             self.copy_users_from_backup(&backup).await?;
+            // This etcd offers no way to verify the copy, so one attempt must do.
             if is_same.is_none() {
                 return Ok(());
             }
@@ -427,8 +437,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Whether users, roles and settings are the same in both clusters. Before 3.5, etcd does not
-    /// tell.
+    /// Whether users, roles and settings are the same in both clusters. `None` for etcd before 3.5,
+    /// which does not tell.
     async fn has_same_users(&self) -> Result<Option<bool>, Failure> {
         let copied = (self.standby.auth_enabled, self.standby.auth_revision);
         Ok(self.source.auth_status().await?.map(|auth| auth == copied))
@@ -468,7 +478,7 @@ impl Migration {
         }
     }
 
-    /// Replaces any earlier cutover.
+    /// Begins a cutover in place of any earlier one, and returns its ID. The ID 0 means no cutover.
     async fn begin_cutover(&mut self) -> Result<u64, Failure> {
         let id = rand::random::<u64>().max(1);
         self.send_with_retry(StandbyChange::Cutover { id }).await?;
@@ -488,6 +498,8 @@ impl Migration {
         Ok(last_revision)
     }
 
+    /// Lets the new cluster accept writes, provided that etcd is still stopped at `revision`. `id`
+    /// is that of the cutover.
     async fn promote(&mut self, id: u64, revision: i64) -> Result<(), Failure> {
         loop {
             // An operator may have stopped waiting, and disarmed the alarms.

@@ -127,7 +127,7 @@ pub(super) fn format_delete(response: &DeleteRangeResponse, notation: Notation) 
 }
 
 /// The branch that was run, then the response of each of its requests after an empty line, as in
-/// etcdctl.
+/// etcdctl. `views` has an entry for each of those requests.
 pub(super) fn format_txn(
     response: &TxnResponse,
     views: &[RangeView],
@@ -191,6 +191,7 @@ fn status_cells(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) 
     let response = match response {
         Ok(response) => response,
         Err(error) => {
+            // Only the first and the last column, ENDPOINT and ERRORS, are filled.
             let mut cells: [String; 10] = std::array::from_fn(|_| String::new());
             cells[0] = plain(endpoint);
             cells[9] = error.to_string();
@@ -266,8 +267,9 @@ pub(super) fn member_lines(members: &[Member]) -> String {
 
 /// Writes to standard output. It is not an error if the reader closes it early, as in `| head`.
 pub(crate) fn print(out: impl AsRef<[u8]>) -> Result<(), Failure> {
-    // Keys and values can change the direction of the text around them. Programs get the exact
-    // bytes.
+    // Keys and values can contain Unicode controls that change the direction of the text around
+    // them. For a terminal, `plain::json` replaces these with `\u` escapes, in any output format.
+    // Programs get the exact bytes.
     let text = str::from_utf8(out.as_ref())
         .ok()
         .filter(|text| !text.is_ascii() && std::io::stdout().is_terminal());

@@ -67,16 +67,17 @@ fn parse_in_either_order(
     })
 }
 
-/// Whether a flag has a variable, a list or a path. Others may have keys and values, in which every
-/// character counts.
+/// Whether stray spaces and quotes around a flag's value are removed. They are if the flag has an
+/// environment variable, or takes a list or a path. Other flags may take keys and values, in which
+/// every character counts.
 fn is_setting(arg: &Arg) -> bool {
     arg.get_env().is_some()
         || arg.get_value_delimiter().is_some()
         || arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
 }
 
-/// Warnings about variables whose names resemble that of an unset variable. Others, such as
-/// `ETCDCTL_API`, are there for etcdctl.
+/// Warnings about `ETCDCTL_` variables whose names resemble a supported one that is not set. Other
+/// unknown variables, such as `ETCDCTL_API`, are meant for etcdctl.
 fn misspelled_variable_warnings() -> Vec<String> {
     let defined_names = settings::variable_names("ETCDCTL_");
     if defined_names.is_empty() {

@@ -69,7 +69,7 @@ pub(super) fn read_file(file: &Path) -> Result<String, Failure> {
 /// Reads a line of standard input.
 pub(super) fn read_line() -> Result<String, Failure> {
     if SharedStdin::is_repl_script() {
-        // Only the first line of a script shows its encoding.
+        // Only the first line of a script shows its encoding, which `SharedStdin` remembers.
         let line = SharedStdin
             .next_line()
             .map_err(read_failure)?
@@ -87,7 +87,8 @@ pub(super) fn read_line() -> Result<String, Failure> {
 }
 
 fn read_first_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<String> {
-    // In UTF-16, the byte of a newline also occurs inside other characters.
+    // 0xfe and 0xff begin the byte order marks of UTF-16. There, the byte of a newline also occurs
+    // inside other characters, so the whole input is decoded first.
     let text = match input.fill_buf()? {
         [0xfe | 0xff, ..] => kv_input::decode(&kv_input::read_from(input, bytes_max)?)?,
         _ => String::from_utf8(kv_input::read_line(input, bytes_max)?.unwrap_or_default())

@@ -99,8 +99,10 @@ impl RequiredPermissions {
         }
     }
 
-    /// Leaves out what the user has, as far as that can be found out.
+    /// A hint that names the missing permissions. It leaves out those that the user has, as far as
+    /// they can be read.
     pub(super) async fn into_hint(mut self, config: Config) -> String {
+        // If only one permission is required, that is the missing one.
         if self.accesses.len() > 1 || self.has_lease {
             let granted = fetch_user_permissions(config).await.unwrap_or_default();
             self.accesses.retain(|access| {
@@ -139,13 +141,14 @@ impl RequiredPermissions {
                 "this needs {}; `lease timetolive ID --keys` lists them",
                 list(&descriptions)
             ),
+            // The request was denied, but the user now has everything that it requires.
             None => "the user's permissions have just changed; try again".to_owned(),
         }
     }
 }
 
-/// The permissions of the user, who may read them. The name of a user with a certificate is not
-/// known here.
+/// The permissions of the configured user. Users may read their own. `None` if a request fails, or
+/// if the name is not known here, as with a client certificate.
 async fn fetch_user_permissions(config: Config) -> Option<Vec<Permission>> {
     let name = config.credentials.as_ref()?.name.clone();
     let client = Client::new(config).ok()?;
@@ -163,6 +166,7 @@ impl KeyAccess {
     fn is_covered_by(&self, permission: &Permission) -> bool {
         let first = &permission.key[..];
         let end = &permission.range_end[..];
+        // An empty range end selects a single key, and `ZERO_KEY` all keys from the first one on.
         let covers_keys = match &self.range_end[..] {
             _ if self.key < first => false,
             _ if end == ZERO_KEY => true,
@@ -197,7 +201,8 @@ impl KeyAccess {
     /// The arguments for `role grant-permission`.
     fn grant_arguments(&self) -> String {
         let mut keys = key_arguments(&self.key, &self.range_end);
-        // A hint is one line, and no shell word on one line ends with a newline.
+        // A hint must be one line. A key that ends with a newline cannot be quoted on one line, so
+        // it gets a placeholder.
         if keys.contains('\n') {
             keys = "KEYS".to_owned();
         }

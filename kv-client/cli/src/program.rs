@@ -96,6 +96,7 @@ impl Program {
             Ok(child) => child,
             Err(error) => return self.exit_code(Err(error), &variables),
         };
+        // If this future is dropped, dropping `group` kills all its processes.
         let group = as_group.then(|| Group::of(&child));
 
         let status = loop {
@@ -129,6 +130,7 @@ impl Program {
         command
     }
 
+    /// The exit code as a shell reports it: 128 plus the signal, if one has ended the program.
     fn exit_code(
         &self,
         status: io::Result<ExitStatus>,

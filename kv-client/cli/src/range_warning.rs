@@ -29,8 +29,8 @@ pub(crate) async fn warn_of_range(
     }
 }
 
-/// A failure must not prevent the deletion: the user may have permission to write these keys, but
-/// not to read them.
+/// The number of keys that a deletion selects, or `None` if they cannot be counted. That must not
+/// prevent the deletion: the user may have permission to write these keys, but not to read them.
 pub(crate) async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -> Option<usize> {
     let request = RangeRequest {
         key: deletion.key.clone(),

@@ -83,6 +83,7 @@ impl RevisionArgs {
             ("mod", self.min_mod_rev, self.max_mod_rev),
             ("create", self.min_create_rev, self.max_create_rev),
         ] {
+            // A maximum of 0 means no limit.
             if max > 0 && min > max {
                 return Err(format!(
                     "--min-{kind}-rev {min} is greater than --max-{kind}-rev {max}"

@@ -224,6 +224,7 @@ impl CommandInterpreter {
                 if !note.is_empty() {
                     errln!("{}", note.trim_start());
                 }
+                // clap also returns requested help as an error, but prints it to standard output.
                 LineResult::Finished(if error.use_stderr() {
                     Exit::Usage
                 } else {
@@ -234,8 +235,8 @@ impl CommandInterpreter {
     }
 }
 
-/// Whether a command would store a value such as `name="x"`, which is one text for a shell and
-/// another for `txn`.
+/// Whether a command would store a value such as `name="x"`. The prompt removes its quotes as a
+/// shell does, whereas `txn` keeps them, so it is unclear which the user wants.
 fn has_ambiguous_value(cli: &Cli, words: &[shell::Word]) -> bool {
     let value = match &cli.action {
         Some(Action::Put { args, .. }) => &args.value,
@@ -258,8 +259,8 @@ async fn run_command(mut cli: Cli, global: &Global, execute: ExecuteFn) -> Exit 
         cli.global.is_password_from_file = global.is_password_from_file;
     }
 
-    // Clients of etcd could not write until the next attempt if a migration ended halfway.
-    // During an edit, Ctrl-C is meant for the editor.
+    // These commands handle interrupts themselves. For example, a migration that ended halfway
+    // would leave etcd rejecting writes, and during an edit, Ctrl-C is meant for the editor.
     let handles_interrupts = matches!(
         cli.action,
         Some(

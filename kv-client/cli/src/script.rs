@@ -127,8 +127,8 @@ pub(super) fn read(
         added.map_err(|error| error.at_line(number, &line))
     };
 
-    // Unless somebody waits for each line, all are read first, so that too many are refused at
-    // once.
+    // With a prompt, each line is parsed at once, so that the user sees an error right away.
+    // Otherwise all lines are read first, so that too long an input is refused without parsing it.
     let mut unparsed = Vec::new();
     for (part, question) in PARTS {
         if let Some(prompt) = &mut prompt {

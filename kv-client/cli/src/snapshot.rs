@@ -88,7 +88,7 @@ pub(super) async fn open_plain_backup(
     };
     let plain = source.into_plain_file().map_err(suggest_tmpdir)?;
 
-    // The caller checks the whole file, and explains any damage.
+    // Errors are ignored here, because the caller checks the whole file and explains any damage.
     if let Ok(Backup::Etcd(database)) = plain
         .try_clone()
         .map_err(Into::into)

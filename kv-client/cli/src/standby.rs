@@ -63,6 +63,8 @@ impl Session {
         &self,
         StandbyCommand::Promote { force, yes }: &StandbyCommand,
     ) -> CommandResult {
+        // `source` is the ID of the replicated cluster, and `None` in a cluster that accepts
+        // writes.
         let before = self.client.standby().await?;
         if before.source.is_none() {
             let hint = "nothing was changed; --endpoints must name the nodes of the standby";
@@ -84,7 +86,8 @@ impl Session {
                     "promote it with `migrate --cutover`",
                 )
             })?;
-        // `of` is the value of `--standby-of`.
+        // Without `--force`, the standby must copy the last writes from its source. It cannot if it
+        // has diverged, or if `of`, the value of `--standby-of`, is missing.
         if !force && (report.of.is_none() || report.state() == Some(StandbyState::Diverged)) {
             let hint = "start its members with --standby-of first; or use --force, if the cluster that took over is lost";
             return Err(Failure::new(
@@ -107,6 +110,7 @@ impl Session {
         let promotion = if *force {
             Promotion::Forced
         } else {
+            // The ID 0 means no cutover, and IDs near `u64::MAX` are reserved.
             let nonzero_id = u64::from(rand::random::<u32>()) + 1;
             Promotion::Planned(nonzero_id)
         };
@@ -189,7 +193,7 @@ impl Session {
     }
 
     /// Polls the leader's report on the standby until it satisfies `is_expected`, or the limit of
-    /// polls is reached.
+    /// polls is reached. Returns the last report in either case, or `None` if the leader has none.
     async fn poll_standby_report(
         &self,
         is_expected: impl Fn(&Standby) -> bool,
@@ -206,6 +210,8 @@ impl Session {
         Ok(report)
     }
 
+    /// The failure that explains why the promotion was given up. `Err` if the reason cannot be
+    /// read.
     async fn promotion_failure(
         &self,
         is_forced: bool,

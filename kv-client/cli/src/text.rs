@@ -125,6 +125,7 @@ pub(crate) fn format_id(id: u64) -> String {
 
 /// A size with two digits, as etcdctl and etcdutl print it: `980 B`, `2.1 MB`, `20 kB`.
 pub(crate) fn format_size(bytes: u64) -> String {
+    // The code below would give a single digit a decimal place.
     if bytes < 10 {
         return format!("{bytes} B");
     }
@@ -140,6 +141,7 @@ pub(crate) fn format_size(bytes: u64) -> String {
 /// A size in the units of quotas and of the console, for output that etcd's tools do not have:
 /// `12 MiB`.
 pub(crate) fn format_binary_size(bytes: u64) -> String {
+    // The bounds are 1 KiB, 1 MiB and 1 GiB.
     match bytes {
         ..1024 => format!("{bytes} B"),
         1024..0x10_0000 => format!("{} KiB", bytes >> 10),

@@ -113,6 +113,7 @@ impl TransportArgs {
     /// The settings of the client library.
     pub(crate) fn options(&self) -> Options {
         let default = Options::default();
+        // A size of 0 means no limit, and a timeout of 0 means the default.
         let limit = |bytes: Option<usize>| bytes.filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
         let timeout = self.keepalive_timeout.filter(|timeout| !timeout.is_zero());
 
@@ -247,7 +248,7 @@ mod tests {
         }
     }
 
-    /// One in 64 tokens does, and so do some generated passwords.
+    /// One in 64 tokens begins with a hyphen, and so do some generated passwords.
     #[test]
     fn secrets_can_begin_with_a_hyphen() {
         for secret in ["-W-H0Mj5", "-wjson", "--H0Mj5"] {

@@ -40,6 +40,8 @@ pub(crate) async fn offer_undo(
         words += " --keep-later";
     }
     words += unattended_flag();
+    // A range may be too large for one revision. Without a terminal, `undo` cannot ask whether to
+    // use several.
     if is_range && !std::io::stdin().is_terminal() {
         words += " --in-parts";
     }
@@ -62,6 +64,8 @@ fn unattended_flag() -> &'static str {
     }
 }
 
+/// Whether the server lacks the history API that `undo` needs, as etcd does. A timeout or any other
+/// error counts as support.
 async fn is_undo_unsupported(client: &Client, revision: i64) -> bool {
     let probe = Box::pin(client.revision_at(When::Revision(revision)));
     matches!(

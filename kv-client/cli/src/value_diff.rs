@@ -10,7 +10,8 @@ pub(crate) fn format_indented(change: &Change, indent: &str) -> String {
     }
 
     let is_truncated = change.cut;
-    // The node compares values that it does not send whole.
+    // `change.diff` is the node's comparison of the whole values. Without it, only what was sent
+    // can be compared, and two truncated values may look equal.
     let mut diff = match (&change.diff, is_truncated) {
         (Some(diff), _) => diff.clone(),
         (None, true) if change.before == change.after => String::new(),

@@ -119,6 +119,7 @@ impl Session {
         if args.interactive {
             Box::pin(self.watch_interactively()).await
         } else {
+            // Only an interactive watch requests progress, so nothing is ever sent here.
             let (_sender, progress_requests) = watch::channel(());
             self.run_watch(args, progress_requests).await
         }
@@ -203,14 +204,14 @@ impl Session {
         let line = || format!("progress notify: {}\n", header.revision);
 
         if self.write_out == Some(WriteOut::Fields) {
-            // etcdctl prints both.
+            // In this format, etcdctl prints both the line and the fields.
             print(line())?;
         }
         self.show(output_formats(&response, line)).map(drop)
     }
 
     /// The failure that ends a watch. If the history was compacted, the reason is also printed as a
-    /// response, for scripts.
+    /// response, for scripts. `Err` if that cannot be printed.
     fn watch_failure(&self, header: ResponseHeader, error: Error) -> Result<Failure, Failure> {
         if let Error::Compacted { revision } = error {
             let response = WatchResponse {

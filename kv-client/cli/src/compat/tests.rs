@@ -25,8 +25,9 @@ fn argv(line: &str) -> Vec<OsString> {
     line.split_whitespace().map(OsString::from).collect()
 }
 
+/// Asserts that `released` converts to the same `Cli` that the current parser makes of `line`.
 #[track_caller]
-fn assert_runs_as(released: CommandLine, line: &str) {
+fn assert_converts_to(released: CommandLine, line: &str) {
     let version = "1";
     let expected = Cli::read("q", version, &argv(line)).unwrap();
     assert_eq!(
@@ -37,6 +38,7 @@ fn assert_runs_as(released: CommandLine, line: &str) {
 
 #[test]
 fn released_commands_are_the_same_through_every_parser() {
+    // Of the two added lines, one has no command, and the other has a flag before its command.
     for line in RELEASED_COMMANDS
         .split("; ")
         .chain(["", "--data-dir d snapshot restore f"])
@@ -44,7 +46,7 @@ fn released_commands_are_the_same_through_every_parser() {
         let args = CommandLine::Args(parse("q", &argv(line)).expect(line));
         let parsed = CommandLine::parse("q", &argv(line)).unwrap();
         assert_eq!(format!("{parsed:?}"), format!("{args:?}"));
-        assert_runs_as(args, line);
+        assert_converts_to(args, line);
     }
 
     let tested_commands: BTreeSet<_> = RELEASED_COMMANDS
@@ -66,7 +68,7 @@ fn released_parser_rejects_newer_flags() {
         assert!(parse("q", &argv(line)).is_err(), "{line}");
         let parsed = CommandLine::parse("q", &argv(line)).expect(line);
         assert!(matches!(parsed, CommandLine::Other(..)), "{line}");
-        assert_runs_as(parsed, line);
+        assert_converts_to(parsed, line);
     }
 }
 
@@ -74,7 +76,7 @@ fn released_parser_rejects_newer_flags() {
 fn bench_kube_keeps_its_variant() {
     let parsed = CommandLine::parse("q", &argv("bench kube")).unwrap();
     assert!(matches!(parsed, CommandLine::BenchKube(..)));
-    assert_runs_as(parsed, "bench kube");
+    assert_converts_to(parsed, "bench kube");
 }
 
 #[test]
@@ -84,7 +86,7 @@ fn global_flags_can_be_changed_after_parsing() {
     };
 
     global.user = Some("alice".to_owned());
-    assert_runs_as(CommandLine::Other(global, other), "undo 3 --user alice");
+    assert_converts_to(CommandLine::Other(global, other), "undo 3 --user alice");
 }
 
 #[tokio::test]

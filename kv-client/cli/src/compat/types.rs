@@ -1,5 +1,5 @@
-//! The released types that only the adapters use. Programs construct them and match them
-//! exhaustively, so they never change.
+//! The command-line types of the public API, which `compat.rs` converts into the internal `Cli`.
+//! Programs construct them and match them exhaustively, so they never change.
 
 use clap::{Parser, Subcommand};
 

@@ -94,7 +94,8 @@ impl Draft {
         }
     }
 
-    /// An editor that crashes may leave unsaved work in a file of its own.
+    /// Removes the directory, unless it has other files than the draft. An editor that crashes may
+    /// leave unsaved work in such a file.
     pub(super) fn remove_except_recovery_files(self) {
         if fs::read_dir(&self.dir).is_ok_and(|files| files.count() > 1) {
             errln!("note: the editor has left files in {:?}", self.dir);
@@ -104,7 +105,7 @@ impl Draft {
     }
 }
 
-/// Ends like the key, because editors choose the syntax by the extension.
+/// A file name that ends like the key, because editors choose the syntax by the extension.
 fn file_name(key: &[u8]) -> String {
     let tail = &key[key.len().saturating_sub(NAME_TAIL_BYTES)..];
     let safe_chars = tail.iter().map(|byte| match char::from(*byte) {
@@ -114,10 +115,12 @@ fn file_name(key: &[u8]) -> String {
     format!("key-{}", safe_chars.collect::<String>())
 }
 
-/// Most editors end the last line, which would turn `blue` into `blue\n`.
+/// Removes the final newline, unless `original` had one. Most editors end the last line, which
+/// would turn `blue` into `blue\n`.
 fn without_added_newline<'a>(saved: &'a [u8], original: &[u8]) -> &'a [u8] {
     match (saved, original) {
         (_, [.., b'\n']) => saved,
+        // The carriage return belongs to the value, so the editor has added only the line feed.
         ([value @ .., b'\n'], [.., b'\r']) => value,
         ([value @ .., b'\r', b'\n'] | [value @ .., b'\n'], _) => value,
         _ => saved,

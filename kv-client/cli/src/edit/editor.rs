@@ -51,11 +51,13 @@ impl Editor {
             script += " </dev/null";
         }
 
+        // After the script, `sh -c` takes the value of `$0`, and then the arguments for `"$@"`.
         let shell = Program::new(
             "/bin/sh",
             &["-c".into(), script.into(), "sh".into(), file.into()],
         );
         let env_variables = [];
+        // In a process group of its own, the editor could not read from the terminal.
         let as_process_group = false;
         match shell
             .run_forwarding_signals(env_variables, interrupts, as_process_group)

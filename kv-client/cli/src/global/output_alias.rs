@@ -25,7 +25,8 @@ pub(crate) fn remove(flag: Arg) -> Arg {
     flag.short_alias(None).alias(None)
 }
 
-/// Turns the aliases into a separate flag. The result is for listing flags, not for parsing them.
+/// Turns the aliases into a separate flag, if `command` has them. The result is for listing flags,
+/// not for parsing them.
 pub(crate) fn split_into_flag(command: Command) -> Command {
     let write_out = command
         .get_arguments()

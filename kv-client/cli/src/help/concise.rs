@@ -26,6 +26,8 @@ const DESCRIPTION_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all
 #[must_use]
 pub fn with_concise_help(program: Command) -> Command {
     let name = program.get_name().to_owned();
+    // A program that is only a client has the global options itself. In one that also runs servers,
+    // only the client's commands have them.
     let is_client = has_client_options(&program);
 
     let footer = replace_program_name(COMMAND_FOOTER, &name);
@@ -67,6 +69,7 @@ fn has_client_options(command: &Command) -> bool {
 
 /// The section that lists the global options.
 fn render_global_options(program: &Command) -> String {
+    // clap allows `hide_possible_values` only on an option that takes a value.
     let rows = program.get_arguments().map(|option| {
         option
             .clone()
@@ -95,6 +98,7 @@ fn shorten_command(mut command: Command, footer: &str) -> Command {
             .help_template(DESCRIPTION_TEMPLATE);
     }
 
+    // The footer replaces the exit codes, which `Cli::parser` has appended to the notes.
     if let Some(notes) = command.get_after_help().map(ToString::to_string) {
         let command_notes = notes.trim_end_matches(EXIT_CODES_SHORT).trim_end();
         let after_help = format!("{command_notes}\n\n{footer}");
@@ -107,6 +111,7 @@ fn shorten_command(mut command: Command, footer: &str) -> Command {
         .mut_subcommands(|command| shorten_command(command, footer))
 }
 
+/// Hides a global option, and removes the long help of any other.
 fn shorten_option(option: Arg) -> Arg {
     if option.is_global_set() {
         return option.hide(true);

@@ -79,12 +79,14 @@ impl<'a> SelectedCommand<'a> {
         selected
     }
 
-    /// A group of commands does not count, because the line may go on to name any of them.
+    /// Whether the command cannot destroy data, interrupt service or weaken security. A group of
+    /// commands is not safe, because the line may go on to name any of them.
     fn is_safe(&self) -> bool {
         danger::is_safe_command(&self.path.join(" "))
     }
 
-    /// A group of commands can be suggested, because on its own it only prints its help.
+    /// Whether the subcommand `name` is safe to suggest. A group of commands is, because on its own
+    /// it only prints its help.
     fn may_suggest(&self, name: &str) -> bool {
         let Some(command) = self.command.find_subcommand(name) else {
             return name == "help";
@@ -118,7 +120,8 @@ fn suggest_command(error: &mut Error, selected: &SelectedCommand<'_>, typed: &st
         _ => Vec::new(),
     };
 
-    // `put` overwrites a key, but is too common to leave its typos without a pointer.
+    // `put` overwrites a key, so it is never suggested directly. It is too common to leave its
+    // typos without a tip, so they point to its help, as its synonyms do.
     let closest = closest_subcommand(selected.command, typed);
     let word = closest.filter(|name| *name == "put").unwrap_or(typed);
     if let Some((path, command)) = synonyms::find_equivalent(selected.command, word) {

@@ -32,6 +32,7 @@ pub(super) struct SourceCluster {
 }
 
 impl SourceCluster {
+    /// `user` is `NAME:PASSWORD` for etcd. If it is `None`, the global `--user` applies.
     pub(super) async fn connect(
         global: &Global,
         endpoints: &[String],
@@ -116,7 +117,9 @@ impl SourceCluster {
         Ok(self.client.watch(request).await?)
     }
 
-    /// The compacted revision, if it is later than a known one.
+    /// The compacted revision, if it is later than `known_revision`. A read of any key at that
+    /// revision shows whether it is. At least revision 1 is read, because 0 selects the current
+    /// one.
     pub(super) async fn compacted_after(
         &self,
         known_revision: i64,
@@ -213,7 +216,7 @@ impl SourceCluster {
     ///
     /// With the alarm CORRUPT, etcd changes no key and ends no lease, but still answers reads and
     /// watches. The alarm goes through its log, so every write is either before it, or rejected.
-    /// Until 3.5, NOSPACE would take its place if it was raised later, so it is raised first.
+    /// Until etcd 3.5, a later NOSPACE would take the place of CORRUPT, so NOSPACE is raised first.
     pub(super) async fn stop_writes(&self) -> Result<i64, Failure> {
         for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
             self.change_alarm(AlarmAction::Activate, alarm, self.member_id)
@@ -301,7 +304,8 @@ fn source_failure(error: Error) -> Failure {
     }
 }
 
-/// The record of an event, at its revision. `last` is the place of the record before it.
+/// The record of an event, and its position: the revision, and the index within it. `last` is the
+/// position of the previous record, if any. Returns `None` for an event without a key.
 pub(super) fn event_to_record(event: Event, last: Option<Revision>) -> Option<(Revision, Record)> {
     let is_put = event.r#type() == EventType::Put;
     let kv = event.kv?;

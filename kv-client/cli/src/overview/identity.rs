@@ -149,6 +149,8 @@ mod tests {
 
     #[test]
     fn only_evidence_separates_endpoints_with_the_same_cluster_id() {
+        // Each pair is a term and its ID. Of the last two cases, the first has another ID for term
+        // 2, and the second still serves reads in term 2 although `current` has reached term 4.
         let current = member(&[(2, 7), (4, 8)], None);
         for (case, other, is_separate) in [
             ("a new member", member(&[], None), false),

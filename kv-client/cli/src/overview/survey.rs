@@ -70,6 +70,8 @@ impl<'a> EndpointSurvey<'a> {
         self.check_terms(looks_healthy).await;
 
         let multiple_clusters = detect_multiple_clusters(self.identities());
+        // Errors other than a failed connection are reported only if no other finding explains
+        // them.
         let fallback_hint =
             (looks_healthy && multiple_clusters.is_none()).then_some(UNVERIFIED_HINT);
         let unusable = self
@@ -89,6 +91,8 @@ impl<'a> EndpointSurvey<'a> {
             .filter_map(|probe| probe.identity.as_ref())
     }
 
+    /// Probes the endpoints again that may only have needed more time, with the whole command
+    /// timeout.
     async fn retry_slow_endpoints(&mut self) {
         let session = self.session;
         let slow = self.probes.iter_mut().filter(|probe| probe.may_be_slow());
@@ -115,6 +119,8 @@ impl<'a> EndpointSurvey<'a> {
             .collect();
         let has_multiple_clusters = detect_multiple_clusters(self.identities()).is_some();
         let needs_check = |identity: &EndpointIdentity| {
+            // Without a leader, the read is expected to fail. It is made only to report that
+            // failure when nothing else explains it.
             if !identity.has_leader {
                 return looks_healthy && !has_multiple_clusters;
             }
@@ -145,7 +151,8 @@ impl<'a> EndpointProbe<'a> {
         probe
     }
 
-    /// Each endpoint gets its own client, because a token is valid in only one cluster.
+    /// Each endpoint gets its own client, because a token is valid in only one cluster. `timeout`
+    /// can only shorten the command timeout, so `Duration::MAX` leaves it unchanged.
     fn connect(&self, session: &Session, timeout: Duration) -> Result<Client, Error> {
         // This kind of client can log in without a leader.
         session.global.connect_for_diagnosis(Config {
@@ -172,6 +179,7 @@ impl<'a> EndpointProbe<'a> {
             fetch_document(&client, "v1/cluster"),
             fetch_document(&client, "v1/cluster/evidence")
         );
+        // etcd does not serve these documents, so its status is all that is known.
         let (report, evidence) = match documents {
             Err(Error::Rejected {
                 code: Code::Unimplemented,
@@ -205,6 +213,7 @@ impl<'a> EndpointProbe<'a> {
         Ok(())
     }
 
+    /// Whether the probe got no answer in time, without a known cause such as a refused connection.
     fn may_be_slow(&self) -> bool {
         matches!(&self.error, Some(Error::Timeout { message } | Error::NoQuorum { message }) if connection_hint(message).is_none())
     }

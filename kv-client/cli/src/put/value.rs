@@ -18,6 +18,7 @@ use crate::{
 
 /// Linux drops the rest of a terminal's line, so a line of this length may have been cut.
 const TERMINAL_LINE_BYTES: usize = 4095;
+/// How often the terminal is checked for input.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Where a value comes from.
@@ -95,10 +96,12 @@ async fn read_terminal() -> io::Result<Vec<u8>> {
     Ok(value)
 }
 
-/// Unlike a blocking read, this can be cancelled, which is how `repl` handles Ctrl-C.
+/// Reads one line, and returns its length, or 0 at the end of the input. Unlike a blocking read,
+/// this can be cancelled, which is how `repl` handles Ctrl-C.
 async fn read_terminal_line(line: &mut [u8]) -> io::Result<usize> {
     let stdin = io::stdin();
     loop {
+        // The timeout is zero, so this never blocks.
         let ready = poll(
             &mut [PollFd::new(&stdin, PollFlags::IN)],
             Some(&Timespec::default()),

@@ -43,8 +43,8 @@ pub(super) fn load(history: &mut FileHistory) -> Option<PathBuf> {
     }
 }
 
-/// Returns whether this is a file for a history. A link to `/dev/null` is a common way to turn it
-/// off.
+/// Loads `file`, and returns whether the history may be saved there: only if it is a regular file
+/// or does not exist. A link to `/dev/null` is a common way to turn the history off.
 fn load_from(file: &Path, history: &mut FileHistory) -> Result<bool, String> {
     match file.metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),

@@ -32,9 +32,10 @@ use crate::{
 /// How release 0.1.2 rejects an import that restores leases.
 const RESTORE_UNSUPPORTED_MESSAGE: &str = "unknown query parameter \"restore\"";
 
-/// What a job would change, and the request for it, if one revision is enough.
+/// What a job would change, or has changed if it needed no preview.
 struct Preview {
     total: JobReport,
+    /// The request for the whole job. `None` if the job must be written in parts.
     single_request: Option<Rewrite>,
 }
 
@@ -48,6 +49,8 @@ impl Session {
         let can_prompt = !consent.yes && !consent.dry_run && std::io::stdin().is_terminal();
 
         let preview = loop {
+            // Two failures change the job, which is then tried again. If keys have changed since
+            // the revision to undo and the user will be asked anyway, the undo keeps those changes.
             let result = self.preview_or_write(&job, consent, needs_preview).await;
             match (result, &mut job) {
                 (
@@ -122,7 +125,9 @@ impl Session {
         }: Preview,
         consent: ConsentFlags,
     ) -> Result<JobReport, Failure> {
+        // With `--yes`, `preview_or_write` may already have written the job.
         let is_finished = total.report.applied || total.report.changed() == 0;
+        // With `--all-parts`, the user has already agreed to several revisions.
         let needs_in_parts_flag = single_request.is_none()
             && !consent.in_parts
             && !matches!(
@@ -170,11 +175,13 @@ impl Session {
                 .into(),
             None => parts::write(self, job, &total, is_previewed).await?,
         };
+        // A user who has confirmed the preview has already seen the keys.
         let with_changes = !is_previewed;
         self.print_job_report(&written, with_changes)?;
         Ok(written)
     }
 
+    /// Prints the summary and, if `with_changes` is set, the keys before it. JSON always has both.
     pub(super) fn print_job_report(
         &self,
         total: &JobReport,
@@ -224,6 +231,7 @@ fn check_job_result(
         );
     }
 
+    // A pattern that matches nothing is an error. A key or prefix only gets a note.
     if report.found_no_keys {
         match job {
             RewriteJob::Revert { keys, .. }

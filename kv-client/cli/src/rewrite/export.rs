@@ -17,7 +17,8 @@ pub(super) const JSON_FOOTER: &str = "\n  ]\n}\n";
 pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> CommandResult {
     let mut pages = RangePages::new(client, prefix, revision);
 
-    // Lines of the file would get between those of the bar.
+    // If the keys are printed to the terminal, they would mix with the progress bar. An empty
+    // template hides it.
     let template = if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         ""
     } else {

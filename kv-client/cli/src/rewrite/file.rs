@@ -113,7 +113,8 @@ pub(super) fn build_import_job(
     })
 }
 
-/// The node refuses such a key as well, but cannot name its line.
+/// Describes the first key that is outside the pruned prefix, if there is one. The node refuses
+/// such a key as well, but cannot name its line. `text` is the beginning of the file.
 fn describe_key_outside_prefix(pruned: &KeySelector, spool: &Spool, text: &str) -> Option<String> {
     let key = spool.keys().find(|key| !pruned.contains(key))?;
     let line = find_key_line(text, &Data(Bytes::copy_from_slice(key)))
@@ -126,7 +127,8 @@ fn describe_key_outside_prefix(pruned: &KeySelector, spool: &Spool, text: &str) 
     ))
 }
 
-/// Also returns the text of the head.
+/// Parses a file that consists of `head` and `rest`. A head shorter than `HEAD_BYTES` is the whole
+/// file. Also returns the head as text, for error messages.
 fn decode_and_parse(head: &[u8], rest: impl Read) -> Result<(FileContents, String), String> {
     if head.len() < HEAD_BYTES {
         let text = kv_input::decode(head).map_err(|error| error.to_string())?;
@@ -303,6 +305,7 @@ struct ConsulRow {
     /// Tells Consul's list from one that somebody has written, whose values are not base64.
     #[serde(rename = "flags")]
     _flags: u64,
+    // This makes the field required, although it may be null.
     #[serde(deserialize_with = "Option::deserialize")]
     value: Option<Base64>,
 }
@@ -425,6 +428,7 @@ mod tests {
             let keys: Vec<_> = keys.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
             let text = export_text(&keys);
             prop_assert!(!text.contains(|c: char| c.is_control() && c != '\n'));
+            // The header and the footer take 6 lines.
             prop_assert_eq!(text.lines().count(), 6 + keys.len());
             prop_assert_eq!(&parse_pairs(&text), &keys);
             prop_assert_eq!(&parse_pairs(&text.replace('\n', "\r\n")), &keys);
@@ -434,6 +438,7 @@ mod tests {
 
     #[test]
     fn a_large_file_is_read_in_any_encoding_and_an_endless_value_is_refused() {
+        // Each value takes an eighth of `HEAD_BYTES` in UTF-8, so nine of them exceed the head.
         let keys: Vec<_> = (0..9)
             .map(|n| (format!("k{n}").into(), "é}".repeat(HEAD_BYTES / 24).into()))
             .collect();

@@ -17,7 +17,8 @@ use crate::{
     snapshot,
 };
 
-/// The job that makes some keys what they are in an archive at a point, or in a backup.
+/// The job that restores `keys` from the archive or backup at `location`, as they were at `to`.
+/// Only a backup can be read without `to`, which then gives its last revision.
 pub(super) async fn build_job(
     client: &Client,
     location: &str,
@@ -33,7 +34,7 @@ pub(super) async fn build_job(
         return Err(Failure::usage(format!("{location} is a directory"), hint));
     }
 
-    // A plain backup is decrypted and unpacked. There is none at the URL of an archive.
+    // `open_plain_backup` decrypts and unpacks a backup. It returns `None` for an archive's URL.
     let source_description = match (snapshot::open_plain_backup(path, read_flags).await?, to) {
         (Some(file), _) => {
             let revision = spool_backup(&open_database(file, path)?, path, &keys, to, &mut spool)?;
@@ -119,6 +120,7 @@ fn spool_backup(
     apply_result?;
 
     let revision = target_revision.unwrap_or(summary.revision);
+    // A backup that was never compacted begins at revision 1.
     let oldest = summary.compacted.max(1);
     if !(oldest..=summary.revision).contains(&revision) {
         let message = format!(

@@ -47,7 +47,8 @@ pub(super) enum ConflictPolicy {
 /// The request for one part.
 pub(super) struct PartRequest {
     pub(super) request: Rewrite,
-    /// The key at which the file continues after this part, if any.
+    /// The key at which an import continues after this part. `None` for its last part, and for
+    /// other jobs, whose parts the node delimits.
     pub(super) end: Option<Bytes>,
 }
 
@@ -77,7 +78,8 @@ impl RewriteJob {
         })
     }
 
-    /// The part of about `part_bytes` that begins with `start_key`.
+    /// The part of about `part_bytes` that begins with `start_key`. `base_revision` is the revision
+    /// before the first part, which identifies the parts of one job in the history.
     pub(super) fn part_request(
         &self,
         base_revision: i64,
@@ -93,6 +95,7 @@ impl RewriteJob {
             .build_request(dump)
             .with_parameter("part_of", base_revision.to_string())
             .with_parameter("from", start_key);
+        // With `all_parts`, each request undoes one of the original parts, so it needs no size.
         let request = match (self, &end) {
             (
                 RewriteJob::Undo {
@@ -100,8 +103,8 @@ impl RewriteJob {
                 },
                 _,
             ) => request.with_parameter("all_parts", ""),
-            // The node also counts the old values. If it ends the part earlier, the rest is sent
-            // again.
+            // The node also counts the old values, so it gets twice the size. If it still ends the
+            // part earlier, the rest is sent again.
             (_, Some(end)) => request
                 .with_parameter("part_bytes", (2 * part_bytes).to_string())
                 .with_parameter("before", end),
@@ -143,6 +146,8 @@ impl RewriteJob {
             RewriteJob::Import {
                 pruned, is_restore, ..
             } => {
+                // The keys to prune are always sent as `prefix`. The parameter `exact` makes that a
+                // single key, and `glob` makes it a pattern.
                 dump.prefix = pruned.as_ref().map(|keys| Data(keys.text.clone()));
                 let request = with_flag(
                     Rewrite::import(&dump, pruned.is_some()),

@@ -60,6 +60,7 @@ impl Session {
                 let revision = match revision {
                     Some(when) => self.revision_at(when).await?,
                     None => {
+                        // Without a revision, clap requires `--last`.
                         self.last_revision_of(last.clone().unwrap_or_default())
                             .await?
                     }
@@ -134,6 +135,7 @@ impl Session {
         if !args.glob && args.key.contains(&b'*') {
             errln!("note: without --glob, * is an ordinary character");
         }
+        // `is_range` means that there is no wildcard. Without `--prefix`, that selects one key.
         if !args.prefix && args.key.ends_with(b"/") {
             errln!(
                 "note: without --prefix, this matches only {}",
@@ -153,6 +155,7 @@ impl Session {
                 keys,
                 to: self.revision_at(to).await?,
             }),
+            // Without `--from`, clap requires `--to`, so only `--timeline` leads here.
             (None, _) => Err(Failure::usage(
                 "--timeline needs an archive",
                 "specify it with --from",
@@ -174,8 +177,8 @@ impl Session {
         };
         let response = self.client.range(range).await?;
 
-        // Without a comparison, this branch never runs. Its permissions are checked all the same,
-        // also by etcd.
+        // Check that the user may delete the keys. Without a comparison, the failure branch never
+        // runs, but its permissions are checked all the same, also by etcd.
         let failure = vec![RequestOp {
             request: Some(Request::RequestDeleteRange(delete)),
         }];
@@ -201,6 +204,7 @@ impl Session {
         Ok(Exit::Ok)
     }
 
+    /// Rejects `-w fields` and `-w protobuf`, for commands whose reports have no such form.
     pub(crate) fn check_report_format(&self) -> Result<(), Failure> {
         match self.write_out {
             Some(WriteOut::Fields | WriteOut::Protobuf) => Err(Failure::usage(

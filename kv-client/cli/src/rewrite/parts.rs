@@ -3,7 +3,9 @@
 //! A part writes only the keys that still differ. So it can be sent again after any failure, to any
 //! node, and running the command again continues the job.
 //!
-//! A job is an undo, a revert or an import. Its preview is a dry run.
+//! A job is an undo, a revert or an import. Its preview is a dry run. The next part begins where
+//! the node has ended the last one (`report.next`), or else where its request ended (`part.end`).
+//! The parameter `keys` limits how many keys the report of a part lists.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -38,7 +40,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// What all parts together would change. This finds missing permissions and conflicts before
 /// anything is written.
 pub(super) async fn preview(client: &Client, job: &RewriteJob) -> Result<JobReport, Failure> {
-    // A link that is fast enough for the parts of an import must do for its preview, too.
+    // An import also sends its data for a preview. With larger parts, the preview could time out on
+    // a network that is fast enough for the import itself.
     let bytes = if matches!(job, RewriteJob::Import { .. }) {
         PART_BYTES
     } else {
@@ -65,7 +68,8 @@ pub(super) async fn preview(client: &Client, job: &RewriteJob) -> Result<JobRepo
     Ok(total)
 }
 
-/// Beyond its quota, the cluster would refuse the writes of all clients, with the job half done.
+/// Fails unless `bytes` fit into the quota. Beyond it, the cluster would refuse the writes of all
+/// clients, with the job half done.
 pub(super) async fn check_space(
     client: &Client,
     endpoints: &[String],
@@ -81,6 +85,7 @@ pub(super) async fn check_space(
         .saturating_sub(status.db_size_in_use)
         .max(0)
         .unsigned_abs();
+    // A quota of 0 means that the server reports none.
     if status.db_size_quota == 0 || bytes as u64 <= free_bytes {
         return Ok(());
     }
@@ -117,6 +122,7 @@ pub(super) async fn write(
         let part = job
             .part_request(base_revision, &start_key, PART_BYTES)
             .map_err(|failure| partial_failure(session, failure, &total, PartOutcome::Known))?;
+        // The report of a part need not list keys, because the preview has them.
         let request = part.request.with_parameter("keys", "0");
         let sent_at = Instant::now();
         let report = send_part(
@@ -138,6 +144,7 @@ pub(super) async fn write(
         total.add(report);
         progress.set_position(total.report.changed() as u64);
 
+        // Pause before the next part. The timeout gives `Ok` only if a signal arrives meanwhile.
         if next_key.is_some() && timeout(pause, interrupts.next()).await.is_ok() {
             return Err(partial_failure(
                 session,
@@ -170,6 +177,7 @@ async fn send_part(
         () = interrupts.next() => (timeout(PAUSE_MAX, sending).await.ok(), true),
     };
 
+    // There is no result if the answer has not arrived in time after a signal.
     let Some(RetryOutcome {
         result,
         was_unknown,
@@ -291,6 +299,7 @@ fn partial_failure(
 ) -> Failure {
     let is_unknown = last_part == PartOutcome::Unknown;
     let progress_note = match (&total.revisions, is_unknown || total.unanswered > 0) {
+        // Nothing was written, so the cause is accurate as it is. Only an interruption has no hint.
         (None, false) if !cause.hint.is_empty() => return cause,
         (None, false) => "nothing was changed".to_owned(),
         (None, true) => "the first part may have been written".to_owned(),
@@ -301,6 +310,7 @@ fn partial_failure(
         ),
     };
 
+    // Keep the advice about a rejection, but not its claim that nothing was changed.
     let cause_hint = match cause.hint.strip_prefix("nothing was changed; ") {
         Some(remedy) if cause.exit == Exit::Other => format!("{remedy}. "),
         _ if cause.message.contains("rejected") => format!("{}. ", cause.hint),

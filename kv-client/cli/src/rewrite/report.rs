@@ -25,7 +25,7 @@ pub(super) struct JobReport {
     /// The report's revision is the last one that was written, or else the first one that was read.
     #[serde(flatten)]
     pub(super) report: Report,
-    /// Only for a job in parts.
+    /// `None` unless the job runs in parts and has written at least one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) revisions: Option<WrittenRevisions>,
     /// Parts that were sent again, although they may have been written.
@@ -78,6 +78,7 @@ impl JobReport {
         combined.bytes += part.bytes;
         combined.leaves_other_parts |= part.leaves_other_parts;
 
+        // Keys with a later change come first, so that the truncation keeps them.
         combined.changes.append(&mut part.changes);
         combined
             .changes
@@ -170,8 +171,8 @@ pub(super) fn format_summary(
         (report.deleted, "deleted"),
     ];
     let verb_prefix = if report.applied { "" } else { "would be " };
-    let parts = kinds.iter().filter(|(key_count, _)| *key_count > 0);
-    let parts: Vec<String> = parts
+    let phrases = kinds.iter().filter(|(key_count, _)| *key_count > 0);
+    let phrases: Vec<String> = phrases
         .map(|(key_count, verb)| format!("{} {verb_prefix}{verb}", count(*key_count, "key")))
         .collect();
 
@@ -201,7 +202,7 @@ pub(super) fn format_summary(
 
     match report.changed() {
         0 => format!("nothing to change{remarks}\n"),
-        _ => format!("{}{revision_note}{remarks}\n", list(&parts)),
+        _ => format!("{}{revision_note}{remarks}\n", list(&phrases)),
     }
 }
 

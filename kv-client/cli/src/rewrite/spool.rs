@@ -30,11 +30,13 @@ struct ValueLocation {
     lease: i64,
 }
 
+/// Sorted keys with their values. The values are concatenated, first in `file`, then in `buffer`.
 #[derive(Debug, Default)]
 pub(super) struct Spool {
     locations: BTreeMap<Box<[u8]>, ValueLocation>,
     names_bytes: usize,
-    /// The first `written_bytes` bytes of all values. It has no name, so nothing is left of it.
+    /// The first `written_bytes` bytes of all values. `None` while they all fit into memory. The
+    /// file has no name, so nothing is left of it.
     file: Option<File>,
     written_bytes: usize,
     /// The bytes after those.
@@ -89,6 +91,7 @@ impl Spool {
 
         self.written_bytes += self.buffer.len();
         self.buffer.clear();
+        // Before the first flush, the buffer has grown to `MEMORY_BYTES_MAX`. Release most of that.
         self.buffer.shrink_to(2 * BUFFER_BYTES);
         Ok(())
     }
@@ -126,7 +129,8 @@ impl Spool {
             .sum()
     }
 
-    /// About `bytes_max` of the keys from `start_key` on, and where the others begin.
+    /// The keys from `start_key` on, up to about `bytes_max` but at least one. Also returns the
+    /// `start_key` for the remaining keys, or `None` if there are none.
     pub(super) fn dump(
         &self,
         start_key: &[u8],
@@ -178,6 +182,7 @@ impl Spool {
         }: ValueLocation,
     ) -> io::Result<Bytes> {
         let mut value = vec![0; length_bytes];
+        // An offset below `written_bytes` is in the file, and any other is in the buffer.
         match (offset.checked_sub(self.written_bytes), &self.file) {
             (None, Some(file)) => file.read_exact_at(&mut value, offset as u64)?,
             (start, _) => value.copy_from_slice(&self.buffer[start.unwrap_or(0)..][..length_bytes]),
@@ -192,6 +197,7 @@ mod tests {
 
     #[test]
     fn spilled_values_are_read_back_in_order_and_in_parts() {
+        // 201 values of about 256 KiB exceed `MEMORY_BYTES_MAX`, and 3 fit into a part of 1 MiB.
         let value = |number: u8| vec![number; (1 << 18) + usize::from(number)];
         let mut spool = Spool::default();
         for number in (0..=200).rev() {

@@ -52,7 +52,8 @@ fn parse_string(text: &str, is_end: impl Fn(char) -> bool) -> Result<(Vec<u8>, &
     let text = text.trim_start();
     let (string, rest) = match text.chars().next() {
         Some('"' | '\'' | '`') => words::parse_quoted(text)?,
-        // As a part of the key, such a quote would make the compare false.
+        // A typographic quote is rejected. It would become a part of the key or value, and silently
+        // make the compare false.
         Some(first) if !words::is_typographic_quote(first) => {
             let (word, rest) = text.split_at(text.find(is_end).unwrap_or(text.len()));
             (word.into(), rest)

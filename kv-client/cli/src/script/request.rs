@@ -64,8 +64,8 @@ impl RequestParser {
     /// Returns the request, and how to print its response.
     pub(super) fn parse(&mut self, line: &str) -> Result<(RequestOp, RangeView), LineError> {
         let parsed = self.parse_words(words::split(line, words::is_space)?);
-        // If etcdctl finds no request in a line, spaces such as U+3000 were meant to separate
-        // words.
+        // Like etcdctl, the first attempt splits only at ASCII spaces. If that gives no request,
+        // other spaces such as U+3000 were meant to separate words.
         let (request, view) =
             parsed.or_else(|error| match words::split(line, char::is_whitespace) {
                 Ok(words) => self.parse_words(words).or(Err(error)),
@@ -172,8 +172,8 @@ fn parse_bool_flag(command: &clap::Command, word: &[u8]) -> Option<(Vec<u8>, boo
     Some((format!("--{name}").into_bytes(), is_set))
 }
 
-/// The request of a line that has only a key or value, as most lines do. That takes a fraction of
-/// the time that clap needs.
+/// Parses a line without flags, as most lines are, in a fraction of the time that clap needs.
+/// `None` leaves the line to clap, which also reports any error.
 fn parse_without_flags(words: &[Vec<u8>]) -> Option<Request> {
     let (name, arguments) = words.split_first()?;
     let has_flags = arguments

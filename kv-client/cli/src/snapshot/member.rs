@@ -131,6 +131,7 @@ fn normalize_peer_url(url: &str, flag: &str) -> Result<String, Failure> {
         .ok()
         .filter(|address| address.port.is_some());
 
+    // `tls` is `None` if the URL has no scheme.
     match address.map(|address| (address.tls, address)) {
         Some((Some(true), address)) => Ok(format!("https://{address}")),
         Some((Some(false), address)) => Ok(format!("http://{address}")),
@@ -141,7 +142,7 @@ fn normalize_peer_url(url: &str, flag: &str) -> Result<String, Failure> {
     }
 }
 
-/// Whether `urls` contain all of `required`, where a name also stands for its addresses.
+/// Whether `urls` contain all of `required`, where a host name also stands for its IP addresses.
 fn contains_all_urls(urls: &[String], required: &[String]) -> bool {
     let resolve = |url: &String| -> BTreeSet<String> {
         let (scheme, address) = url.split_once("://").unwrap_or_default();
@@ -159,7 +160,7 @@ fn contains_all_urls(urls: &[String], required: &[String]) -> bool {
     })
 }
 
-/// etcdutl exits with 1 here.
+/// A failure with exit code 1, as in etcdutl, although other invalid flags give exit code 2.
 fn invalid_flags_failure(message: String, hint: &str) -> Failure {
     Failure::new(Exit::Other, message, hint)
 }

@@ -1,8 +1,9 @@
 //! `snapshot prune`: deletes old backups that later ones supersede.
 //!
-//! Each backup is compared with the next one, because evidence fades with time. If the next one
-//! does not continue it, it is the last copy of its history. A marker file records that, so that
-//! later runs need no evidence.
+//! Each backup is compared with the next one rather than the newest, because compaction gradually
+//! removes the write times that show whether one continues the other. If the next one does not
+//! continue it, it is the last copy of its history. A marker file records that, so that later runs
+//! need not compare it again.
 
 use std::fs::{self, File};
 use std::num::NonZeroUsize;
@@ -47,6 +48,7 @@ pub(super) fn run(args: &PruneArgs) -> CommandResult {
     let mut intact = files
         .iter()
         .filter_map(|path| ok_or_warn(path, verify(path)));
+    // This takes the newest `keep` backups out of `intact`, and leaves only the older ones.
     let Some(oldest_kept) = intact.nth_back(args.keep.get() - 1) else {
         return Ok(Exit::Ok);
     };

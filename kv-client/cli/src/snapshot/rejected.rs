@@ -48,7 +48,8 @@ fn restore_target_dir(matches: &ArgMatches) -> Option<PathBuf> {
         .subcommand_matches("snapshot")?
         .subcommand_matches("restore")?;
 
-    // A script that has found no backup may go on to start a new cluster.
+    // A script that has found no backup may go on to start a new cluster. So without a file, the
+    // directory is marked only with `--must-exist`.
     let has_backup = restore
         .get_one::<OsString>("file")
         .is_some_and(|file| !file.is_empty());

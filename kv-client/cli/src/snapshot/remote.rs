@@ -36,7 +36,8 @@ pub(super) enum BackupLocation {
     Archive(Archive),
 }
 
-/// Finds out what is there. A copy is a file without a name in `dir`.
+/// Finds out what `file` names, and downloads or decrypts it if necessary. The result of that is a
+/// temporary file without a name in `dir`.
 pub(super) async fn open(
     file: &Path,
     read_flags: &ReadFlags,
@@ -58,11 +59,12 @@ pub(super) async fn open(
                 .await?;
             Some(copy)
         }
-        // Looking into a pipe would take its beginning away.
+        // A pipe is not checked for encryption, because reading would consume its first bytes.
         None if file.is_file() => File::open(file).ok(),
         None => None,
     };
 
+    // This is long enough for the prefix by which `is_encrypted` recognizes a file.
     let mut head = [0; 32];
     match opened {
         Some(encrypted) if encrypted.read_exact_at(&mut head, 0).is_ok() && is_encrypted(&head) => {

@@ -129,6 +129,7 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
     let checked = match populate_data_dir(args, data_dir, &unfinished).await {
         Ok(checked) => checked,
         Err(RestoreError::NoBackup(mut failure)) if !args.must_exist => {
+            // `abort` returns whether the mark is gone. That of an earlier attempt stays.
             if unfinished.abort() {
                 failure.hint +=
                     "; a node would now start without data, which --must-exist prevents";
@@ -165,7 +166,8 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
     Ok(Exit::Ok)
 }
 
-/// Marks the directory as unfinished, so that no node starts on it.
+/// Marks the directory as unfinished, so that no node starts on it. The result holds that mark and
+/// the file into which the backup is copied.
 fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
     let display_path = data_dir.display();
     let unfinished = PendingRestore::begin(data_dir).map_err(|error| match error {
@@ -292,8 +294,10 @@ async fn restore_from_archive(
     Ok(check_copy(unfinished, &unfinished.path())?)
 }
 
-/// A watcher reads everything again only if the bump passes all that it has seen, also on an
-/// earlier restore. That is no error, because the other members of this restore may already run.
+/// Warns if a timeline of the archive has already reached `bumped`, the restored revision after
+/// `--bump-revision`. A watcher reads everything again only if that revision exceeds all that it
+/// has seen, even on a cluster from an earlier restore. This is only a warning, because other
+/// members that were restored with the same bump may already be running.
 async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
     let timelines = match archive.timelines().await {
         Ok(timelines) => timelines,
@@ -346,6 +350,7 @@ fn restore_from_backup(
     }
 
     let checked = copy_and_check(source, file, unfinished, args.skip_hash_check)?;
+    // The database in a data directory of etcd never has a hash.
     if !(checked.has_hash || is_directory || args.skip_hash_check) {
         return Err(Failure::usage(
             format!(
@@ -456,7 +461,7 @@ fn check_log_is_applied(etcd_dir: &Path) -> Result<(), Failure> {
     ))
 }
 
-/// Stores how the restored data are to differ from the backup.
+/// Records `--bump-revision` in the data directory, for the node to apply to the backup.
 fn save_revision_bump(
     args: &Restore,
     data_dir: &Path,
@@ -510,7 +515,8 @@ mod tests {
         file
     }
 
-    fn run(args: &Restore) -> CommandResult {
+    /// Runs a restore from a local file, which needs no runtime.
+    fn run_sync(args: &Restore) -> CommandResult {
         futures::FutureExt::now_or_never(super::run(args)).expect("a local file is not waited for")
     }
 
@@ -536,24 +542,25 @@ mod tests {
         let file = write_empty_backup(dir.path());
         let data = dir.path().join("n1");
 
-        assert_eq!(run(&restore_args(&file, &data)), Ok(Exit::Ok));
+        assert_eq!(run_sync(&restore_args(&file, &data)), Ok(Exit::Ok));
         assert_eq!(
             fs::read(data.join(RESTORE_FILE)).unwrap(),
             fs::read(&file).unwrap()
         );
         assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
 
-        let error = run(&restore_args(&file, &data)).unwrap_err();
+        let error = run_sync(&restore_args(&file, &data)).unwrap_err();
         assert!(
             error.exit == Exit::Usage && error.message.contains("is not empty"),
             "{error:?}"
         );
 
         let mut bytes = fs::read(&file).unwrap();
+        // Flip a bit inside the database, so that it no longer matches its hash.
         bytes[6000] ^= 1;
         fs::write(&file, bytes).unwrap();
         let data = dir.path().join("n2");
-        let damaged = run(&restore_args(&file, &data)).unwrap_err();
+        let damaged = run_sync(&restore_args(&file, &data)).unwrap_err();
         assert!(damaged.message.contains("it is damaged"), "{damaged:?}");
         assert!(PendingRestore::is_marked(&data).unwrap());
     }
@@ -564,11 +571,11 @@ mod tests {
         let file = write_empty_backup(dir.path());
         let data = dir.path().join("n1");
         let running = PendingRestore::begin(&data).unwrap();
-        let error = run(&restore_args(&file, &data)).unwrap_err();
+        let error = run_sync(&restore_args(&file, &data)).unwrap_err();
         assert!(error.message.contains("another process"), "{error:?}");
         drop(running);
 
-        run(&restore_args(&dir.path().join("missing"), &data)).unwrap_err();
+        run_sync(&restore_args(&dir.path().join("missing"), &data)).unwrap_err();
         assert!(
             PendingRestore::is_marked(&data).unwrap(),
             "a rejected backup leaves an earlier mark"
@@ -577,7 +584,7 @@ mod tests {
         // A node of an earlier release has ignored the mark.
         fs::create_dir(data.join("store")).unwrap();
         fs::write(data.join("identity.json"), "{}").unwrap();
-        let error = run(&restore_args(&file, &data)).unwrap_err();
+        let error = run_sync(&restore_args(&file, &data)).unwrap_err();
         assert!(error.message.contains("is not empty"), "{error:?}");
         assert!(data.join("identity.json").exists() && !PendingRestore::is_marked(&data).unwrap());
     }
@@ -587,11 +594,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("new/n1");
         let mut restore = restore_args(&dir.path().join("missing"), &data);
-        assert!(run(&restore).unwrap_err().hint.contains("--must-exist"));
+        assert!(
+            run_sync(&restore)
+                .unwrap_err()
+                .hint
+                .contains("--must-exist")
+        );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
         restore.must_exist = true;
-        run(&restore).unwrap_err();
+        run_sync(&restore).unwrap_err();
         assert!(PendingRestore::is_marked(&data).unwrap());
     }
 
@@ -601,7 +613,7 @@ mod tests {
         let data = dir.path().join("volume");
         fs::create_dir_all(data.join("lost+found")).unwrap();
         assert_eq!(
-            run(&restore_args(&write_empty_backup(dir.path()), &data)),
+            run_sync(&restore_args(&write_empty_backup(dir.path()), &data)),
             Ok(Exit::Ok)
         );
     }
@@ -615,12 +627,12 @@ mod tests {
         fs::write(&file, bytes).unwrap();
 
         let restore = restore_args(&file, &dir.path().join("n1"));
-        assert!(run(&restore).is_err());
+        assert!(run_sync(&restore).is_err());
 
         let forced = Restore {
             skip_hash_check: true,
             ..restore
         };
-        assert_eq!(run(&forced), Ok(Exit::Ok));
+        assert_eq!(run_sync(&forced), Ok(Exit::Ok));
     }
 }

@@ -96,7 +96,7 @@ async fn save_to_url(client: &Client, endpoint: &str, url: &str) -> Result<Check
     }
 
     if let Some(file) = object.local_path() {
-        // `object_store` would make the file world-readable.
+        // A `file://` URL is written directly, because `object_store` would make it world-readable.
         return save_to_file(client, endpoint, file, byte_progress_bar).await;
     }
 
@@ -172,6 +172,7 @@ fn resolve_regular_file(file: &Path) -> Result<PathBuf, Failure> {
             format!("{} is not a regular file", resolved.display()),
             "choose a new file name",
         )),
+        // Usually the file does not exist yet. Any other error shows when it is written.
         Err(_) => Ok(file.to_owned()),
     }
 }

@@ -115,7 +115,8 @@ impl BackupSource<'_> {
         opened.map_err(|error| read_failure(path, error.into()))
     }
 
-    /// Locks the file against etcd. Fails if etcd is already using it.
+    /// Locks the file against etcd. Fails if etcd is already using it. Other errors are ignored,
+    /// because they do not show that.
     pub(super) fn lock(&self) -> Result<(), Failure> {
         match self.file.try_lock_shared() {
             Err(TryLockError::WouldBlock) => Err(Failure::new(
@@ -182,7 +183,8 @@ struct BackupTransfer<'a> {
 }
 
 impl BackupTransfer<'_> {
-    /// Copies a backup of unknown length, which has come out of `format`.
+    /// Copies a backup of unknown length, which was unpacked from `format`, or not packed if
+    /// `None`.
     fn copy_stream(self, mut input: impl Read, format: Option<&PackFormat>) -> Result<(), Failure> {
         let to_failure = |error: BackupError| match (format, error) {
             (Some(format), BackupError::Io(error)) => self.unpack_failure(format, &error),
@@ -243,6 +245,7 @@ impl BackupTransfer<'_> {
     /// An archive lists its files at its end, so it is stored first. Its first file decides how
     /// long it may be.
     fn copy_from_piped_zip(self, head: &[u8], stream: impl Read) -> Result<(), Failure> {
+        // `out_path` may be a file or a directory.
         let dir = self.out_path.ancestors().find(|path| path.is_dir());
         let dir = dir.unwrap_or(Path::new("."));
         let archive = &create_temp_file(dir)?;
@@ -278,11 +281,12 @@ impl BackupTransfer<'_> {
             }
             // A node needs as much space again to start from it.
             Some(_) => self.free_bytes() / 2,
+            // The first file of a piped zip archive is not a backup, so no length is known.
             None => AHEAD_BYTES_MAX,
         })
     }
 
-    /// Some file systems do not know their size.
+    /// The free space for the output, or `u64::MAX` if its file system does not report a size.
     fn free_bytes(self) -> u64 {
         match rustix::fs::fstatvfs(self.out) {
             Ok(disk) if disk.f_blocks > 0 => disk.f_bfree.saturating_mul(disk.f_frsize),
@@ -304,7 +308,8 @@ impl BackupTransfer<'_> {
         Err(write_failure(self.out_path, &io::Error::other(reason)))
     }
 
-    /// Says what a file with this beginning is instead, which has come out of `outer`.
+    /// Explains what a file that begins with `head` is, if not a backup. `outer` is the format from
+    /// which it was unpacked, if any.
     fn not_a_backup_failure(self, head: &[u8], outer: Option<&PackFormat>) -> Failure {
         let inner = PACK_FORMATS
             .iter()
@@ -377,6 +382,7 @@ impl<'a, R: Read> TeeReader<'a, R> {
         }
     }
 
+    /// Reads to the end, and so writes all of the input.
     fn drain(&mut self) -> io::Result<()> {
         io::copy(
             &mut BufReader::with_capacity(CHUNK_BYTES, self),
@@ -444,12 +450,12 @@ fn find_backups_in_zip(archive: &mut ZipArchive<impl Read + Seek>) -> ZipResult<
 
 /// The backup header of the first file in a zip archive, read from the archive's first bytes.
 fn first_zip_entry_header(mut head: &[u8]) -> Option<Beginning> {
-    // k3s writes the length and the checksum behind the file.
+    // k3s writes the length and the checksum after the file, so the length is not known here.
     let options = ZipReadOptions::new().override_compressed_size(u64::MAX);
     let file = read_zipfile_from_stream_with_options(&mut head, options).ok()??;
 
     let mut unpacked = Vec::new();
-    // This fails where the beginning ends.
+    // `head` ends within the file, so an error is expected. The bytes before it are enough.
     let _ = file.take(Beginning::BYTES).read_to_end(&mut unpacked);
     Beginning::of(&unpacked)
 }

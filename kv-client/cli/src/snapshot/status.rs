@@ -27,10 +27,13 @@ use crate::{
 /// A backup that was checked, with the fields that `etcdutl snapshot status` shows.
 #[derive(Debug)]
 pub(super) struct CheckedBackup {
+    /// The checksum that is printed, in hexadecimal.
     hash: String,
     pub(super) revision: i64,
+    /// As in etcdutl, this counts all entries of an etcd database, not only the current keys.
     keys: u64,
     pub(super) bytes: u64,
+    /// Whether the file contains a hash of its contents, so that damage is noticed.
     pub(super) has_hash: bool,
     /// Whether it has the format of release 0.1.
     pub(super) is_legacy: bool,
@@ -122,7 +125,8 @@ pub(super) fn check_backup(
                 bytes,
                 has_hash: true,
                 is_legacy: true,
-                // etcd cannot read the backup at all.
+                // These two fields only lead to warnings about restoring the backup in etcd, which
+                // cannot read this format at all.
                 auth_enabled: false,
                 etcd_incompatible_users: Vec::new(),
                 origin: BackupOrigin::default(),
@@ -141,7 +145,8 @@ pub(super) fn print_status(global: &Global, checked: &CheckedBackup) -> CommandR
         ..
     } = checked;
 
-    // A number, where etcdutl prints one.
+    // etcdutl prints its 32-bit checksum as a number. The longer hash of a legacy backup stays
+    // text.
     let hash_json = u32::from_str_radix(hash, 16).map_or(json!(hash), |hash| json!(hash));
     let lineage = origin.lineage_id.map(|id| format!("{id:x}"));
 

@@ -1,4 +1,4 @@
-//! The state of `top`, and how keys change it.
+//! The state of `top`, and how key presses change it.
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -24,13 +24,13 @@ pub(super) struct Screen {
     pub(super) message: String,
     /// Why there is no new report.
     pub(super) report_error: Option<String>,
-    /// Who loads the store, or why that is not known.
+    /// Who puts load on the store, or why that is not known. `None` until the first response.
     pub(super) usage: Option<Result<Usage, String>>,
-    /// Whether that is shown in place of what has happened. A tall terminal shows both.
+    /// Whether `usage` is shown in place of the recent events. A tall terminal shows both.
     pub(super) shows_usage: bool,
 }
 
-/// A change that a key starts.
+/// A change that a key press starts. The first three variants hold the ID of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     TransferLeader(String),
@@ -50,6 +50,7 @@ pub(super) enum KeyOutcome {
 }
 
 impl Screen {
+    /// Whether no report of the cluster has arrived yet.
     pub(super) fn is_empty(&self) -> bool {
         self.cluster.members.is_empty()
     }

@@ -47,6 +47,7 @@ impl Session {
         let mut lines = pin!(stdin_lines().fuse());
         let mut parser = parser();
         let mut running = FuturesUnordered::new();
+        // The total length of the input lines whose watches are running.
         let mut running_bytes = 0;
         let progress = watch::Sender::new(());
         let mut exit = Exit::Ok;
@@ -154,6 +155,7 @@ fn parse_words(words: Vec<Vec<u8>>, parser: &mut clap::Command) -> Result<InputL
 
     let matches = parser.try_get_matches_from_mut(words.into_iter().map(OsString::from_vec))?;
     match WatchArgs::from_arg_matches(&matches)? {
+        // A nested `watch -i` would compete for standard input.
         args if args.interactive => Err(LineError::Unknown),
         args => Ok(InputLine::Watch(Box::new(args))),
     }

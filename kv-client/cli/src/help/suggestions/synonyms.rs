@@ -2,8 +2,8 @@
 
 use clap::Command;
 
-/// Typed words, and our commands with the same meaning. The first one that exists in the group
-/// applies.
+/// Words that users type, and the commands with the same meaning. Of those, the first one that
+/// exists below the parent command applies.
 const SYNONYMS: [(&str, &[&str]); 15] = [
     (
         "remove rm rmdir del delete erase unset unlink drop",

@@ -12,6 +12,7 @@ fn parse_errors(line: &str) -> [String; 2] {
         .chain(line.split(' '))
         .map(OsString::from)
         .collect();
+    // `role` is also the name of a command, which the value of a flag must not be taken for.
     let ParsedLine::Usage(prompt_error) =
         CommandInterpreter::new(vec!["--user".into(), "role".into()]).parse_line(line)
     else {
