@@ -72,7 +72,9 @@ impl When {
             // that truncating to milliseconds does not lose a whole millisecond.
             let fraction = duration::parse(&format!("0.{fraction}s"))? + Duration::from_nanos(1);
             let whole_ms = whole.parse::<u64>().ok()?.checked_mul(1000)?;
-            let unix_ms = whole_ms.checked_add(fraction.subsec_millis().into())?;
+            // The added nanosecond can complete the second.
+            let fraction_ms = fraction.as_millis().min(999) as u64;
+            let unix_ms = whole_ms.checked_add(fraction_ms)?;
             return Some(When::At(unix_ms));
         }
 
@@ -179,6 +181,7 @@ mod tests {
             ("2026-03-01T14:30:00.5Z", time),
             ("2026-03-01 15:30:00.500+01:00", time),
             ("@1772375400.5", time),
+            ("@1772375400.999999999", When::At(1_772_375_400_999)),
         ] {
             assert_eq!(When::parse(text), Some(expected), "{text}");
         }
