@@ -190,6 +190,10 @@ async fn send_part(
             PartOutcome::Unknown,
         ));
     };
+    if was_unknown && result.is_ok() {
+        total.unanswered += 1;
+    }
+
     match result {
         Ok(report) if is_interrupted => {
             total.add(report);
@@ -200,12 +204,7 @@ async fn send_part(
                 PartOutcome::Known,
             ))
         }
-        Ok(report) => {
-            if was_unknown {
-                total.unanswered += 1;
-            }
-            Ok(report)
-        }
+        Ok(report) => Ok(report),
         Err(error) => {
             let outcome = if was_unknown {
                 PartOutcome::Unknown
