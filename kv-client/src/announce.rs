@@ -173,7 +173,8 @@ impl Announcement {
         Ok(())
     }
 
-    /// Writes the key whenever it is lost. Never returns.
+    /// Writes the key whenever it is lost. `lease` is that of the key, or `None` if the key has to
+    /// be written first. Never returns.
     async fn maintain(&self, client: &Client, mut lease: Option<Lease>) {
         loop {
             lease = match lease {
@@ -203,7 +204,8 @@ impl Announcement {
     }
 
     /// Renews a lease as soon as the store responds. Leases survive an outage of the store, and a
-    /// store that is out of space renews them but grants no new ones.
+    /// store that is out of space renews them but grants no new ones. Returns `None` if the lease
+    /// has ended or the store refuses to renew it.
     async fn resume_lease(&self, client: &Client, id: i64) -> Option<Lease> {
         loop {
             match client.keep_alive(id).await {
@@ -285,8 +287,8 @@ impl Announcement {
         };
         let mut changes = client.watch(request).await?;
         while let Some(item) = changes.next().await {
-            // A store that was restored during an interruption has no event for the keys that it
-            // lacks.
+            // A resumed watch also counts as a change: the store may have been restored during the
+            // interruption, and then has no event for the keys that it lacks.
             if let WatchItem::Events { .. } | WatchItem::Resumed { .. } = item? {
                 break;
             }

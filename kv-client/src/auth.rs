@@ -107,7 +107,7 @@ impl Auth {
         *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
     }
 
-    /// Describes a rejected password that its file does not replace.
+    /// The failure for a rejected password, if the password file has no valid one either.
     ///
     /// If the client has logged in before, the file is likely to be updated soon. The error is then
     /// a temporary one, so that watches, leases and announcements keep trying.
@@ -171,7 +171,8 @@ impl Auth {
         }
     }
 
-    /// Stores the token from the response to a login.
+    /// Stores the token from the response to a login, and returns it. Returns `None` if
+    /// authentication is not enabled.
     fn store_token(
         &self,
         response: Result<AuthenticateResponse, Status>,
@@ -193,6 +194,8 @@ impl Auth {
             }
             Err(status) => {
                 let failure = Failure::from(status);
+                // Whatever became of the login, the call that needs the token was not sent, so it
+                // can be retried even if it is a write.
                 Err(match failure.kind {
                     FailureKind::ResponseLost
                     | FailureKind::Unavailable
@@ -214,8 +217,8 @@ async fn authenticate(
     };
     let response = call::send(channel.clone(), &request).await;
 
-    // An editor has put a byte order mark into a password file. It counts only if the user was
-    // created with it.
+    // An editor may have put a byte order mark into the password file. The user may have been
+    // created with or without it, so try both.
     match credentials.password.strip_prefix('\u{feff}') {
         Some(without_bom) if response.as_ref().is_err_and(is_wrong_password) => {
             request.password = without_bom.to_owned();
@@ -238,6 +241,7 @@ const OUTDATED_TOKEN_MESSAGES: [&str; 3] = [
 ];
 
 /// There is no token, so the call was not sent. Another endpoint or a later attempt may succeed.
+/// Such failures are retried like `NoLeader`, whatever their cause.
 fn login_failure(reason: &str) -> Failure {
     Failure {
         kind: FailureKind::NoLeader,

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// A circuit that was closed again this long ago starts with the shortest pause if it opens.
+/// If a closed circuit opens more than this long after the end of its last pause, it starts again
+/// with the shortest pause.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
 
 /// Decides whether a server may be called.
@@ -215,6 +216,7 @@ mod tests {
         assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
 
         breaker.succeeded();
+        // One second more than the last pause and `BACKOFF_RESET_AFTER` together.
         now += Duration::from_secs(61);
         breaker.open(now);
         assert_eq!(breaker.admits_from(), Some(plus_ms(now, 1000)));

@@ -43,9 +43,11 @@ impl EncodedRequest {
 
         let response_bytes_max = match self.method {
             Method::Range => channel.options.range_bytes_max,
+            // A limit on other responses could turn an executed write into an error.
             _ => usize::MAX,
         };
-        // Such a login works without a leader. Its token only shows the state of the cluster.
+        // A login for diagnosis works without a leader. Its token only permits reading the state of
+        // the cluster.
         let is_diagnosis_login =
             self.method == Method::Authenticate && channel.options.is_for_diagnosis;
         let server_uri = channel.origin.clone();

@@ -72,6 +72,7 @@ impl From<DialError> for Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
+        // Only a status that was created in this process has a source.
         let source = std::error::Error::source(&status);
         let kind = match source.map(|source| source.downcast_ref::<SendError>()) {
             // h2 exposes the reason in a GOAWAY frame only as a part of its own message.
@@ -128,12 +129,14 @@ fn classify_response(status: &Status) -> FailureKind {
     let by_code = classify_grpc_code(status.code());
 
     match status.metadata().get(OUTCOME_HEADER) {
+        // The request was not executed, so the error only decides whether a retry can help.
         Some(outcome) if outcome == NOT_EXECUTED => by_error.unwrap_or(match by_code {
             FailureKind::ResponseLost => FailureKind::Unavailable,
             // Another node may be able to serve the request.
             FailureKind::ServerError if status.code() == Code::Internal => FailureKind::NotAStore,
             _ => FailureKind::Rejected,
         }),
+        // With any other stated outcome, the request may have been executed, whatever the error.
         Some(_) if by_code == FailureKind::ResponseLost => FailureKind::ResponseLost,
         Some(_) => FailureKind::ServerError,
         // grpc-go reports this after it has executed the request, with the code of a rejection.

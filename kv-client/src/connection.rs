@@ -45,12 +45,14 @@ const VERSION: HeaderValue = HeaderValue::from_static(env!("CARGO_PKG_VERSION"))
 /// A server that requires TLS closes other connections.
 const HTTPS_HINT: &str = " (does the server require https://?)";
 
+/// Opens a stream to the host with the given name.
 type Connector = Box<dyn Fn(&str) -> AnyStream + Send + Sync>;
 
 /// The settings with which connections are opened.
 #[derive(Clone)]
 pub struct Dialer {
     timeout: Duration,
+    /// `None` if neither the configuration nor any of its endpoints requires TLS.
     tls: Option<ClientTls>,
     /// Whether to use TLS for endpoints without a scheme.
     tls_by_default: bool,
@@ -359,6 +361,7 @@ impl Channel {
             pending_response
                 .await
                 .map_err(|error| match error.message() {
+                    // hyper returns the request as the error's "message" if it has not sent it.
                     Some(_) => SendError::NotSent(error.into_error(), hint),
                     // The server shut the connection down before it processed the request.
                     None if was_cut_off(error.error()) => SendError::Refused(error.into_error()),

@@ -75,6 +75,8 @@ impl Cursor {
             let complete_count =
                 events.partition_point(|event| event_revision(event) < last_revision);
             self.pending = events.split_off(complete_count);
+            // Recount only when a new revision begins, so that a large one is not summed again for
+            // each of its fragments.
             if complete_count > 0 {
                 self.pending_bytes = self.pending.iter().map(event_bytes).sum();
             }
@@ -82,6 +84,7 @@ impl Cursor {
                 self.drop_pending();
                 return Err(RevisionTooLarge);
             }
+            // A new stream must send the incomplete revision again from its first event.
             self.next = self.next.max(last_revision);
         } else {
             self.pending_bytes = 0;

@@ -182,7 +182,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         base_request: RangeRequest,
         limit: u32,
     ) -> Result<Vec<Document<T>>, DocumentError> {
-        // For the store, 0 is no limit.
+        // The store would take a limit of 0 to mean all keys.
         if limit == 0 {
             return Ok(Vec::new());
         }
@@ -253,7 +253,8 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         }
     }
 
-    /// For a transaction: true if [`Documents::get`] would still return this.
+    /// For a transaction: true if [`Documents::get`] would still return `read`, which is `None` for
+    /// a document that did not exist.
     pub fn as_read(&self, name: &str, read: Option<&Document<T>>) -> Compare {
         read.map_or_else(|| self.absent(name), |document| self.unchanged(document))
     }

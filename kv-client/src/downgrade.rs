@@ -55,6 +55,7 @@ mod tests {
 
     #[test]
     fn status_is_decoded_with_its_downgrade_state() {
+        // Field 2 (0x12) is the version, and field 13 (0x6a) the downgrade state.
         let (status, downgrade) = decode(b"\x12\x053.6.0\x6a\x09\x08\x01\x12\x053.5.0").unwrap();
         assert_eq!(status.version, "3.6.0");
         assert!(downgrade.enabled);

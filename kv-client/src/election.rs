@@ -177,6 +177,7 @@ impl Observe {
                     self.events.extend(events);
                 }
                 Some(Ok(_)) => {}
+                // Events may have been missed, so the next iteration reads the candidates again.
                 Some(Err(Error::Compacted { .. })) | None => self.watch = None,
                 Some(Err(error)) => {
                     self.watch = None;
@@ -229,7 +230,8 @@ impl Observe {
         Some(leader.clone())
     }
 
-    /// Applies the events of the next revision. Returns false if there are none.
+    /// Applies the events of the next revision. Returns false if there are none. Applying several
+    /// revisions at once could skip a leader or one of its values.
     fn apply_one_revision(&mut self) -> bool {
         let Some(next_revision) = self.events.front().map(event_revision) else {
             return false;

@@ -12,7 +12,7 @@ use crate::Error;
 pub struct Endpoint {
     /// `http://host:port` or `https://host:port`, the origin of every request.
     pub(crate) origin: Uri,
-    /// Whether to use TLS, if the text has a scheme.
+    /// Whether the scheme is `https`; `None` if the endpoint was given without a scheme.
     https: Option<bool>,
     /// Host name or address, without brackets.
     pub(crate) host: String,
@@ -37,6 +37,7 @@ impl Endpoint {
                 "no port: use HOST:PORT, such as 127.0.0.1:2379".to_owned(),
             ));
         }
+        // The default is never used. This call only rejects an explicit port 0.
         let port = address.port_or(0).map_err(invalid_address)?;
 
         let name = address.to_string();

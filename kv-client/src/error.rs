@@ -12,7 +12,7 @@ pub enum Error {
     /// sent.
     #[error("endpoint {endpoint:?}: {reason}")]
     InvalidEndpoint {
-        /// The text as it was passed in.
+        /// The text as it was passed in, with any secrets hidden.
         endpoint: String,
         /// What is wrong with it.
         reason: String,

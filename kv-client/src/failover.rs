@@ -96,6 +96,7 @@ where
             if !wait_for_leader(pool, timeouts, deadline).await {
                 return Err(retries.into_error());
             }
+            // A leader has been found, so no time needs to be kept for another slow refusal.
             retries.slowest_refusal = None;
         }
     }
@@ -267,12 +268,15 @@ where
         if failure.kind == FailureKind::Unreachable && !has_redialled && !is_full {
             has_redialled = true;
         } else if pool.auth().discard_rejected_token(&failure) && !has_renewed_token {
+            // Only the first rejected token leads to a retry, but every one is discarded.
             has_renewed_token = true;
         } else {
             break failure;
         }
     };
 
+    // A rejection concerns the request, so it keeps the server's exact message. Other failures
+    // concern the endpoint, and name it.
     Err(match failure.kind {
         FailureKind::Rejected => failure,
         _ => Failure {
@@ -349,7 +353,8 @@ struct RetryState {
     deadline: Instant,
     rounds: u32,
     failures: Vec<(usize, Failure)>,
-    /// The longest time that an endpoint has taken to say that it has no leader.
+    /// The longest time that an endpoint has taken to say that it has no leader. `None` if none has
+    /// said so, or a leader has been found since.
     slowest_refusal: Option<Duration>,
 }
 
@@ -366,6 +371,7 @@ impl RetryState {
         }
     }
 
+    /// Stores the last failure of the endpoint `index`, whose attempt began at `started_at`.
     fn record_failure(&mut self, index: usize, started_at: Instant, failure: Failure) {
         if failure.code == Code::DeadlineExceeded {
             // This attempt began too late to be refused before the deadline, so report the reason
@@ -402,8 +408,8 @@ impl RetryState {
         self.failures.iter().map(|(_, failure)| failure)
     }
 
-    /// Whether further rounds are pointless: no endpoint accepts connections, or servers fail for
-    /// unknown reasons or are not stores.
+    /// Whether further rounds are pointless: no endpoint has accepted a connection within the dial
+    /// timeout, or those that do fail for unknown reasons or are not stores.
     fn is_retry_futile(&self) -> bool {
         use FailureKind::{NotAStore, ServerError, Unreachable};
 
@@ -446,7 +452,8 @@ impl RetryState {
             .collect::<Vec<_>>()
             .join("; ");
 
-        // Of a write, only the steps before the proposal can time out without an unknown outcome.
+        // A timeout promises that nothing was changed. That also holds for a write, which only gets
+        // here if it timed out in a step before its proposal, such as the login.
         if self.has_failure(FailureKind::ResponseLost)
             || self.has_failure(FailureKind::Unavailable)
             || self
@@ -464,6 +471,7 @@ impl RetryState {
             }
         }
 
+        // A store without a leader explains the failure better than an endpoint that is no store.
         let summary = if self.has_failure(FailureKind::NoLeader) {
             "no quorum"
         } else if let Some(failure) = self.find_failure(FailureKind::NotAStore) {

@@ -44,7 +44,8 @@ impl Client {
 }
 
 impl Follow {
-    /// Lists only so many keys, the first ones in order. Changes are reported for all keys.
+    /// Lists only the first `keys_max` keys, or all of them if it is 0. Changes are reported for
+    /// all keys.
     #[must_use]
     pub fn list_at_most(self, keys_max: u32) -> Follow {
         Follow { keys_max, ..self }

@@ -67,7 +67,8 @@ pub struct HistoryRequest {
     pub until: Option<When>,
     /// Maximum number of revisions, up to 1,000. A page can have fewer even if there are more.
     pub limit: usize,
-    /// Maximum number of keys that each revision lists, up to 20,000. It counts all of them.
+    /// Maximum number of keys that each revision lists, up to 20,000. Its counts of created,
+    /// updated and deleted keys also include those that are not listed.
     pub keys: usize,
     /// Whether to return the values before and after each change, up to 64 KiB of each.
     pub with_values: bool,

@@ -112,6 +112,8 @@ impl Client {
         Ok(Lease::spawn(self.clone(), id, first_renewal, requested_at))
     }
 
+    /// Renews a lease once, within `timeout` or the request timeout, whichever is shorter. It is
+    /// retried like a read, because a repeated renewal does no harm.
     async fn renew(&self, id: i64, timeout: Duration) -> Result<LeaseKeepAliveResponse, Error> {
         let timeouts = self.timeouts_for_request(timeout.min(self.timeouts().request));
         failover::read(self.pool(), timeouts, |channel| {
@@ -215,6 +217,7 @@ impl Lease {
                 self.header = renewal.header;
                 Ok(renewal.ttl_s)
             }
+            // The renewal task has ended without reporting a loss, so nothing renews the lease.
             LeaseState::Alive(_) => Err(Error::LeaseLost(LeaseLoss::Unconfirmed)),
             LeaseState::Lost(loss) => Err(Error::LeaseLost(loss)),
         }
@@ -284,6 +287,7 @@ async fn renew_until_lost(
             }
         };
 
+        // The server responds with a TTL of 0 if the lease has expired or was revoked.
         if renewed.ttl_s <= 0 {
             state.send_replace(LeaseState::Lost(LeaseLoss::Ended));
             return;

@@ -50,8 +50,8 @@ pub(crate) async fn acquire(
         let entry = enqueue(client, lease.id(), name, value).await?;
         loop {
             match wait_until_first(client, name, &entry).await {
-                // For example, the password file has not been updated yet. The lease limits this
-                // wait.
+                // This rejection is temporary: for example, the password has changed, and its file
+                // has not been updated yet. The attempts end when the lease is lost.
                 Err(Error::Rejected {
                     code: Code::Unavailable,
                     ..
@@ -149,7 +149,7 @@ async fn enqueue(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Resu
 }
 
 /// The key just before an entry, and the revision at which it existed. `None` if the entry is
-/// first.
+/// first. Fails with `LeaseLost` if the entry itself has been deleted.
 async fn find_predecessor(
     client: &Client,
     name: &[u8],

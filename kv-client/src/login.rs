@@ -95,7 +95,8 @@ fn user_name(user: &str) -> &str {
     user.split_once(':').map_or(user, |(name, _)| name)
 }
 
-/// The file from which these flags take the password, if any.
+/// The file from which these flags take the password, if any. `--password` takes precedence over
+/// it, and an empty value counts as not set.
 pub fn password_file(login: &LoginArgs) -> Option<PasswordFile> {
     let path = login.password_file.as_deref()?;
     let is_used =
@@ -118,6 +119,7 @@ mod tests {
                 password: Some(password.into()),
                 password_file: file.cloned(),
             };
+            // The debug output must not show the password.
             assert!(!format!("{args:?}").contains("s3\""));
             let credentials = args.credentials().map_err(|error| error.to_string())?;
             Ok(credentials.map(|Credentials { name, password }| (name, password)))

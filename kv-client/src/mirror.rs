@@ -132,6 +132,7 @@ fn apply_event<T>(
     {
         by_name.insert(name, document);
     } else {
+        // The key was deleted, or its new value does not fit the type.
         by_name.remove(&documents.name(kv));
     }
 }

@@ -51,6 +51,7 @@ impl PasswordFile {
 /// # Errors
 /// If the file cannot be read, is too large, or is neither UTF-8 nor UTF-16.
 pub fn read_password(file: &Path) -> io::Result<String> {
+    // `kv_input::decode` would strip the byte order mark, so it only gets what is not UTF-8.
     let text = String::from_utf8(kv_input::read(file, FILE_BYTES_MAX)?);
     let text = text.or_else(|not_utf8| kv_input::decode(not_utf8.as_bytes()))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())

@@ -87,7 +87,7 @@ impl EndpointPool {
         order
     }
 
-    /// The endpoint served a request.
+    /// The endpoint served a request. It replaces the preferred endpoint if that one is penalized.
     pub(crate) fn mark_succeeded(&self, index: usize) {
         self.endpoints[index].set_penalized_until(None);
         if self.endpoints[self.preferred.load(Ordering::Relaxed)].is_penalized() {

@@ -19,11 +19,12 @@ use crate::{
     prefix_end,
 };
 
-/// An export reads at most this many keys at a time …
+/// The most keys in a page of an export.
 const EXPORT_PAGE_KEYS: usize = 1_000;
-/// … at first, while the size of the values is not known, this many …
+/// The number of keys in the first page, when the size of the values is not known yet. Timeouts do
+/// not shrink a page below it.
 const FIRST_PAGE_KEYS: i64 = 8;
-/// … and about this many bytes, to judge by the previous page.
+/// The target size of a page, which is estimated from the previous one.
 const EXPORT_PAGE_BYTES: usize = 2 << 20;
 /// After a timeout, the number of keys in a page is divided by this.
 const PAGE_SHRINK_FACTOR: i64 = 8;
@@ -70,8 +71,8 @@ impl Rewrite {
         }
     }
 
-    /// Makes a key have a value, or not exist. It keeps its lease, and is not deleted if it has
-    /// one.
+    /// Sets a key to `value`, or deletes it if that is `None`. The key keeps its lease, and is not
+    /// deleted if it has one.
     pub fn import_key(key: Bytes, value: Option<Bytes>) -> Rewrite {
         let mut dump = Dump::default();
         dump.prefix = Some(Data(key.clone()));
@@ -80,7 +81,10 @@ impl Rewrite {
             value: Data(value),
         }));
 
-        let import = Rewrite::import(&dump, true);
+        // Pruning deletes the key if the dump is empty. With `exact`, the dump's prefix stands for
+        // this key alone.
+        let prune = true;
+        let import = Rewrite::import(&dump, prune);
         Rewrite {
             target: format!("{}&exact", import.target),
             ..import
@@ -113,7 +117,8 @@ impl Rewrite {
         let json = request_text(channel, Method::POST, &target, self.body.clone())
             .await
             .map_err(make_retryable_if_not_executed)?;
-        // The request may have been executed.
+        // If the response cannot be decoded, the request may still have been executed. The code
+        // `Internal` reports the outcome as unknown.
         decode_json(&json).map_err(|status| Status::internal(status.message()))
     }
 }
@@ -194,7 +199,9 @@ impl Client {
 /// The keys with a prefix at one revision, a page at a time.
 pub struct RangePages<'a> {
     client: &'a Client,
+    /// `None` after the last page, or after an error.
     next_request: Option<RangeRequest>,
+    /// The most keys in a page. A timeout lowers it for all later pages.
     keys_max: usize,
 }
 

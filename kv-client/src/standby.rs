@@ -16,7 +16,7 @@ use crate::autopilot::{
 use crate::connection::Channel;
 use crate::{Client, Error, failover};
 
-/// The path of both calls.
+/// The path at which the state of a standby is read and changed.
 const STANDBY_PATH: &str = "v1/cluster/standby";
 
 impl Client {
@@ -31,8 +31,9 @@ impl Client {
         failover::read(self.pool(), self.timeouts(), call).await
     }
 
-    /// The encoded changes of the cluster after a position, for a standby of the same release.
-    /// Empty if some of them are compacted.
+    /// The encoded changes of the cluster, for a standby of the same release: those of keys after
+    /// `revision`, and those of leases, users and roles after the log index `index` (all of them if
+    /// it is 0). Empty if some of them are compacted.
     ///
     /// # Errors
     /// As [`Client::standby`].
@@ -46,7 +47,8 @@ impl Client {
         failover::read(self.pool(), self.timeouts(), call).await
     }
 
-    /// Like [`Client::standby`], but also returns the JSON of the cluster's history.
+    /// Like [`Client::standby`], but also returns the JSON of the cluster's history, or `None` if
+    /// the response has none, as when that history has no ID yet.
     #[doc(hidden)]
     pub async fn standby_and_history(&self) -> Result<(Option<Vec<u8>>, Standby), Error> {
         let call = async |channel: Channel| {
@@ -60,8 +62,8 @@ impl Client {
     }
 
     /// Like [`Client::changes`], but also returns the JSON of the cluster's history. One revision
-    /// can have any size, so the timeout applies to each part of the answer, whose size `progress`
-    /// gets.
+    /// can have any size, so the timeout applies to each part of the response. `progress` is called
+    /// with the size of each part.
     #[doc(hidden)]
     pub async fn changes_and_history(
         &self,
@@ -107,8 +109,8 @@ impl Client {
         self.change_standby_in_epoch(change, None).await
     }
 
-    /// Like [`Client::change_standby`]. A fence applies only if the cluster has this history and
-    /// number of promotions.
+    /// Like [`Client::change_standby`]. `primary_epoch` is a history ID and a number of promotions.
+    /// If it is given, a fence applies only if both match those of the cluster.
     #[doc(hidden)]
     pub async fn change_standby_in_epoch(
         &self,

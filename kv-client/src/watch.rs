@@ -200,7 +200,8 @@ impl Watch {
         }
     }
 
-    /// Handles a response, or the end of the stream.
+    /// Handles a response, or the end of the stream. Returns `None` if there is nothing to report
+    /// to the application yet.
     fn handle_message(
         &mut self,
         response: Result<Option<WatchResponse>, Status>,
@@ -232,7 +233,7 @@ impl Watch {
         }
 
         if response.events.is_empty() && !response.fragment {
-            // Some versions of etcd respond to a progress request (without a watch ID) before they
+            // Some versions of etcd respond to a progress request (with watch ID -1) before they
             // have sent all older events. Only progress that they send unasked therefore advances
             // the cursor.
             if response.watch_id >= 0 {
@@ -271,6 +272,7 @@ impl Watch {
 
     /// The connection was lost, or the server ended the watch.
     fn handle_failure(&mut self, failure: Failure) -> Result<Option<WatchItem>, Error> {
+        // A rejection ends the watch, unless a new token may help.
         if failure.kind == FailureKind::Rejected
             && !self.client.pool().auth().discard_rejected_token(&failure)
         {
@@ -294,7 +296,7 @@ impl Watch {
         Ok(Some(WatchItem::Interrupted { reason }))
     }
 
-    /// Tries once to resume the watch.
+    /// Tries once to resume the watch. Returns `None` if it has to be tried again.
     async fn resume(&mut self) -> Result<Option<WatchItem>, Error> {
         let revision = self.cursor.next_revision();
         let create_request = WatchCreateRequest {
@@ -356,7 +358,7 @@ async fn open_stream(
     };
 
     match failover::read(client.pool(), client.timeouts(), &call).await {
-        // etcd responds in the same way to an outdated token.
+        // etcd also denies permission if the token is outdated, so try once more with a new one.
         Err(Error::Rejected {
             code: Code::PermissionDenied,
             ..
@@ -418,6 +420,7 @@ fn parse_cancel_reason(reason: &str) -> Status {
         "PermissionDenied" => Code::PermissionDenied,
         "Unauthenticated" => Code::Unauthenticated,
         "Unavailable" => Code::Unavailable,
+        // Any other reason counts as a rejection of the request.
         _ => Code::InvalidArgument,
     };
     let text = if text.is_empty() {

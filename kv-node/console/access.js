@@ -30,8 +30,8 @@ export const toJson = ({ start, end }) => ({ key: btoa(start), range_end: btoa(e
 const prefixRange = (key) => fromJson({ key, range_end: prefixEnd(decodeBytes(key)) });
 
 /**
- * The user's roles. The page does not know the name in a client certificate, so it finds none for
- * that.
+ * The user's roles. The list is empty for a user who is identified by a client certificate, because
+ * the page does not know that user's name.
  * @type {() => Promise<string[]>}
  */
 export async function ownRoles() {
@@ -64,16 +64,19 @@ export async function readableRanges(prefix) {
  * @type {(ranges: Range[], prefix: string, cursor: string) => AsyncGenerator<{ key: string, isFolder: boolean }>}
  */
 async function* listChildren(ranges, prefix, cursor) {
+  // The length of the prefix in bytes. `folderOf` is empty for a key directly below the prefix.
   const { length } = atob(encode(prefix));
   const folderOf = (key) => key.slice(0, key.indexOf("/", length) + 1);
 
   for (const { start, end } of ranges) {
     if (cursor < start) cursor = start;
     while (cursor < end) {
+      // If the rest of the range lies within one folder, that folder is listed without a request.
       const isInOneFolder = folderOf(cursor) && end <= prefixRange(btoa(folderOf(cursor))).end;
       const { keys, more } = isInOneFolder ? { keys: [cursor] } : await firstKeys({ start: cursor, end });
 
       for (const key of keys) {
+        // Skip the other keys of a folder that has just been listed.
         if (key < cursor) continue;
         const folder = folderOf(key);
         yield { key: folder || key, isFolder: Boolean(folder) };
@@ -104,7 +107,8 @@ export async function readableLevel(prefix, cursor, limit) {
 }
 
 /**
- * The readable keys that have a lease, in base64 and by lease ID.
+ * The readable keys that have a lease, in base64 and by lease ID. `isComplete` is false if the
+ * search has stopped at `LEASED_KEYS_MAX` keys.
  * @type {() => Promise<{ keys: Map<string, string[]>, isComplete: boolean }>}
  */
 export async function readableLeases() {

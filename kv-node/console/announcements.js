@@ -13,6 +13,9 @@ const PATH = /^\/[^*\s]*$/;
 const FIELDS = ["address", "path", "timeout", "host", "name", "health", "protocol"];
 const PROTOCOLS = ["http", "http2", "grpc"];
 const EXAMPLE = '{"address": "http://10.0.0.7:3000"}';
+/** How many unknown fields get a warning, and how much of their names it shows. */
+const UNKNOWN_FIELDS_MAX = 3;
+const FIELD_NAME_CHARS_MAX = 64;
 /** The encodings that a byte order mark can name, by its first byte. */
 const BOM_ENCODINGS = { 0xff: "utf-16le", 0xfe: "utf-16be" };
 
@@ -32,6 +35,8 @@ function parseFields(value) {
 /** What is wrong with an address, or null. It is not quoted, because it may contain a password. */
 function addressError(address) {
   if (address === undefined || address === null) return "The address is missing.";
+  // After an optional scheme: a host name or an IPv6 address in brackets, each with an optional
+  // port, or a bare IPv6 address.
   const isPlain = /^(https?:\/\/)?([\w.%-]+(:\+?\d+)?|\[[\w.:%-]+\](:\+?\d+)?|[\da-f]*:[\da-f]*:[\da-f:.]*)\/*$/i.test(trimmed(address));
   return isPlain ? null : 'The address must be a host and a port, such as "http://10.0.0.7:3000", without a path or a user.';
 }
@@ -58,20 +63,20 @@ function effectiveSettings(fields) {
   const warnings = [
     fields.protocol && protocol !== named && "The field protocol has no effect: use http, http2 or grpc.",
     fields.health && !health && `The field health has no effect: ${protocol === "grpc" ? "gRPC has its own health service" : "use a path such as /healthz"}.`,
-    ...Object.keys(fields).filter((name) => !FIELDS.includes(name)).slice(0, 3).map((name) => `The field ${name.slice(0, 64)} has no effect.`),
+    ...Object.keys(fields).filter((name) => !FIELDS.includes(name)).slice(0, UNKNOWN_FIELDS_MAX).map((name) => `The field ${name.slice(0, FIELD_NAME_CHARS_MAX)} has no effect.`),
   ];
   return { protocol, health, warnings: warnings.filter(Boolean) };
 }
 
 /**
- * What a balancer calls the instance with this key, so that it need not tell its name to anybody
- * who asks: FNV-1a.
+ * The FNV-1a hash of an instance's key. A balancer reports health by this tag, because that report
+ * needs no login and must not reveal names.
  */
 const instanceTag = (key) => key.reduce((hash, byte) => Math.imul(hash ^ byte, 0x01000193), 0x811c9dc5) >>> 0;
 
 /**
- * A key with its value, as etcd's JSON has them: an instance, a reservation, or something with
- * an `error`.
+ * Parses a key-value pair of etcd's JSON API. Returns an instance, a reservation (whose `address`
+ * is empty), or a rejected entry with an `error`.
  */
 function parseEntry(kv) {
   const bytes = decodeBytes(kv.key);

@@ -6,6 +6,10 @@
 import { ago, bytes, clockTime, h, number, put, say, sentence, setCommand, command, span } from "./dom.js";
 
 const COLUMNS = ["Timeline", "Restore window", "Revisions", "Full backups", "Size"];
+/** A shorter lag is not mentioned. */
+const LAG_SHOWN_MS = 1000;
+/** From this lag on, the state is shown as a warning. */
+const LAG_WARNING_MS = 10_000;
 
 /**
  * The card for the archive.
@@ -34,6 +38,7 @@ export function archiveCard() {
     const choice = own && !own.is_default ? ` --timeline ${own.number}` : "";
     if (archive) setCommand(restore, `quorate snapshot restore ${archive.url}${choice} --data-dir DIR`);
 
+    // Rebuild the table only if its contents have changed.
     const next = JSON.stringify([timelines, archive?.timeline]);
     if (next === shown) return;
     shown = next;
@@ -51,8 +56,8 @@ function stateOfArchive(archive) {
   if (archive.loss) return ["warn", `A new full backup is in progress, because ${archive.loss}.`];
   if (archive.revision === null) return ["warn", "The leader has not reached the archive yet."];
   if (archive.backup_unix_ms === null) return ["warn", "The newest revisions can be restored once a full backup has been uploaded."];
-  const lag = archive.lag_ms < 1000 ? "" : `, ${span(archive.lag_ms)} behind`;
-  return [archive.lag_ms < 10_000 ? "good" : "warn", `Can be restored up to revision ${number(archive.revision)}${lag}.`];
+  const lag = archive.lag_ms < LAG_SHOWN_MS ? "" : `, ${span(archive.lag_ms)} behind`;
+  return [archive.lag_ms < LAG_WARNING_MS ? "good" : "warn", `Can be restored up to revision ${number(archive.revision)}${lag}.`];
 }
 
 function timelineRow(timeline, all, isOwn) {
@@ -82,6 +87,7 @@ function rangeBar(timeline, all) {
 
   const pieces = timeline.ranges.map(({ first, last }) => {
     const piece = h("span", {});
+    // A piece is at least 4px wide (style.css), and must not stick out of the bar.
     piece.style.left = `min(${(100 * (first.unix_ms - start)) / length}%, 100% - 4px)`;
     piece.style.width = `${(100 * Math.max(0, last.unix_ms - first.unix_ms)) / length}%`;
     return piece;
@@ -114,12 +120,12 @@ export function standbyCard() {
 function stateOfStandby(standby) {
   if (!standby) return ["soft", "This cluster is not a standby. If it has one, the standby's console shows the replication lag."];
   const at = `revision ${number(standby.revision)}`;
-  const lag = standby.lag_ms < 1000 ? "up to date" : `${span(standby.lag_ms)} behind`;
+  const lag = standby.lag_ms < LAG_SHOWN_MS ? "up to date" : `${span(standby.lag_ms)} behind`;
   const download = standby.download ? `: ${bytes(standby.download.bytes)} so far` : "";
 
   const states = {
     seeding: ["warn", `This standby is copying a full backup${download}.`],
-    following: [standby.lag_ms < 10_000 ? "good" : "warn", `This standby is ${lag}, at ${at}.`],
+    following: [standby.lag_ms < LAG_WARNING_MS ? "good" : "warn", `This standby is ${lag}, at ${at}.`],
     promoting: ["warn", `This standby is being promoted, at ${at}${download}.`],
     primary: ["good", "This cluster is the primary."],
     fenced: ["warn", `This cluster has handed over at ${at}, and rejects writes.`],

@@ -19,7 +19,7 @@ const MINUTE_MS = 60_000;
  * whole number.
  */
 const WINDOW_MINUTES = [2, 4, 10, 20, 30, 60];
-/** The time that a figure of the members stands for. They are asked again as often. */
+/** The period over which the members average the rates. The page reloads the averages as often. */
 const PERIOD_MS = 30_000;
 /** Reports that are further apart have a gap between them. */
 const GAP_MS = 3000;
@@ -34,7 +34,7 @@ export function charts(root) {
 
   async function loadPeriods() {
     loadedAt = clusterTime();
-    // Earlier releases remember nothing, and the reports say if the node is gone.
+    // Errors are ignored: earlier releases lack this route, and the reports show if a node is down.
     const found = await request("GET", "/v1/cluster/load").then((response) => response.json()).catch(() => null);
     periods = found?.map((one) => ({ end: clusterTime() - one.age_ms, writes: one.writes_per_s, reads: one.reads_per_s })) ?? periods;
   }
@@ -80,7 +80,10 @@ function labelAxis({ children: [end, middle] }, value, unit) {
   say(middle, number(value / 2) + unit);
 }
 
-/** The beginning and the end of each period, up to the time of the first report. */
+/**
+ * The beginning and the end of each period, up to the time of the first report. An end is marked
+ * with `isJoined`, so that the distance from its beginning is not drawn as a gap.
+ */
 const pointsOf = (periods, until) =>
   periods
     .filter(({ end }) => end - PERIOD_MS < until)

@@ -22,6 +22,7 @@ export function oneTabStop(list) {
   list.addEventListener("focusin", updateTabStop);
   list.addEventListener("keydown", moveFocus);
   list.setAttribute("aria-description", "Use the up and down arrow keys to move through the list");
+  // With this attribute, style.css shows a hint about the keys while the list has the focus.
   list.dataset.arrows = "";
   return list;
 }
@@ -44,6 +45,7 @@ function moveFocus(event) {
  * @param {HTMLElement} element
  */
 export function focusOn(element) {
+  // An element that cannot be focused also reports -1. Setting the attribute makes it focusable.
   if (element.tabIndex < 0) element.tabIndex = -1;
   element.focus({ preventScroll: true });
 }

@@ -8,8 +8,10 @@ import { duration, keep, put, s, say } from "./dom.js";
 
 /** Interval between reports. */
 const REPORTS_MS = 1000;
-/** Centre and radius of the ring. */
-const RING = { x: 200, y: 150, radius: 102 };
+/** Centre and vertical radius of the ring, and the ratio of its width to its height. */
+const RING = { x: 200, y: 150, radius: 102, aspectRatio: 1.35 };
+/** A dashed line looks the same after this many steps: its pattern is 12px long, and moves 4px. */
+const DASH_STEPS = 3;
 /** Size of a label, which is as wide as its characters. */
 const LABEL = { character: 6.2, margin: 12, height: 17 };
 
@@ -48,7 +50,7 @@ const LINK_LABELS = {
   "tls-fails": "TLS error",
   "dns-fails": "DNS error",
 };
-/** The same for a member. */
+/** What a member is labelled with for each finding about its disk. */
 const DISK_LABELS = { "disk-stalled": "disk stalled", "disk-full": "disk full", "store-damaged": "data damaged", "disk-slow": "disk slow" };
 
 /** The label of a member: its health, or its role if it is healthy. */
@@ -58,7 +60,7 @@ function ringPositions(count) {
   if (count === 1) return [{ x: RING.x, y: RING.y }];
   const ring = Array.from({ length: count }, (_, index) => {
     const angle = (index / count) * 2 * Math.PI - Math.PI / 2;
-    return { x: RING.x + RING.radius * 1.35 * Math.cos(angle), y: RING.y + RING.radius * Math.sin(angle) };
+    return { x: RING.x + RING.radius * RING.aspectRatio * Math.cos(angle), y: RING.y + RING.radius * Math.sin(angle) };
   });
 
   // An odd number of members leaves more space below than above.
@@ -69,6 +71,7 @@ function ringPositions(count) {
 
 const isDown = (member) => member.health === "silent" || member.health === "unstarted";
 
+/** Draws a report into `svg`, and reuses the elements of the previous one. */
 export function picture(svg, app, report) {
   const { members } = report;
   const positions = new Map(ringPositions(members.length).map((place, index) => [members[index].id, place]));
@@ -80,7 +83,7 @@ export function picture(svg, app, report) {
 
   if (!svg.firstChild) svg.append(s("g"), s("g"), s("g"), s("g"), s("g"));
   // The lines move with each report. An animation would keep a processor busy.
-  svg.style.setProperty("--beat", Math.round(app.at / REPORTS_MS) % 3);
+  svg.style.setProperty("--beat", Math.round(app.at / REPORTS_MS) % DASH_STEPS);
   const [lines, broken, dots, times, labels] = svg.children;
   drawFaults(broken, labels, faults, positions);
 
@@ -94,7 +97,7 @@ export function picture(svg, app, report) {
     put(element, "visibility", isFaulty ? "hidden" : null);
   });
 
-  // Inside the followers, where no line crosses them.
+  // Round-trip times are drawn inside the followers' circles, where no line crosses them.
   keep(times, followers, (member) => member.id, () => s("text", { class: "took" }), (element, member) => {
     const { x, y } = positions.get(member.id);
     put(element, "x", x);
@@ -131,6 +134,7 @@ function faultsOf({ problems }, positions) {
   const found = new Map();
   for (const { code, links = [], culprits = [] } of problems) {
     const text = LINK_LABELS[code] ?? DISK_LABELS[code];
+    // A finding about links has pairs of members. One about disks has single members, its culprits.
     for (const ids of !text ? [] : LINK_LABELS[code] ? links : culprits.map((id) => [id])) {
       const key = [...ids].sort().join();
       if (!found.has(key) && ids.every((id) => positions.has(id))) found.set(key, { key, ids, text });
@@ -159,7 +163,7 @@ function drawFaults(lines, labels, faults, positions) {
 
 const createLine = () => s("g", {}, s("path"));
 
-/** A link to the card of a member. The address stays, because it names the page. */
+/** A member's circle. A click scrolls to its card, and keeps the URL, which names the page. */
 const createMemberDot = (member) => s("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, s("circle", { r: 40 }), s("text", { y: -4 }), s("text", { y: 10, class: "small" }), s("title"));
 
 function showCard({ id }) {

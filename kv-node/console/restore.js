@@ -35,14 +35,17 @@ export function moment(typed) {
   return encodeURIComponent((text && parts && localTime(parts)) || text);
 }
 
-/** In UTC; null if there is no such time here, or two. */
+/**
+ * Converts the parts of a time in the browser's zone to UTC. Returns null if that time does not
+ * exist in the zone, or occurs twice.
+ */
 function localTime([, year, month, day, hour = "0", minute = "0", second = "0", amOrPm]) {
   const today = new Date(clusterTime());
   const date = year ? [Number(year), month - 1, Number(day)] : [today.getFullYear(), today.getMonth(), today.getDate()];
   const hours = amOrPm ? (hour % 12) + (amOrPm.toLowerCase() === "pm" ? 12 : 0) : Number(hour);
   const time = new Date(...date, hours, Number(minute), 0, Math.round(second.replace(",", ".") * 1000));
 
-  // `Date` takes February 30 for a day in March, and of a repeated hour the first.
+  // `Date` silently turns February 30 into a day in March, and picks the first of a repeated hour.
   const matchesInput = (one) => one.getMonth() === date[1] && one.getDate() === date[2] && one.getHours() === hours;
   return matchesInput(time) && !matchesInput(new Date(time.getTime() + DST_SHIFT_MS)) ? time.toISOString() : null;
 }
@@ -78,7 +81,7 @@ export async function restore(app, { key, isPrefix = false, last, first = last }
 export async function restoreToMoment(app, prefix) {
   if (!(await app.unlock())) return false;
 
-  // After a mistake, the text is still there.
+  // After an error, ask again with the typed text still in the field.
   for (let typed = "", problem = []; ; ) {
     const field = ["to", "Restore to revision or time", { required: true, placeholder: MOMENTS, value: typed }];
     const answer = await app.ask(`Restore ${titleOf(prefix)}?`, problem, [field], "Preview");
@@ -86,7 +89,7 @@ export async function restoreToMoment(app, prefix) {
 
     typed = answer.to;
     try {
-      // Only once, because "10m" would be another revision after the preview.
+      // Resolve the time only once, because "10m" would be another revision after the preview.
       const { revision } = await (await request("GET", `/v1/revision?at=${moment(typed)}`)).json();
       return revert(app, prefix, true, revision);
     } catch (error) {
@@ -123,7 +126,8 @@ const CONFLICT_OPTIONS = [
 
 /**
  * Reverses one revision, and leaves other keys as they are. `written` says when and by whom.
- * Resolves to whether it was tried.
+ * `later` is the parameter from `CONFLICT_OPTIONS` that the user has chosen. With null, the user is
+ * asked if keys have changed since. Resolves to whether it was tried.
  */
 export async function undo(app, revision, written, later = null) {
   if (!(await app.unlock())) return false;
@@ -133,6 +137,7 @@ export async function undo(app, revision, written, later = null) {
   try {
     return await previewAndApply(app, `/v1/undo?revision=${revision}${later ? `&${later}` : ""}`, {
       verb: "Undo",
+      // Without `force`, a dry run after a successful undo would be refused as a conflict.
       comparison: `/v1/undo?revision=${revision}&${later ?? "force"}`,
       name,
       explained: [h("p", { class: "soft" }, written), `${later === "keep_later" ? "The other" : "All"} keys that it wrote, in any folder, are restored to their previous values, in one new revision.`],
@@ -159,7 +164,8 @@ const describePreviewError = (error, line) =>
 
 /**
  * Shows what a request would change, and sends it once that is confirmed. Throws if the preview
- * fails.
+ * fails. `line` is the equivalent command, and `comparison` the request whose dry run tells whether
+ * the change has taken effect.
  */
 async function previewAndApply(app, path, { verb, name, explained, unchanged, line, comparison = path }) {
   const report = await showWhilePending("Preparing the preview …", dryRun(path));
@@ -182,6 +188,7 @@ const changesNothing = ({ created, updated, deleted }) => created + updated + de
  * since the preview. A dry run of `comparison` then tells whether the keys are what they should be.
  */
 async function writeWithRetries(path, comparison) {
+  /** The first error after which the change may have been made. */
   let unknown = null;
   let isRefused = false;
   for (let attempt = 1; ; attempt++) {
@@ -229,7 +236,10 @@ function renderPreview({ created, updated, deleted, left_out, kept = 0, overwrit
   ].filter(Boolean);
 }
 
-/** The values before and after a change, compared. */
+/**
+ * The values before and after a change, compared. `cut` says that the node has shortened them.
+ * `diff` is the node's comparison of the whole values, and `object` names a Kubernetes object.
+ */
 export function compared({ before, after, cut, diff, object }) {
   if (diff) return [object && h("p", { class: "soft" }, object), computed(diff)].filter(Boolean);
   if (typeof before === "string" && before === after && !cut) return [h("p", { class: "soft" }, "The value is the same.")];

@@ -18,7 +18,7 @@ const REFRESH_MS = 2000;
 const KEYS_MAX = 2000;
 const PAGE_SIZE = 100;
 /** No further page is read once the values are this long in base64: 6 MiB. */
-const VALUES_MAX = 8 << 20;
+const BASE64_CHARS_MAX = 8 << 20;
 /**
  * Number of leases whose time is read in one round. Each takes a request, so only those in the
  * window are read.
@@ -48,7 +48,7 @@ const rangeOf = (prefix) => ({ key: encode(prefix), range_end: prefixEnd(prefix)
 async function readRanges(ranges) {
   const list = { ranges, kvs: [], count: 0, revision: 0 };
   let length = 0;
-  const isFull = () => list.kvs.length >= KEYS_MAX || length >= VALUES_MAX;
+  const isFull = () => list.kvs.length >= KEYS_MAX || length >= BASE64_CHARS_MAX;
 
   for (const range of ranges) {
     const readPage = (key) => etcd("kv/range", { ...range, key, limit: PAGE_SIZE, revision: list.revision, count_only: isFull() });
@@ -83,10 +83,12 @@ async function readPrefix(prefix) {
 async function isCurrent({ ranges, count, revision }) {
   const answers = await Promise.all(ranges.map((range) => etcd("kv/range", { ...range, min_mod_revision: revision + 1, limit: 1, keys_only: true })));
   const total = answers.reduce((sum, since) => sum + Number(since.count ?? 0), 0);
-  // After a restore, the revision may be an earlier one.
+  // `kvs` reveals writes, and `count`, which ignores the filter, reveals deletions. After a
+  // restore, the revision may be an earlier one.
   return total === count && answers.every((since) => !since.kvs && Number(since.header.revision) >= revision);
 }
 
+/** Whether a cell is in the window, or less than one window height below it. */
 function isInView(cell) {
   const { top, bottom } = cell.getBoundingClientRect();
   return bottom > 0 && top < 2 * innerHeight;
@@ -235,7 +237,7 @@ export function open(root) {
   const search = h("input", { type: "search", placeholder: "Search by prefix", "aria-label": "Search by prefix", oninput: () => wake() });
   const parts = createLayout(root, search);
   let [list, leases, isOpen] = [null, new Map(), true];
-  /** Undefined until it is known whether a balancer serves the page. */
+  /** The health by tag. Null if no balancer serves the page, and undefined while it is unknown. */
   let states;
 
   /** Some people type the whole key. */
@@ -267,9 +269,11 @@ export function open(root) {
       await load(prefix);
     } catch (error) {
       problem = reason(error);
-      // Without a leader, nobody knows how long they last.
+      // Forget the lease times and the health, which cannot be kept current. Null stays null, so
+      // that a missing balancer is not asked again.
       leases = new Map();
       states &&= undefined;
+      // The last list stays on the page as stale, unless it is forbidden or for another search.
       if (isDenied(error) || list?.prefix !== prefix) list = null;
     }
 
@@ -286,6 +290,7 @@ export function open(root) {
     while (isOpen) {
       const prefix = searchedPrefix();
       if (!document.hidden) await refresh(prefix);
+      // Skip the pause if the search has changed during this round.
       if (prefix === searchedPrefix() && isOpen) await new Promise((done) => setTimeout((wake = done), REFRESH_MS));
     }
   }

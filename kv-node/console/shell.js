@@ -31,20 +31,23 @@ function printfWord(bytes) {
   // The shell drops newlines at the end of a command's output.
   const end = bytes.findLastIndex((byte) => byte !== 0x0a) + 1;
   const octal = (char) => `\\${char.charCodeAt(0).toString(8).padStart(3, "0")}`;
+  // Escape a leading dash, which looks like an option, all but printable ASCII, and the characters
+  // that are special to the shell or to `printf`.
   const format = Array.from(bytes.slice(0, end), (byte) => String.fromCharCode(byte)).join("").replace(/^-|[^ -~]|['"\\%!]/g, octal);
   return `"$(printf '${format}')"${end < bytes.length ? `'${"\n".repeat(bytes.length - end)}'` : ""}`;
 }
 
 /**
- * `quorate("del", [key], "--prefix")`: a command with names, which are texts or bytes. Null if no
- * argument can contain one of them.
+ * `quorate("del", [key], "--prefix")`: a command with names, which are texts or bytes. Null if a
+ * name contains the byte 0, which cannot be passed as an argument.
  */
 export function quorate(command, names, flag) {
   const all = names.map(bytesOf);
   if (all.some((name) => name.includes(0))) return null;
 
   const words = all.map(word);
-  const looksLikeFlag = all.some(([first]) => first === 0x2d);
+  const dash = 0x2d;
+  const looksLikeFlag = all.some(([first]) => first === dash);
   return ["quorate", command, ...(looksLikeFlag ? [flag, "--", ...words] : [...words, flag])].filter(Boolean).join(" ");
 }
 
@@ -61,7 +64,8 @@ export const curlEtcd = (method, message) => curl(`/v3/${method}`, `-d ${word(JS
 export const variable = (name, value) => `${name}=${/["$`\\!]/.test(value) || HIDDEN_CHARACTER.test(value) ? word(value) : `"${value}"`}`;
 
 /**
- * Something in quotes, or `quorate` at the start of a command that sends requests to the cluster.
+ * Captures `quorate` at the start of a command that sends requests to the cluster. Quoted and
+ * escaped text is matched without a capture, so that nothing inside it is taken for a command.
  */
 const CLIENT_COMMAND = /'[^']*'|"[^"]*"|\\.|((?:^|&& )quorate) (?!node|recover|salvage|certs|migrate|snapshot (?:restore|status))/g;
 

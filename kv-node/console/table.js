@@ -51,7 +51,8 @@ export function menu(name, entries) {
   }
 
   /**
-   * Not before it has closed: the browser returns the focus only from an entry that still exists.
+   * Removes the entries only after the menu has closed, because the browser returns the focus only
+   * from an entry that still exists.
    */
   function clearIfClosed() {
     if (!list.matches(":popover-open")) list.replaceChildren();
@@ -62,7 +63,7 @@ export function menu(name, entries) {
 
   function close() {
     list.hidePopover();
-    // A dialog returns the focus to where it was.
+    // If the entry opens a dialog, that returns the focus to this button when it closes.
     button.focus();
   }
 
@@ -94,6 +95,7 @@ export async function change(app, { title, explained, line, fields = [], call, b
     const text = typeof line === "function" ? line(answers) : line;
     equivalent.replaceChildren(text ? command(text) : "");
   }
+  // At first, a field has its first option, or is empty. An option is a text or `[value, text]`.
   showCommand(Object.fromEntries(fields.map(([name, , { options = [""] } = {}]) => [name, [options[0]].flat()[0]])));
 
   const onchange = ({ target }) => showCommand(Object.fromEntries(new FormData(target.form)));

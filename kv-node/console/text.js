@@ -4,6 +4,7 @@
 // keys and values therefore remain different strings. Pass them through `visible` or `marked` to
 // show them.
 
+/** An invalid byte is represented by the code unit `SURROGATE_BASE + byte`. */
 const SURROGATE_BASE = 0xdc00;
 const INVALID_BYTE = /([\udc80-\udcff])/u;
 /**
@@ -13,8 +14,8 @@ const INVALID_BYTE = /([\udc80-\udcff])/u;
 const SEQUENCE = /(?:[\xc2-\xdf]|\xe0[\xa0-\xbf]|\xed[\x80-\x9f]|(?:[\xe1-\xec\xee\xef]|\xf0[\x90-\xbf]|[\xf1-\xf3][\x80-\xbf]|\xf4[\x80-\x8f])[\x80-\xbf])[\x80-\xbf]|[\x80-\xff]/g;
 
 /**
- * Characters that look like nothing or a space, or reorder text. Scripts and emoji need the
- * joiners.
+ * Characters that look like nothing or a space, or reorder text. The joiners U+200C and U+200D are
+ * not included, because some writing systems and emoji need them.
  */
 export const INVISIBLE = /[\p{Cc}\p{Cs}\p{Bidi_Control}\u00a0\u00ad\u200b\u2028\u2029\u2060\ufeff]/gu;
 
@@ -24,6 +25,7 @@ const encoder = new TextEncoder();
 /** @type {(bytes: Uint8Array) => string} */
 export function fromBytes(bytes) {
   const text = decoder.decode(bytes);
+  // The decoder replaces invalid bytes with U+FFFD, so without one nothing was lost.
   if (!text.includes("\ufffd")) return text;
 
   const binary = Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");

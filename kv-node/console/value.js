@@ -14,6 +14,7 @@ const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\]
  * formatted.
  */
 const INDENTED_CHARS_MAX = 8 << 20;
+/** Captures consecutive invisible characters other than line feeds and tabs. */
 const INVISIBLE_RUN = new RegExp(`((?:(?![\\n\\t])${INVISIBLE.source})+)`, "u");
 /** Further escapes are not highlighted, because each takes an element. */
 const MARKS_MAX = 2000;
@@ -59,6 +60,7 @@ export function indented(text) {
  * @type {(text: string) => Content}
  */
 export function marked(text) {
+  // `split` puts the captured runs at the odd indexes, between the ordinary text.
   const parts = text.split(INVISIBLE_RUN).map((part, at) => (at % 2 ? visible(part.replaceAll("\r", "\\r")) : part));
   const rest = parts.splice(2 * MARKS_MAX).join("");
 
@@ -90,7 +92,8 @@ export function editable(value) {
 }
 
 /**
- * The value as text, JSON or hexadecimal numbers, and the `fields` of a Kubernetes object.
+ * The value as text, JSON or hexadecimal numbers. `fields` is the decoded form of a Kubernetes
+ * object, which replaces the text view, or null for any other value.
  * @type {(value: Uint8Array, fields: string | null) => HTMLElement}
  */
 export function viewer(value, fields) {

@@ -26,12 +26,14 @@ pub(crate) fn with_time_help(help: impl Display) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct RevOrTime<A> {
     pub(crate) args: A,
-    /// Takes the place of the revision in `args`, which is then 0.
+    /// The time given for `--rev`, in which case the revision in `args` is 0. `None` if `--rev` is
+    /// absent or a revision.
     pub(crate) time: Option<When>,
 }
 
 const REV_ARG_ID: &str = "rev";
-/// How far behind the node that is asked for its revision can be.
+/// The number of revisions by which a node is assumed to lag at most. A number that exceeds a
+/// node's revision by more than this has not been reached by the cluster either.
 const LAG_REVISIONS_MAX: i64 = 1_000_000;
 
 impl<A: Args> Args for RevOrTime<A> {
@@ -58,6 +60,8 @@ impl<A: FromArgMatches> FromArgMatches for RevOrTime<A> {
     }
 }
 
+/// Makes `--rev` accept a time, and parse it as revision 0. `parse_time_arg` recovers the time from
+/// the raw argument.
 fn accept_time(command: Command) -> Command {
     command.mut_arg(REV_ARG_ID, |rev| {
         let help = with_time_help(rev.get_help().cloned().unwrap_or_default());
@@ -99,7 +103,8 @@ pub(crate) fn print_resolved_time(when: When) {
 }
 
 impl Session {
-    /// The revision that was current at a time. A revision stands for itself, also with etcd.
+    /// The revision that was current at a time. A revision is returned unchanged, so that this also
+    /// works with etcd, which cannot resolve times.
     pub(crate) async fn revision_at(&self, when: When) -> Result<i64, Failure> {
         match when {
             When::Revision(revision) => self
@@ -125,7 +130,8 @@ impl Session {
             return Ok(());
         };
 
-        // Any user may ask for this, also of etcd.
+        // Such a number can be a real revision, so compare it with the store's. The status call
+        // reports that to any user, and etcd supports it too.
         let requests = self
             .endpoints
             .iter()

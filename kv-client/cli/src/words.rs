@@ -6,12 +6,12 @@
 //! {"a":1}     any other word ends at a space of ASCII; quotes and backslashes in it are text
 //! ```
 //!
-//! Where etcdctl drops a quote or splits a word without saying so, that is an error here. It
-//! refuses the only additions: `--flag="value"`, `\'`, and a pair of surrogates as JSON writes it.
-//! The shell's `'it'"'"'s'` is one word.
+//! Where etcdctl drops a quote or splits a word without saying so, that is an error here. This
+//! module also accepts three forms that etcdctl refuses: `--flag="value"`, `\'`, and a pair of
+//! surrogates as JSON writes it. The shell's `'it'"'"'s'` is one word.
 //!
-//! The prompt has another grammar (`shell`): scripts for etcdctl must mean the same here, whereas
-//! its lines are pasted from a shell.
+//! Scripts that were written for etcdctl must keep their meaning. The interactive prompt uses the
+//! grammar in `shell` instead, because its lines are pasted from a shell.
 
 pub(super) mod shell;
 
@@ -57,29 +57,30 @@ pub(super) fn is_space(c: char) -> bool {
     c.is_ascii_whitespace()
 }
 
-/// Splits a line at the characters that are `is_space`, except within quotes.
-pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<SplitLine, WordError> {
+/// Splits a line at the characters for which `is_separator` is true, except within quotes.
+pub(super) fn split(line: &str, is_separator: fn(char) -> bool) -> Result<SplitLine, WordError> {
     let mut split_line = SplitLine::default();
     let mut accepts_flags = true;
     let mut open_quote = None;
-    let mut rest = line.trim_start_matches(is_space);
+    let mut rest = line.trim_start_matches(is_separator);
 
     while !rest.is_empty() {
         if split_line.words.len() == WORDS_MAX {
             return Err(WordError::TooManyWords);
         }
 
+        // A quote starts a quoted string only at the start of a word, or after `--name=`.
         let (flag, value) = rest.split_at(if accepts_flags { flag_length(rest) } else { 0 });
         let (word, after) = match value.chars().next() {
             Some(quote @ ('"' | '\'')) => {
                 let (word, after) = parse_quoted(value)?;
-                if after.starts_with(|c| !is_space(c)) {
+                if after.starts_with(|c| !is_separator(c)) {
                     return Err(WordError::TextAfterQuote(quote));
                 }
                 ([flag.as_bytes(), &word].concat(), after)
             }
             _ => {
-                let (word, after) = rest.split_at(rest.find(is_space).unwrap_or(rest.len()));
+                let (word, after) = rest.split_at(rest.find(is_separator).unwrap_or(rest.len()));
                 // Notice a word that ends with the quote that an earlier word left open.
                 let unpaired = ['"', '\'']
                     .into_iter()
@@ -93,7 +94,7 @@ pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<SplitLine,
 
         accepts_flags &= word != b"--";
         split_line.words.push(word);
-        rest = after.trim_start_matches(is_space);
+        rest = after.trim_start_matches(is_separator);
     }
     Ok(split_line)
 }

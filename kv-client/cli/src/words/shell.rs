@@ -57,8 +57,8 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, WordError> {
     Ok(words)
 }
 
-/// The JSON that a text begins with, if a word ends with it. Without a string in it, a shell does
-/// it no harm, and `[ ]` may be two keys.
+/// The JSON value that a text begins with, if a space or the end of the text follows it. A value
+/// that contains no string is not returned: it has no quotes to lose, and `[ ]` may be two keys.
 fn leading_json(text: &str) -> Option<&str> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     values.next()?.ok()?;
@@ -79,6 +79,7 @@ fn scan_word(text: &str) -> Result<(usize, bool), WordError> {
                 let (_, escaped) = chars.next().ok_or(WordError::TrailingBackslash)?;
                 is_ambiguous |= escaped.is_alphanumeric();
             }
+            // This looks like JSON, but was not accepted as such, so it would lose its quotes.
             '"' if matches!(previous, '{' | '[') => return Err(WordError::InvalidJson),
             '"' | '\'' => {
                 let inside = &text[index + 1..skip_to_closing_quote(c, &mut chars)?];

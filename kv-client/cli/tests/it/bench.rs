@@ -44,6 +44,7 @@ async fn lock_bench_writes_twice_per_lock_and_cleans_up() {
     );
 
     let range = run_json(&etcd, "get quorate-bench --prefix").await;
+    // An empty store is at revision 1, and each lock creates and deletes a key.
     assert_eq!(range["header"]["revision"], 1 + 2 * 30);
     assert!(range["kvs"].as_array().is_none_or(Vec::is_empty), "{range}");
     assert_eq!(count_leases(&etcd).await, 0);

@@ -39,6 +39,8 @@ async fn a_later_run_continues_with_the_pods_of_an_earlier_one() {
     };
 
     let first = run_phases(&etcd, "--pods 20 --total 50 --page-size 7").await;
+    // By default, three watchers each receive every write. The update phase first reads its pods
+    // in one request ("kube get"), and the list takes three pages.
     let expected = json!([
         ["kube create", 20, 20, 60],
         ["kube get", 20, 1, null],
@@ -50,6 +52,8 @@ async fn a_later_run_continues_with_the_pods_of_an_earlier_one() {
     let arguments = "create update compact compact list --pods 30 --existing 15 --working-set 3 --watchers 1 \
         --rate 1000 --duration 40ms --list-every 10ms";
     let later = run_phases(&etcd, arguments).await;
+    // Pods 15 to 19 exist already, so only 10 are created. 40 ms at the given rate are 40 updates.
+    // The second compaction finds its revision compacted, and is not counted.
     let expected = json!([
         ["kube create", 30, 10, 10],
         ["kube get", 3, 1, null],

@@ -86,6 +86,7 @@ impl RunningCommand {
         assert!(sent.unwrap().success());
     }
 
+    /// Sends SIGINT, and returns the exit code.
     async fn interrupt(mut self) -> i32 {
         self.send_signal("-INT").await;
         self.child.wait().await.unwrap().code().unwrap()
@@ -158,6 +159,8 @@ async fn output_matches_etcdctl() {
         // The later output of etcdctl contains other revisions, so only the format is compared.
         let strip_digits = |text: String| text.replace(|c: char| c.is_ascii_digit(), "");
         let actual = strip_digits(run_ok(&etcd, args).await);
+        // Restore whatever the command may have removed, so that etcdctl can repeat it. Some of
+        // these fail because their user, role or lease still exists.
         for undo in [
             &["put", "a/1", "one"][..],
             &["role", "add", "r"],
@@ -288,6 +291,7 @@ async fn locks_and_elections_end_with_their_holder() {
     assert!(leader.next_line().await.starts_with("e/"));
     assert_eq!(leader.next_line().await, "one");
     let mut observer = RunningCommand::start(&etcd, &["elect", "-l", "e"]);
+    // Each leader is printed as two lines: its key, which is skipped here, and its value.
     observer.next_line().await;
     assert_eq!(observer.next_line().await, "one");
 
@@ -443,9 +447,10 @@ async fn check_perf_prints_its_result_and_deletes_its_keys() {
         "{out}"
     );
 
-    let prefix = ["get", "/etcdctl-check-perf/", "--prefix", "--count-only"];
-    assert_eq!(run(&etcd, &prefix).await, (0, "0\n".to_owned()));
+    let count_keys = ["get", "/etcdctl-check-perf/", "--prefix", "--count-only"];
+    assert_eq!(run(&etcd, &count_keys).await, (0, "0\n".to_owned()));
 
+    // The check refuses a prefix that already has keys, because it would delete them.
     run_ok(&etcd, &["put", "/etcdctl-check-perf/x", "mine"]).await;
     assert_eq!(run(&etcd, &["check", "perf"]).await.0, EXIT_USAGE);
 }

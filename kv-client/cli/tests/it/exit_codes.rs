@@ -28,6 +28,7 @@ async fn exit_code(endpoint: &str, args: &[&str], input: &str) -> i32 {
     let output = run(endpoint, args, input).await;
     let code = output.status.code().unwrap();
     let mut stderr = String::from_utf8(output.stderr).unwrap();
+    // `bench` warns if the build is not optimized, whatever its outcome.
     if let (["bench", ..], Some(warning)) = (args, kv_cli::internals::BUILD_WARNING) {
         stderr = stderr.replacen(&format!("warning: {warning}\n"), "", 1);
     }
@@ -242,6 +243,7 @@ async fn negative_numbers_are_rejected_with_a_clear_error() {
 
 #[tokio::test]
 async fn web_server_endpoint_is_reported_as_the_wrong_port() {
+    // A 404 proves that a put was not executed. After a 200, its outcome is unknown.
     for (http, put_code) in [(404, 1), (200, 7)] {
         let address = start_web_server(http).await;
         for (args, code) in [
@@ -361,6 +363,7 @@ async fn a_refused_time_lists_the_accepted_forms() {
 
 #[tokio::test]
 async fn a_range_is_deleted_although_it_cannot_be_counted() {
+    // `del` first counts the keys of the range for its warning. Only that request is denied.
     let denied = ScriptStep::Fail(Code::PermissionDenied, "etcdserver: permission denied");
     let server = ScriptedServer::start([denied]).await;
 
@@ -381,6 +384,7 @@ async fn a_transaction_warns_of_ranges_without_the_flag() {
     let warnings =
         String::from_utf8(run(&server.endpoint(), &["txn"], script).await.stderr).unwrap();
 
+    // The first quoted string of each warning is the start of its range.
     let keys: Vec<&str> = warnings
         .lines()
         .filter_map(|line| line.split('"').nth(1))

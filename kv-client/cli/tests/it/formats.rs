@@ -295,6 +295,7 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
         without_digits,
     )
     .await;
+    // This format prints only the header, so the different lease IDs do not show.
     assert_same_output(&etcd, &with_format(&grant, "protobuf")).await;
 
     let revoke = ["lease", "revoke", "77", "-w", "fields"];
@@ -351,7 +352,7 @@ async fn changes_of_members_are_shown_as_by_etcdctl() {
     .await;
     let (id, actual) = decode_sorted(&actual.stdout);
 
-    // etcd derives IDs from addresses and the time in seconds, and remembers removed ones.
+    // The response to a removal encodes the same fields as a member list.
     let remove = ["member", "remove", &format!("{id:x}"), "-w", "protobuf"];
     let removed = run_to_completion(&mut client_command(&etcd, &remove), NO_INPUT)
         .await
@@ -363,6 +364,8 @@ async fn changes_of_members_are_shown_as_by_etcdctl() {
     .await;
     assert_eq!(escape_bytes(&removed), escape_bytes(&list.stdout));
 
+    // Use another address: etcd derives IDs from addresses and the time in seconds, and rejects the
+    // ID of a removed member.
     let expected = run_to_completion(
         &mut etcdctl_command(&etcd, &add("http://127.0.0.1:9")),
         NO_INPUT,
@@ -437,6 +440,7 @@ async fn unsupported_formats_are_rejected_before_the_request_is_sent() {
             "{args:?}: {stderr}"
         );
 
+        // etcdctl has revoked the lease, which also deleted its key.
         if args[1] == "revoke" {
             run_ok(&etcd, &["lease", "grant", "600", "--id", "1a2b"]).await;
             run_ok(&etcd, &["put", "a/2", "zwei", "--lease", "1a2b"]).await;
@@ -457,8 +461,9 @@ async fn read_until(stdout: &mut ChildStdout, is_complete: impl Fn(&[u8]) -> boo
     printed
 }
 
-/// Starts a command that keeps running. Returns its output until `is_complete`, and then that for
-/// the second line, if there is one. Kills the command.
+/// Starts a command that keeps running, writes `lines[0]` to its standard input, and reads its
+/// output until `is_complete`. Unless `lines[1]` is empty, it is written next, and the output is
+/// read up to the last field of the next response header. Kills the command and returns its output.
 async fn read_initial_output(
     mut command: Command,
     lines: [&str; 2],
@@ -489,6 +494,7 @@ async fn read_initial_output(
     printed
 }
 
+/// Whether the output of a watch, as fields or as protobuf, has a complete delete event.
 fn has_deletion(printed: &[u8]) -> bool {
     let text = lossy_text(printed);
     let fields = text.contains("\"Type\" : DELETE\n") && text.ends_with("\"Lease\" : 0\n");
@@ -498,6 +504,7 @@ fn has_deletion(printed: &[u8]) -> bool {
     fields || last == Some(EventType::Delete)
 }
 
+/// Whether the output has the last field of a range response.
 fn has_complete_range(printed: &[u8]) -> bool {
     lossy_text(printed).contains("\"Count\" : ") && printed.ends_with(b"\n")
 }

@@ -21,6 +21,7 @@ async fn launcher_works_through_a_link_with_another_name() {
     assert!(help.contains("kv-client put greeting hello"), "{help}");
 }
 
+/// Under the name `etcdctl`, a put whose value would come from an empty standard input is refused.
 #[tokio::test]
 async fn a_link_named_etcdctl_has_the_guards_of_etcdctl() {
     let dir = tempfile::tempdir().unwrap();
@@ -47,6 +48,8 @@ async fn launcher_reports_a_missing_quorate_binary() {
         ("kv-client", "quorate: No such file"),
         ("quorate", "quorate is kv-client under another name"),
     ] {
+        // The launcher would resolve a symbolic link and find the real `quorate`. A hard link must
+        // be on the same file system as the binary.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let launcher = dir.path().join(name);
         fs::hard_link(env!("CARGO_BIN_EXE_kv-client"), &launcher).unwrap();

@@ -106,6 +106,7 @@ async fn locks_and_elections_pass_between_lease_holders() {
     tokio::select! {
         biased;
         _ = &mut waiting => panic!("held twice"),
+        // A renewal returns the TTL. Until it happens, the second lock must keep waiting.
         renewed = short_lease.renewed() => assert_eq!(renewed.unwrap(), 3),
     }
 

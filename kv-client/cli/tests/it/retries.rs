@@ -44,6 +44,7 @@ impl WriteKind {
                 .await
                 .map(drop),
             WriteKind::Txn => {
+                // A put in either branch makes the transaction a write.
                 let put = RequestOp {
                     request: Some(Request::RequestPut(PutRequest::default())),
                 };
@@ -76,7 +77,7 @@ fn client_over_sockets(servers: [&ScriptedServer; 2]) -> Client {
 }
 
 async fn assert_writes_are_not_retried(step: ScriptStep, connect: ConnectFn) {
-    let first = ScriptedServer::start([step; 4]).await;
+    let first = ScriptedServer::start([step; WriteKind::ALL.len()]).await;
     let second = ScriptedServer::start([]).await;
 
     for write in WriteKind::ALL {
@@ -158,7 +159,8 @@ async fn write_is_retried_until_a_leader_is_elected() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_leader_the_error_is_no_quorum() {
-    let server = ScriptedServer::start(std::iter::repeat_n(NO_LEADER, 2000)).await;
+    let more_than_all_retries = 2000;
+    let server = ScriptedServer::start(std::iter::repeat_n(NO_LEADER, more_than_all_retries)).await;
     let client = client_in_memory([&server]);
 
     for result in [put(&client).await, get(&client).await] {

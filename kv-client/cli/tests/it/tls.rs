@@ -18,6 +18,7 @@ use tokio::process::Command;
 
 use crate::support::ScriptedServer;
 
+/// The names by which the server's error messages refer to its files.
 const FLAGS: Flags = Flags {
     cert: "--cert-file",
     key: "--key-file",
@@ -64,6 +65,7 @@ impl TlsFixture {
         }
     }
 
+    /// Settings that trust the fixture's CA, with `pair` as the client certificate, if any.
     fn client_tls(&self, pair: Option<Pair>) -> Tls {
         Tls {
             ca: Some(self.ca.cert()),

@@ -42,8 +42,8 @@ struct StreamPlan {
     revisions_per_batch: usize,
     /// Events per fragment.
     events_per_fragment: usize,
-    /// The number of responses before the end, and how it ends; `None`: sends all responses and
-    /// keeps the stream open.
+    /// The number of responses before the end, including the one that confirms the creation, and
+    /// how it ends. With `None`, all responses are sent and the stream stays open.
     end: Option<(usize, StreamEnd)>,
 }
 
@@ -67,7 +67,7 @@ struct WatchService {
     script: Arc<Mutex<VecDeque<StreamPlan>>>,
     start_revisions: Arc<Mutex<Vec<i64>>>,
     relay: Arc<TcpRelay>,
-    /// Responses that are sent instead of the history.
+    /// If set, this one response is sent instead of the history.
     fixed_response: Option<WatchResponse>,
 }
 
@@ -117,7 +117,8 @@ fn revision(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }
 
-/// A history that starts at revision 2, with these numbers of events per revision.
+/// A history that starts at revision 2, the first write of a store, with these numbers of events
+/// per revision. The version of an event only tells it from the others of its revision.
 fn build_history(sizes: &[i64]) -> Arc<Vec<Event>> {
     let mut events = Vec::new();
     for (mod_revision, &size) in (2..).zip(sizes) {

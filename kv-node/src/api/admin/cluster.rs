@@ -94,6 +94,7 @@ async fn authorize_viewer(session: Session) -> Result<Session, Response> {
 /// Returns a function that selects the part of a report that the caller may see. Names of keys are
 /// for administrators.
 async fn report_selector(session: &Session) -> fn(ReportJson) -> Bytes {
+    // A diagnosis token does not grant the role root, whoever has obtained it.
     if session.diagnosis_token().is_some() {
         return |report| report.public;
     }
@@ -254,6 +255,7 @@ async fn get_usage(State(state): State<HandlerState>, request: Request<Body>) ->
     }
 
     let mut reports = state.overview.subscribe();
+    // The first report has no usage, because the members have only begun to count.
     let first_usage = async {
         loop {
             let latest = reports.borrow_and_update().clone();
@@ -282,6 +284,7 @@ async fn stream_reports(State(state): State<HandlerState>, request: Request<Body
     };
 
     let mut reports = state.overview.subscribe();
+    // Send the current report at once, if there is one.
     reports.mark_changed();
     let stopping = state.api.node().shutdown_token();
     let events = stream::unfold((session, reports), |(session, mut reports)| async move {
@@ -335,6 +338,7 @@ async fn trace_write(State(state): State<HandlerState>, request: Request<Body>) 
         tokio::spawn(async move { state.put_and_delete(&session, &key).await })
     };
 
+    // If the task has failed, the outcome is unknown, which is reported as a timeout.
     let result = write_task
         .await
         .unwrap_or(Err(ApiError::Propose(ProposeError::TimedOut)));
@@ -386,6 +390,7 @@ impl HandlerState {
             key,
             ..DeleteRange::default()
         });
+        // Retry once, so that the key is not left behind. Deleting it twice does no harm.
         let delete_result = match session.propose(delete.clone()).await {
             Err(_) => session.propose(delete).await,
             delete_result => delete_result,
@@ -402,7 +407,8 @@ impl HandlerState {
         })
     }
 
-    /// Watches a key. The task returns the time at which its first event arrives.
+    /// Watches a key. The task returns the time at which its first event arrives, or `None` if the
+    /// watch fails or times out.
     fn spawn_event_watcher(&self, key: Bytes) -> JoinHandle<Option<Instant>> {
         let interest = Interest {
             key,

@@ -68,7 +68,8 @@ const FILES: &[(&str, &str, &str)] = files![
     "register.js": "text/javascript",
 ];
 
-/// The routes. A browser that opens `/` is sent to the console.
+/// The routes. A browser that opens `/` is sent to the console. With `is_demo`, the page is marked
+/// as part of `quorate demo`, and may connect to the demo's control port.
 pub(in crate::api) fn router(is_demo: bool) -> Router {
     Router::new()
         // HAProxy's plain HTTP check, and others that only ask whether there is a server.
@@ -135,7 +136,7 @@ fn file_response(name: &str, request_headers: &HeaderMap, is_demo: bool) -> Resp
             HeaderName::from_static("cross-origin-opener-policy"),
             HeaderValue::from_static("same-origin"),
         ),
-        // Nodes behind a balancer can have different releases.
+        // Browsers must revalidate, because nodes behind a balancer can have different releases.
         (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         (
             header::ETAG,

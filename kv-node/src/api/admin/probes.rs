@@ -205,6 +205,7 @@ async fn livez(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) -> 
 /// The checks whose failure a restart can fix.
 pub(in crate::api) async fn liveness_checks(api: &Api) -> Vec<Check> {
     let mut checks = api.node().checks();
+    // Of the node's own checks, keep only the one that fails if Raft has stopped.
     checks.retain(|check| check.name == "running");
     checks.push(check_serializable_read(api).await);
     checks
@@ -225,6 +226,7 @@ async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) ->
         _ => readiness_checks(&api).await,
     };
 
+    // The ID is 0 while this node follows no leader whose term has an ID.
     let term_id = api.node().inner.peer_logs.history().followed_term_id();
     let header = (term_id != 0).then(|| [(TERM_ID_HEADER, format!("{term_id:x}"))]);
     (header, respond_with_checks(checks, name, &uri)).into_response()
@@ -300,7 +302,7 @@ fn respond_with_checks(mut checks: Vec<Check>, name: Option<Path<String>>, uri: 
     render_checks(checks, has_query_flag(uri, "verbose"))
 }
 
-/// A read that finds nothing.
+/// A cheap read that only shows that the store responds. Its result is ignored.
 fn probe_range() -> kv_core::Range {
     kv_core::Range {
         key: "health".into(),

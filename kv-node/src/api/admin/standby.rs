@@ -71,7 +71,8 @@ async fn get_changes(
             )
         })?;
 
-        // Long poll: wait briefly for a new revision.
+        // Long poll: wait briefly for a new revision. A standby at index 0 needs all leases, users
+        // and roles, so there is already something to send.
         let node = session.node();
         let deadline = Instant::now() + CHANGES_WAIT_MAX;
         while node.store().revision() == from.revision
@@ -104,7 +105,8 @@ async fn get_changes(
     read.await.into_response()
 }
 
-/// The history is read last, so that it is at least as new as the answer.
+/// Adds the cluster's history, if it has an ID yet, without the Raft terms that end before the log
+/// index `from_index`. The history is read last, so that it is at least as new as the answer.
 fn with_history_header(node: &Node, from_index: u64, response: impl IntoResponse) -> Response {
     let json = SourceHistory::from_node(node, from_index)
         .map(|history| serde_json::json!(history).to_string());
@@ -114,6 +116,7 @@ fn with_history_header(node: &Node, from_index: u64, response: impl IntoResponse
 async fn get_status(State(api): State<Api>, request: Request<Body>) -> Response {
     let session = api.session_from_parts(request.headers(), request.extensions());
     match standby_status(&session).await {
+        // Index 0 includes all Raft terms.
         Ok(standby) => with_history_header(session.node(), 0, Json(standby)),
         Err(error) => Problem::from(error).into_response(),
     }
@@ -157,6 +160,7 @@ async fn post_change(State(api): State<Api>, request: Request<Body>) -> Response
             "the body cannot be decoded: use `quorate migrate` of the same release as the node";
         return Problem::bad_request("not_understood", reason).into_response();
     };
+    // A change with a redirection is a fence, which all members must support.
     if change.redirection().is_some() && !session.node().may_use(Feature::Standby) {
         return Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED).into_response();
     }
@@ -196,7 +200,8 @@ async fn propose_change(
         return Err(kv_core::Error::from(StandbyError::OtherCutover).into());
     }
 
-    // The serial number is 0 until a cluster configuration has been stored.
+    // `propose_fence` fails if the configuration has changed since this check. The serial number is
+    // 0 until a configuration has been stored, and there is then nothing to compare with.
     match cluster_config.serial {
         0 => session.propose(command).await.map(drop),
         _ => session.propose_fence(&cluster_config, command).await,

@@ -27,14 +27,14 @@ impl EtcdVersion {
     }
 
     pub(in crate::api) fn major_minor(self) -> &'static str {
-        let (minor, _patch) = self
+        let (major_minor, _patch) = self
             .server_version()
             .rsplit_once('.')
             .expect("a version has three parts");
-        minor
+        major_minor
     }
 
-    /// The version of the cluster and of its storage, which etcd gives without the patch level.
+    /// The version of the cluster and of its storage, which etcd gives with patch level 0.
     pub(in crate::api) fn cluster_version(self) -> String {
         format!("{}.0", self.major_minor())
     }

@@ -49,6 +49,7 @@ pub(crate) struct StartupAdmission {
     startup_router: Router,
     progress: watch::Receiver<String>,
     startup: Arc<StartupState>,
+    /// Cancelled once the node serves clients.
     opened: CancellationToken,
     stop: CancellationToken,
 }
@@ -65,6 +66,7 @@ impl StartupState {
         self.running.get().map(|(node, _)| node)
     }
 
+    /// Whether another member leads a quorum. False while the other members cannot be asked yet.
     async fn is_served_elsewhere(&self) -> bool {
         match self.quorum_check.get() {
             Some(check) => check.has_remote_leader().await,
@@ -109,7 +111,7 @@ fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateActi
     } else if policy.is_retried_by_caller() {
         GateAction::Pass
     } else {
-        // Leave time for the second attempt.
+        // Wait for at most a quarter of the call's time, to leave the rest for another member.
         GateAction::SendAwayAfter(
             policy
                 .timeout
@@ -194,7 +196,9 @@ impl StartupAdmission {
         response
     }
 
-    /// Holds a call of one of etcd's clients. Returns the service once it can answer.
+    /// Holds a call of one of etcd's clients. Returns the service once it can answer, or `None` if
+    /// the call is to be rejected. A call that will be retried is rejected early if another member
+    /// can serve it.
     async fn hold_request(
         &self,
         policy: HoldPolicy,
@@ -229,7 +233,9 @@ impl StartupAdmission {
         }
     }
 
-    /// Lets a probe, a REST request or a call of our client wait for a start that makes progress.
+    /// Lets a probe, a REST request or a call of our client wait, first for the node to run and
+    /// then for it to serve. A call that its client can take to another member waits only for a
+    /// moment. Returns `None` if the request is to be rejected.
     async fn wait_briefly(
         &self,
         policy: HoldPolicy,
@@ -254,6 +260,8 @@ impl StartupAdmission {
         } else {
             node.limits().request_timeout
         };
+        // Check the requirement again after the wait: a node that has found no leader in the
+        // meantime can answer with its stored list of members.
         let is_admitted = requirement.is_met_by(node)
             || node.wait_until_serving(Instant::now() + wait).await
             || requirement.is_met_by(node);
@@ -269,6 +277,7 @@ impl StartupAdmission {
         let path = request.uri().path();
         let is_quorate_client_call = policy.is_grpc && policy.client == Client::Quorate;
 
+        // Probes and the console have their own responses while Raft does not run yet.
         if requirement == Requirement::RunningNode
             && !policy.is_grpc
             && !gateway::is_gateway_path(path)
@@ -283,6 +292,8 @@ impl StartupAdmission {
             return starting::rejection_response(policy, path, NotReadyReason::Starting);
         };
 
+        // An empty cluster refuses clients if its archive may hold lost data. Our client shows the
+        // reason to the user.
         if is_quorate_client_call
             && let Some(reason) = empty_cluster::failed_check(node).and_then(|check| check.failure)
         {
@@ -355,6 +366,9 @@ mod tests {
             StartupAdmission::new(watch::channel(String::new()).1, CancellationToken::new());
         let deadline = ("grpc-timeout", "30S");
 
+        // A call that is made only once waits until 100 ms before its deadline, or for 60 s without
+        // one. etcd's Go client retries a put, but not a `RangeStream`. A gRPC call without a user
+        // agent counts as one of our client.
         for (path, headers, expected_ms) in [
             ("/livez", &[USER_AGENT][..], 0),
             ("/v3/kv/put", &[USER_AGENT], 60_000),

@@ -56,6 +56,8 @@ impl Requirement {
             {
                 Requirement::CurrentData
             }
+            // All other paths, such as probes, metrics and the console, must also work while the
+            // node catches up.
             None => Requirement::RunningNode,
         }
     }
@@ -64,6 +66,8 @@ impl Requirement {
     pub(super) fn is_met_by(self, node: &Node) -> bool {
         match self {
             Requirement::RunningNode | Requirement::StoredUsers => true,
+            // A node with a leader will soon have the current list. The stored one is incomplete
+            // until it has this node's client URLs, so it is not served before.
             Requirement::MemberList => {
                 node.no_leader_reason().is_some() && node.has_published_client_urls()
             }

@@ -83,6 +83,7 @@ pub(super) fn rejection_response(
             default_starting_problem().into_response()
         }
         _ if !policy.is_grpc => Problem::from(error).into_response(),
+        // For some methods, this is the only error after which etcd's Go client tries again.
         _ if policy.needs_no_connection_error() => Status::from(ApiError::NoConnection).into_http(),
         // Earlier releases would not know that a write with another error was not executed.
         Client::Quorate if reason == NotReadyReason::CatchingUp => {
@@ -112,9 +113,10 @@ pub(super) fn reject_with_reason(error: ApiError, reason: &str) -> Response {
     status.into_http()
 }
 
-/// The error of a node that knows no leader yet. At "no leader", etcd's client libraries end a
-/// watch for good, also if only the login before it fails, and tell their program that its leases
-/// are lost. But the other members may well have a leader.
+/// The error of a node that knows no leader yet. Logins, watches and lease renewals get another
+/// text than "no leader", because the other members may well have one. At that text, etcd's client
+/// libraries end a watch for good, also if only the login before it fails, and tell their program
+/// that its leases are lost.
 pub(super) fn no_leader_error(path: &str) -> ApiError {
     match Method::of_path(path) {
         Some(Method::Authenticate) => ApiError::Login(ReadBarrierError::NoLeader),

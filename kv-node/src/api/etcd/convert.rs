@@ -396,6 +396,7 @@ mod tests {
             Err(ApiError::Refused(Error::EmptyKey))
         );
 
+        // The valid results are 0 to 3, and the valid targets 0 to 4.
         for (result, target) in [(4, 0), (0, 5), (-1, 0)] {
             let request = pb::TxnRequest {
                 compare: vec![pb::Compare {

@@ -119,8 +119,8 @@ impl KvService {
         session: &Session,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, ApiError> {
-        // Checked here and not when the command is applied, because two releases must apply a
-        // command with the same result.
+        // The role is checked here and not when the command is applied, because members with
+        // different releases must apply a command with the same result.
         session.authorize_admin("compact").await?;
 
         let physical = request.physical;

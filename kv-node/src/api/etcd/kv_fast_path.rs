@@ -52,7 +52,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let service = self.0.clone();
-        // Inside the async block, the request would be kept as well.
+        // Split the request outside the async block, or the future would hold it besides its parts.
         let (head, mut body) = request.into_parts();
 
         Box::pin(async move {
@@ -67,6 +67,7 @@ where
 
             let method = head.uri.path().strip_prefix(KV_PATH).unwrap_or_default();
             let (Some(message), "Range" | "Put" | "DeleteRange" | "Txn") = (message, method) else {
+                // Hand the request to tonic, with the frame that has already been read.
                 let body = StreamBody::new(stream::iter(first_frame).chain(BodyStream::new(body)));
                 let mut tonic_server = tonic_kv_server(service);
                 let response = tonic_server.call(Request::from_parts(head, body)).await?;
