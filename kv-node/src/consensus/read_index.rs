@@ -171,6 +171,8 @@ impl ReadIndex {
         }
     }
 
+    /// The read index, or `None` if there is no acknowledgement or it is not enough. A round of
+    /// heartbeats is needed then.
     async fn confirm_with_ack(&self, term_ack: Option<TermAck>) -> Option<u64> {
         term_ack?.confirm(&self.raft).await
     }
@@ -198,16 +200,18 @@ impl ReadIndex {
         Duration::from_millis(self.round_time_ms.load(Ordering::Relaxed))
     }
 
-    /// How long a probe should wait for a barrier: longer if round trips are long.
+    /// How long a readiness probe should wait for a barrier. It grows with the duration of rounds,
+    /// because a barrier may have to wait for the round in progress before its own.
     pub(crate) fn probe_timeout(&self) -> Duration {
         peer_timeouts(&self.leadership)
             .readiness_probe()
             .max(3 * self.round_time())
     }
 
-    /// The result of a read's round. Without a leader, the read waits no longer than a write. The
-    /// round before its own would otherwise double that time, and clients would give up before they
-    /// learn the reason.
+    /// Waits for the result of a read's round. If there is no leader at
+    /// `Leadership::retry_deadline`, the read fails then, as a write does. Waiting for the round
+    /// before its own would otherwise double that time, and clients would give up before they learn
+    /// the reason.
     async fn wait_for_confirmation(
         &self,
         mut index: oneshot::Receiver<Result<u64, ReadBarrierError>>,
@@ -219,6 +223,7 @@ impl ReadIndex {
                 Ok(index) => return index.map_err(|_| ReadBarrierError::Stopped)?,
                 Err(_) if wake_at == deadline => return Err(ReadBarrierError::TimedOut),
                 Err(_) if !self.leadership.has_leader() => return Err(ReadBarrierError::NoLeader),
+                // There is a leader, so the round may only be slow.
                 Err(_) => wake_at = deadline,
             }
         }
@@ -243,8 +248,9 @@ impl ReadIndex {
         self.has_caught_up.load(Ordering::Relaxed)
     }
 
-    /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and
-    /// become no faster. Returns `false` if Raft has stopped.
+    /// Repeats a barrier until it takes no longer than an election timeout, or at least succeeds
+    /// within `timeout` and is no faster than the previous one. Returns `false` if Raft has
+    /// stopped.
     pub(crate) async fn catch_up(&self, timeout: Duration) -> bool {
         let target_duration = peer_timeouts(&self.leadership).effective_election_timeout();
         let mut previous_duration = Duration::MAX;
@@ -344,6 +350,7 @@ impl ReadIndex {
         Err(ReadBarrierError::NoLeader)
     }
 
+    /// Queues a read for the next round, and returns the receiver of its read index.
     fn enqueue(
         &self,
     ) -> Result<oneshot::Receiver<Result<u64, ReadBarrierError>>, ReadBarrierError> {
@@ -428,7 +435,8 @@ impl ReadIndexWorker {
             }
         };
 
-        // Keeps what it has learned about leaders for the next round.
+        // `attempt` borrows `self`, so the retries use a clone. It is stored afterwards, because it
+        // remembers which changes of the leader it has seen.
         let mut leadership = self.leadership.clone();
         let result = leadership
             .retry_on_leader(leadership.retry_deadline(), RETRY_PAUSE, attempt)

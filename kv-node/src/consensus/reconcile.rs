@@ -69,6 +69,8 @@ pub(crate) async fn reconcile(
     let applied = RaftPoint::from_store(store)?
         .last_applied
         .map(|id| id.index);
+    // A store without a log means that the log was lost, except in a cluster that is created from a
+    // backup: its store is filled before the log has an entry.
     if applied.is_some()
         && wal.last().is_none()
         && wal.vote().is_none()
@@ -83,6 +85,7 @@ pub(crate) async fn reconcile(
         // snapshot.
         return truncate_conflicting_entries(wal, store).await;
     }
+    // Entries between the store and the log are missing, and a sole member has no peer to ask.
     if identity.members.keys().all(|id| *id == identity.node_id) {
         return Err(StorageError::StoreLost);
     }

@@ -3,9 +3,9 @@
 //!
 //! Release 0.1.2 did not count memory, so its stores can be far above the quota by that measure.
 //! Such a store gets an allowance, with which its memory counts as half of the quota. From then on
-//! it pays in full for growth, and the allowance falls whenever the store is smaller than ever
-//! since. The leader decides, the others copy it (`node::maintenance::allowance`), and all keep it
-//! in their identity: the replicated state has no place for it that 0.1.2 could read.
+//! growth counts in full, and the allowance falls whenever the store reaches a new minimum size.
+//! The leader decides, the others copy it (`node::maintenance::allowance`), and all keep it in
+//! their identity: the replicated state has no place for it that 0.1.2 could read.
 
 /// The bytes that the state's memory counts towards the quota. A node that receives a snapshot
 /// holds two states, which then take four fifths of the quota. The rest is for caches and requests.
@@ -32,7 +32,7 @@ impl Allowance {
         bytes.map_or(Allowance::Unlimited, Allowance::Fixed)
     }
 
-    /// The allowance in the form that is stored and sent.
+    /// The allowance in the form that is stored and sent, in which `None` means unlimited.
     pub(crate) fn bytes(self) -> Option<u64> {
         match self {
             Allowance::Unlimited => None,
@@ -40,7 +40,8 @@ impl Allowance {
         }
     }
 
-    /// What the quota counts of a charge.
+    /// The part of `charge_bytes`, a result of `memory_charge_bytes`, that counts towards the
+    /// quota.
     pub(crate) fn counted_bytes(self, charge_bytes: u64, quota_bytes: u64) -> u64 {
         charge_bytes - self.needed_bytes(charge_bytes, quota_bytes)
     }
@@ -50,6 +51,7 @@ impl Allowance {
         Allowance::Fixed(self.needed_bytes(charge_bytes, quota_bytes))
     }
 
+    /// The part of a charge that is exempt: what exceeds half of the quota, up to this allowance.
     fn needed_bytes(self, charge_bytes: u64, quota_bytes: u64) -> u64 {
         let above_half = charge_bytes.saturating_sub(quota_bytes / 2);
         above_half.min(self.bytes().unwrap_or(u64::MAX))
@@ -60,7 +62,8 @@ impl Allowance {
 mod tests {
     use super::*;
 
-    /// What a quota of 100 counts of each charge, with a review and a restart after each.
+    /// What a quota of 100 counts of each charge. After each, the allowance is shrunk to fit, and
+    /// passes through its stored form as at a restart.
     fn counted_after_each<const N: usize>(charges: [u64; N]) -> [u64; N] {
         let mut allowance = Allowance::Unlimited;
         charges.map(|charge_bytes| {

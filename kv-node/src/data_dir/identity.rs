@@ -69,8 +69,8 @@ pub struct Identity {
     /// do not have this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
-    /// Whether the directory has turned out to be an older copy. Earlier releases do not have this
-    /// field.
+    /// Whether the directory has turned out to be an older copy, such as a restored disk, which has
+    /// lost votes or entries. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
     /// Whether this node has left its cluster. The directory can then be emptied for a new member.
@@ -84,8 +84,8 @@ pub struct Identity {
     pub cluster_id: Option<u64>,
     /// The proposal for a new cluster, with its ID and first voters, that this node agrees to.
     pub ballot: Option<Ballot>,
-    /// The lowest node ID among the authors of the ballots that it has ever agreed to, see
-    /// [`crate::cluster::bootstrap::agree`].
+    /// The lowest node ID among the authors of the ballots that it has ever agreed to. It refuses
+    /// ballots of authors with a higher ID, see [`crate::cluster::bootstrap::agree`].
     #[serde(default)]
     pub floor: Option<u64>,
     /// The last known members. If the store must be rebuilt, they are asked for a snapshot.
@@ -95,8 +95,9 @@ pub struct Identity {
     /// field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_start: Option<LastStart>,
-    /// The discount on the quota for a store that was filled before memory counted towards it, see
-    /// `data_dir::allowance`. Earlier releases do not have this field.
+    /// The bytes of memory that are exempt from the quota, for a store that was filled before
+    /// memory counted towards it, see `data_dir::allowance`. `None` means unlimited. Earlier
+    /// releases do not have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) quota_allowance: Option<u64>,
     /// The ID of the cluster's history and the terms of the log, see
@@ -176,7 +177,7 @@ impl Identity {
         self.members = members;
     }
 
-    /// Agrees to a ballot.
+    /// Agrees to a ballot. The caller has checked that its author is not above `floor`.
     pub(crate) fn accept_ballot(&mut self, ballot: Ballot) {
         self.floor = Some(ballot.author);
         self.ballot = Some(ballot);
@@ -394,8 +395,8 @@ impl DataDir {
         }
     }
 
-    /// Stores the identity again if one of its files is not intact. A full disk must not keep a
-    /// member from starting.
+    /// Stores the identity again if one of its files is not intact. A failure is only reported,
+    /// because a full disk must not keep a member from starting.
     pub(crate) fn repair_identity_files(&self, identity: &Identity) {
         if let Backing::Disk { path, .. } = &self.0
             && let Err(error) = files::repair(path, identity)
@@ -407,7 +408,8 @@ impl DataDir {
         }
     }
 
-    /// Checks that there is no log, except that of this member.
+    /// Checks that the directory contains no log other than that of `member`. With `None`, it must
+    /// contain no log at all.
     ///
     /// # Errors
     /// If there is another.
@@ -517,6 +519,7 @@ fn make_private(path: &Path) {
                 "other users of this machine can no longer read data directory {path_shown}"
             )
         }
+        // An I/O error points to a failing disk, not to a wrong owner.
         Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => {
             incidents::warn(
                 path,

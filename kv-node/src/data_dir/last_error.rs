@@ -46,6 +46,7 @@ impl LastError {
         }
     }
 
+    /// Records an error in memory only.
     pub(crate) fn record(&self, error: String, now: Duration) {
         let unix_s = now.as_secs();
         *self.latest.lock() = Some(ErrorRecord { unix_s, error });
@@ -76,6 +77,7 @@ impl LastError {
     /// The error and its age, unless it is old.
     pub(crate) fn describe_recent(&self, now: Duration) -> Option<String> {
         let ErrorRecord { unix_s, error } = self.latest.lock().clone()?;
+        // The error can lie in the future if the clock was set back.
         let age = now.abs_diff(Duration::from_secs(unix_s));
         (age < REPORT_DURATION).then(|| format!("{error} ({} min ago)", age.as_secs() / 60))
     }

@@ -22,8 +22,8 @@ pub struct AdvertisedUrls {
     pub listen: Vec<String>,
     /// Whether `urls` were derived from `listen` and the host name, because the operator gave none.
     pub is_derived: bool,
-    /// The value of the flag, if it was left over from the time before a restore. It has no effect
-    /// until it changes.
+    /// The URLs in `--initial-advertise-peer-urls`, if the member was restored with other ones. The
+    /// flag has no effect until its value changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stale: Vec<String>,
 }
@@ -65,14 +65,17 @@ impl AdvertisedUrls {
         context: ClusterContext,
     ) -> AdvertisedUrls {
         let keeps_stored = if !from_flags.is_derived {
+            // URLs in the flag take effect, unless they are left over from before a restore.
             from_flags.urls == self.stale
         } else if !self.is_derived
             || context.is_updated
             || from_flags.listen == [DEFAULT_LISTEN_PEER]
         {
+            // Derived URLs do not replace those that an operator or a client has given. The default
+            // listen URL is no sign that the node has moved either.
             true
         } else if from_flags.listen == self.listen {
-            // Only the host name can have changed.
+            // Only the host name can have changed. That matters only where it is the address.
             !context.is_dynamic
         } else {
             // The operator has moved the node, unless it only listens on more addresses than
@@ -89,8 +92,9 @@ impl AdvertisedUrls {
         }
     }
 
-    /// For a data directory that only contains the member's entry, as those of earlier releases do.
-    /// Its peer URLs count as given, unless they look derived or cannot lead to this node any more.
+    /// Reconstructs the peer URLs of the last start from `urls`, those in the member list, because
+    /// data directories of earlier releases have no `LastStart`. They count as given, unless they
+    /// look derived or cannot lead to this node any more.
     pub(crate) fn infer_from_member_urls(
         urls: Vec<String>,
         from_flags: &AdvertisedUrls,
@@ -129,7 +133,8 @@ fn is_wildcard(url: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// `given` or `listen>derived`, without the scheme.
+    /// Parses `host:port` as a URL that the operator has given, and `listen>advertised` as a URL
+    /// that is derived from a listen address.
     fn parse_flags(text: &str) -> AdvertisedUrls {
         let (listen, url) = text.split_once('>').unwrap_or(("0.0.0.0:1", text));
         AdvertisedUrls {

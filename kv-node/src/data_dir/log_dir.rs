@@ -90,7 +90,8 @@ fn io_error_at(path: &Path) -> impl Fn(io::Error) -> LogDirError {
 }
 
 /// Makes `wal` in a locked data directory lead to the log below `wal_dir`, or checks that it leads
-/// somewhere. `has_log` says whether the node has created its log. Returns the lock of [`lock`].
+/// somewhere. `has_log` says whether the node has created its log. Returns the lock on the log, or
+/// `None` if the log is inside the data directory and needs none.
 ///
 /// # Errors
 /// See [`LogDirError`].
@@ -114,6 +115,8 @@ pub(crate) fn set_up(
 
     match fs::read_link(&link_path) {
         Ok(target) if !link_path.exists() => Err(LogDirError::Missing(target)),
+        // Only a directory that `--wal-dir` has created gets an owner file. Any other link was made
+        // by the operator.
         Ok(target) if target.ends_with(SUBDIRECTORY) => {
             let log_lock = lock(data_dir)?;
             record_owner(data_dir)?;
@@ -130,6 +133,7 @@ fn record_owner(data_dir: &Path) -> Result<(), LogDirError> {
     let file = canonical_dir.join(LOG_DIR).join(OWNER_FILE);
     match fs::read(&file).map(|path| PathBuf::from(OsString::from_vec(path))) {
         Ok(owner) if is_same_dir(&owner, &canonical_dir) => Ok(()),
+        // The recorded owner is another directory, whose link still leads to this log.
         Ok(owner) if is_same_dir(&owner.join(LOG_DIR), &canonical_dir.join(LOG_DIR)) => {
             Err(LogDirError::Shared(owner))
         }
@@ -148,7 +152,8 @@ fn is_same_dir(first: &Path, second: &Path) -> bool {
 }
 
 /// Locks a log outside its data directory. The lock of the data directory does not cover it,
-/// because a copy of that directory contains the same link.
+/// because a copy of that directory contains the same link. Returns `None` if `wal` is not a link,
+/// or leads nowhere.
 ///
 /// # Errors
 /// If another process has the lock, or the log cannot be read.
@@ -189,10 +194,12 @@ fn redirect(link_path: &Path, target_dir: &Path, has_log: bool) -> Result<File, 
             });
         }
         (false, true, false) => {
+            // If another node is running on that log, `InUse` is the more helpful error.
             lock_dir(target_dir)?;
             return Err(LogDirError::Foreign(target_dir.to_owned()));
         }
         (false, false, true) => return Err(LogDirError::Missing(target_dir.to_owned())),
+        // The operator has moved the log to the target, or the node has no log yet.
         (false, true, true) | (false, false, false) => {}
     }
 

@@ -40,8 +40,9 @@ pub(crate) fn restore_ownership(data_dir: &Path, wal_dir: Option<&Path>) {
 }
 
 fn try_restore_ownership(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
-    // The lock file is never replaced, so it shows who ran the node first. A container may always
-    // run as root on a user's directory.
+    // The lock file is never replaced, so it shows who ran the node first. Nothing is changed
+    // unless that was the owner of the directory, and not root: a container may always run as root
+    // on a user's directory.
     let usual_user = fs::symlink_metadata(data_dir.join("LOCK"))?.uid();
     if usual_user == 0 || usual_user != fs::metadata(data_dir)?.uid() {
         return Ok(());

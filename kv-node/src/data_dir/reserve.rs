@@ -34,6 +34,7 @@ pub(super) enum FreeSpace {
 }
 
 impl FreeSpace {
+    /// Classifies `free_bytes`, which includes the reserve. Below `low_bytes`, writes are rejected.
     pub(super) fn from_bytes(free_bytes: u64, low_bytes: u64) -> FreeSpace {
         if free_bytes < 2 * RESERVE_BYTES {
             FreeSpace::Full
@@ -57,7 +58,8 @@ pub(super) enum ReserveAction {
 }
 
 impl ReserveAction {
-    /// `is_needed` says that the node is freeing space, or cannot continue without any.
+    /// The action to take, or `None` to leave the reserve as it is. `is_needed` says that the node
+    /// is freeing space, or cannot continue without any.
     pub(super) fn decide(
         free_space: FreeSpace,
         reserved_bytes: u64,

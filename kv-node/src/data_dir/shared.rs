@@ -125,7 +125,9 @@ fn lock_free_dirs(shared_dir: &Path, numbers: &BTreeSet<u32>) -> Result<Vec<Free
         let path = shared_dir.join(format!("{PREFIX}{number}"));
         let opened = match DataDir::open(&path) {
             Err(DirError::InUse(_)) => continue,
-            // The node must not start without data beside a directory that may have some.
+            // A directory that cannot be opened may hold a member's data, so the node must not
+            // start empty beside it. It is skipped only if another member's directory is already
+            // locked.
             Err(error) if free_dirs.iter().all(|subdir| subdir.member().is_none()) => {
                 return Err(error);
             }
@@ -159,7 +161,8 @@ fn choose_member(free_dirs: &[FreeDir], name: &str, peer_urls: &[String]) -> Opt
     let best = members().min_by_key(|&(_, identity)| {
         let listed = identity.members.get(&identity.node_id);
         let last_start = identity.last_start.as_ref();
-        // In order of importance. The two names differ until a leader has recorded the new one.
+        // The criteria in order of importance, with `true` preferred. The name in the member list
+        // differs from that of the last start until a leader has recorded the new one.
         Reverse([
             identity.replaced_by.is_none(),
             !members().any(|(_, other)| is_recovered_from(other, identity)),
@@ -210,7 +213,8 @@ mod tests {
         super::acquire_subdir(shared_dir, "new", &[])
     }
 
-    /// The member `replicaID`, which lists the members with these IDs.
+    /// The identity of member `id`, with the members in `listed`. Member N is named `replicaN`, and
+    /// runs on `hostN`.
     fn member(id: u64, listed: &[u64]) -> Identity {
         let mut identity = Identity::new(id);
         for listed_id in listed {

@@ -197,8 +197,8 @@ pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
     )
 }
 
-/// Opens the store. A damaged one may come without its state, see `startup::running::store`. An
-/// empty one gets `new_format`.
+/// Opens the store. If damage keeps its state from being loaded, it opens empty with a load error,
+/// and `startup::running::store` repairs it. A new store gets `new_format`.
 ///
 /// # Errors
 /// When the store is locked, belongs to another cluster, or was written by a newer release, or when
@@ -216,7 +216,8 @@ pub(crate) fn open_store_with(
 /// Whether the log alone can rebuild a store. Reads all its entries.
 pub(crate) fn can_rebuild_from_log(wal: &Wal, store: &Store, identity: &Identity) -> bool {
     let is_simulated = kv_store::internals::is_driven_by_caller(store);
-    // A simulated store has no directory to set aside, and no entry has the keys of a backup.
+    // A simulated store has no directory to set aside. The keys that a cluster has restored from a
+    // backup are in no log entry.
     if is_simulated || identity.restored.is_some() || wal.purged().is_some() {
         return false;
     }
@@ -236,5 +237,6 @@ pub(crate) fn can_rebuild_from_log(wal: &Wal, store: &Store, identity: &Identity
         next_index += entries.len() as u64;
     }
 
+    // A store that came from a snapshot can be ahead of the log.
     last.index >= kv_store::internals::repair::known_applied_index(store)
 }

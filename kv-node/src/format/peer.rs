@@ -58,6 +58,7 @@ pub(crate) fn decode_append(
     frame: &Bytes,
 ) -> Result<AppendEntriesRequest<TypeConfig>, FormatError> {
     let (version, body) = frame::open(frame)?;
+    // Only a membership with newer fields needs a later version, so that is decoded with copying.
     if version != 1 {
         return AppendEntriesRequest::from_body(version, body);
     }
@@ -93,7 +94,8 @@ impl WireForm<AppendResult<TypeConfig>> for AppendResponseV1 {
     fn from_value(response: &AppendResult<TypeConfig>) -> Option<AppendResponseV1> {
         Some(match response {
             Ok(matches) => AppendResponseV1::Matches(WireForm::from_value(matches)?),
-            // Without the hint, the leader finds the last common entry by bisection.
+            // This version has no place for openraft's `hint`. Without it, the leader finds the
+            // last common entry by bisection.
             Err(AppendError::Conflict { log_id, .. }) => AppendResponseV1::Refused(
                 AppendRejectionV1::Conflict(WireForm::from_value(log_id)?),
             ),
@@ -149,8 +151,9 @@ impl WireForm<VoteRequest<TypeConfig>> for VoteRequestV1 {
     }
 }
 
-/// The leader that has handed over to a candidate. A request does not name it, but it can only be
-/// that of the previous term.
+/// The vote of the leader that has handed over to a candidate. A request does not name it, but it
+/// can only be that of the previous term. Its node ID is a placeholder, 0, which
+/// `elections::with_transfer_source` replaces.
 pub(crate) fn previous_leader_vote(candidate: &Vote) -> Vote {
     Vote::new_committed(candidate.leader_id.term.saturating_sub(1), 0)
 }

@@ -24,6 +24,7 @@ struct PointForm<M> {
 
 impl<M: WireForm<Member>> WireForm<RaftPoint> for PointForm<M> {
     fn from_value(point: &RaftPoint) -> Option<PointForm<M>> {
+        // This form has no place for a configuration, so `None` selects a later version.
         if !point.cluster_config.is_empty() {
             return None;
         }
@@ -138,7 +139,7 @@ struct SnapshotPreambleForm<M> {
     vote: VoteV1,
     last_log_id: Option<LogIdV1>,
     last_membership: StoredMembershipForm<M>,
-    /// Always empty.
+    /// Always empty. The field remains because it is part of the released encoding.
     id: String,
     header: SnapshotHeader,
 }
@@ -177,6 +178,7 @@ mod tests {
             samples::membership(),
             samples::membership_with_unknown_field(),
         ] {
+            // Each of these indexes is encoded in a different number of bytes.
             for (cluster_config, index) in [("", 0), ("", u64::MAX), ("a", 251), ("b", 70_000)] {
                 points.push(RaftPoint {
                     last_applied: Some(LogId::new_term_index(3, index)),

@@ -348,7 +348,8 @@ pub(crate) fn attempts() -> NamedSamples<Attempt> {
     ]);
 
     let mut successes = without_names(responses);
-    // Newer samples come last, so that the others keep their numbers.
+    // Samples of one variant are numbered in order. `Response::Standby` is newer than the
+    // rejections, and comes after them so that they keep their numbers in the golden files.
     let newer = successes.pop().map(Ok);
     let successes = successes.into_iter().map(Ok);
     let rejections = errors().into_iter().map(Err);
@@ -525,6 +526,7 @@ pub(crate) fn header() -> SnapshotHeader {
         index: 17,
         raft: format::encode(&point(membership())).expect("it is small"),
         revision: 9,
+        // The store has never been compacted.
         compacted: -1,
         bytes_estimate: 1 << 20,
     }
@@ -537,7 +539,7 @@ pub(crate) fn snapshot_preamble(
     (votes()[1], point(membership).snapshot_meta(), header())
 }
 
-/// Entries of every kind.
+/// Entries of every kind, which follow the entry `LOG_ID` in the log.
 pub(crate) fn entries(membership: Membership<u64, Member>) -> Vec<Entry> {
     let payloads = every!(Payload { Blank, Normal, Membership } [
         Payload::Blank,

@@ -29,7 +29,7 @@ impl WireForm<LogId> for LogIdV1 {
 #[derive(Serialize, Deserialize)]
 pub(super) struct VoteV1 {
     term: u64,
-    /// Never `None`.
+    /// Never `None`. It is an `Option` because the released encoding has one here.
     candidate: Option<u64>,
     /// Whether a quorum has granted the vote.
     granted: bool,

@@ -116,6 +116,7 @@ impl Node {
         let read_ms = self.unix_ms();
         let read = spawn_blocking(move || {
             let is_seeding = || matches!(store.with_state(role), Role::Seeding { .. });
+            // Check before and after the read, because seeding can begin or end during it.
             let was_seeding = is_seeding();
             let changes = read_from_store(&store, from, CHANGE_BATCH_BYTES);
             (changes, was_seeding || is_seeding())
@@ -189,7 +190,8 @@ impl Node {
 pub(super) struct LastFailure(Mutex<Option<String>>);
 
 impl LastFailure {
-    /// Records the result of an attempt. Logs only the first failure and the recovery.
+    /// Records the result of an attempt, and returns its value if it succeeded. Logs only the first
+    /// failure and the recovery.
     pub(super) fn record<T>(&self, operation: &str, result: Result<T, impl ToString>) -> Option<T> {
         let error = result.as_ref().err().map(ToString::to_string);
         match (std::mem::replace(&mut *self.0.lock(), error.clone()), error) {

@@ -48,8 +48,8 @@ impl From<ProposeError> for ConfigChangeError {
 }
 
 impl AppliedClusterConfig {
-    /// A compare-and-set entry that applies `change`. It fails if another amendment is applied
-    /// first.
+    /// A compare-and-set entry that applies `change`, and with it `command` to the store, if there
+    /// is one. It fails if another amendment is applied first.
     pub(crate) fn prepare_amendment(
         &self,
         command: Option<Command>,
@@ -178,6 +178,8 @@ impl Node {
         }
     }
 
+    /// One attempt of `ensure_lineage`. The lineage of a cluster whose data came from another one
+    /// is recorded as a fork of that cluster's.
     async fn try_record_lineage(
         &self,
         current_config: &AppliedClusterConfig,

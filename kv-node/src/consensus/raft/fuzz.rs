@@ -121,6 +121,7 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
             .map(|response| seed(13, response)),
     );
 
+    // Decoder 12, `check_log_record`, takes the payload of a log record instead of a bare frame.
     for entry in samples::entries(members()) {
         let entry = to_wal(&entry).expect("it is small");
         seeds.push([&[12], &entry.payload[..]].concat());
@@ -133,7 +134,8 @@ fn seed(kind: u8, value: &impl Record) -> Vec<u8> {
     [&[kind], &format::encode(value).expect("it is small")[..]].concat()
 }
 
-/// Decodes a frame and passes its value to the checks for all values and to `check`.
+/// Decodes a frame, checks that its value survives a round trip, and passes the value to `check`.
+/// Returns whether the frame is valid.
 fn check_frame<T: Record>(frame: &[u8], check: impl Fn(T)) -> bool {
     match format::decode(frame) {
         Ok(value) => {

@@ -107,11 +107,13 @@ mod tests {
             let raft = raft.await.unwrap();
 
             let follower = Follower { raft, wal, store };
+            // An empty request makes the follower store its vote for the leader.
             follower.receive(append_request(leader, 0, None)).await;
             follower.flush();
             follower
         }
 
+        /// Passes a request to Raft, and asserts that it gets no response before the next flush.
         async fn receive(&self, request: AppendEntriesRequest<TypeConfig>) {
             let response = timeout(UNTIL_IDLE, self.raft.append_entries(request)).await;
             assert!(response.is_err(), "the response waits for the disk");

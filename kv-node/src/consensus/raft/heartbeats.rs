@@ -52,6 +52,7 @@ const DEDUP_WINDOW: Duration = Duration::from_millis(5);
 type HeartbeatContent = (Vote, Option<LogId>, Option<LogId>);
 
 /// The leader's side: the stream of heartbeats to one peer, and the term for which it was opened.
+/// `None` until a stream is opened.
 #[derive(Default)]
 pub(crate) struct HeartbeatStream(Option<(mpsc::Sender<HeartbeatRequest>, u64)>);
 
@@ -61,7 +62,8 @@ struct HeartbeatRequest {
 }
 
 impl HeartbeatStream {
-    /// Opens a stream for the heartbeats of a term, in which the leader has this log.
+    /// Opens a stream for the heartbeats of a term. `log` summarizes the leader's log. If the
+    /// follower refuses it as conflicting, that is reported to `history`.
     pub(crate) fn open(
         client: Client,
         term: u64,
@@ -118,6 +120,7 @@ async fn run_stream(
     let mut responses = match open_append_stream(&mut client, request, timeout, &history).await {
         Ok(responses) => responses,
         Err(error) => {
+            // Report the error to the first heartbeat. Later ones find the stream closed.
             if let Some(first) = heartbeats.recv().await {
                 // The caller may have timed out.
                 let _ = first.reply.send(Err(error));
@@ -186,7 +189,8 @@ impl HeartbeatResponder {
         self.rollback_detected.cancelled().await;
     }
 
-    /// Answers a heartbeat. Returns `None` if Raft has stopped, or has to.
+    /// Answers a heartbeat. Returns `None` if Raft has stopped, or if the heartbeat shows that this
+    /// node has lost an entry, in which case the node must stop.
     pub(crate) async fn respond(
         &self,
         request: AppendEntriesRequest<TypeConfig>,

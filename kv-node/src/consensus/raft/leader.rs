@@ -125,6 +125,7 @@ impl LeaderContact {
                 .active_distrust()
                 .is_some_and(|distrust| distrust.leader.term == term)
             {
+                // A distrusted leader counts as disconnected, whatever it sends.
                 state.activity.is_connected = false;
                 return;
             }
@@ -153,8 +154,8 @@ impl LeaderContact {
     /// Treats a leader for a while as if its connection were lost. It is replaced only if a
     /// majority does so.
     ///
-    /// If the leader has been silent for `silence_threshold`, that begins with its next sign of
-    /// life: it may be paused, and has the whole election timeout.
+    /// If the leader has been silent for `silence_threshold`, it counts as disconnected only from
+    /// its next sign of life: it may be paused, and gets the whole election timeout to resume.
     pub(crate) fn distrust(
         &self,
         leader: LeaderIdOf<TypeConfig>,
@@ -264,7 +265,7 @@ pub(crate) struct Leadership {
 struct RemoteLeader {
     id: u64,
     member: Arc<Member>,
-    /// The membership that the record is from.
+    /// The log ID of the membership from which `member` was copied.
     membership: Option<LogId>,
 }
 
@@ -324,7 +325,8 @@ impl Leadership {
             && self.contact.0.lock().committed_at.elapsed() > limit
     }
 
-    /// The deadline for finding a leader, for a request that arrives now.
+    /// The deadline for finding a leader, for a request that arrives now. It leaves time to notice
+    /// that the leader is gone and to elect another one.
     pub(crate) fn retry_deadline(&self) -> Instant {
         Instant::now() + self.election_timeout * 5 / 2
     }
@@ -383,6 +385,7 @@ impl Leadership {
     /// The leader's ID, unless the leader is considered lost.
     pub(crate) fn live_leader_id(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
         let is_silent = if metrics.state == ServerState::Leader {
+            // A sole voter is a quorum by itself, and needs no acknowledgements.
             let is_sole_voter = metrics.membership_config.membership().voter_ids().count() == 1;
             !is_sole_voter
                 && metrics

@@ -18,10 +18,13 @@ use crate::{
 const LEADERLESS_CHECKS: u32 = 3;
 
 /// Sets `ServingState::leaderless` when there has been no leader for several election timeouts, and
-/// clears it when there is one again.
+/// clears it when there is one again. `is_long_leaderless` is maintained likewise, but its limit
+/// does not shrink with an election timeout below the default.
 pub(crate) async fn detect_leader_loss(leadership: Leadership) {
     let serving = leadership.serving();
     let election_timeout = leadership.election_timeout();
+    // `has_leader` turns false only after the leader has been silent for a leader lease, so that
+    // time is subtracted from the limit.
     let long_outage =
         leadership.tick_interval() * limits::UNANSWERED_TICKS - leader_lease(election_timeout);
     let mut leaderless_checks = 0_u32;
@@ -54,6 +57,7 @@ pub(crate) async fn count_leader_changes(raft: Raft) {
     loop {
         let leader = metrics.borrow_and_update().current_leader;
         if leader.is_some() && leader != last_leader {
+            // The first leader after this node starts does not count as a change.
             if last_leader.is_some() {
                 changes.increment(1);
             }

@@ -52,10 +52,11 @@ pub(crate) struct LogExtent {
     pub(crate) committed: u64,
     /// Entries up to this index must be purged to free space, even if a follower still needs them.
     pub(crate) must_purge_upto: u64,
-    /// Entries up to this index are committed too, although Raft may not have said so since the
-    /// start.
+    /// The index of the last entry that the store had applied when the node started. Entries up to
+    /// it are committed, even if `committed` is still lower.
     pub(crate) applied_at_start: u64,
-    /// Some entries up to this index cannot be read, see `node::maintenance::unreadable_log`.
+    /// Some entries up to this index cannot be read, so `node::maintenance::unreadable_log` purges
+    /// them. `None` if no read of committed entries for a follower has failed.
     pub(crate) unreadable_upto: Option<u64>,
 }
 
@@ -68,8 +69,9 @@ pub struct LogStore {
     extent: Arc<watch::Sender<LogExtent>>,
     /// The terms of this log, with which a leader's log must agree for this node to follow it.
     history: TermHistory,
-    /// The last committed entry, until the next append stores it as the log's commit mark. A mark
-    /// that waited in the queue would look like a stalled disk.
+    /// The last committed entry, until the next append stores it as the log's commit mark. The log
+    /// writes a mark only with its next batch, so a mark that was queued alone would stay in the
+    /// queue and look like a stalled disk.
     unsaved_commit: Option<LogId>,
     /// The entries that change the membership, by index, from when they are appended until they are
     /// to be applied.
@@ -127,6 +129,7 @@ impl LogStore {
             return Err(error);
         }
 
+        // Skip the request and its log message if an earlier one covers the start of the range.
         if extent.unreadable_upto < Some(range.start) {
             tracing::error!(%error, "sending a snapshot instead of log entries that cannot be read: check the disk");
             let upto = Some(committed.min(range.end - 1));
@@ -165,7 +168,8 @@ fn to_half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
     start..end
 }
 
-/// Queues an operation of the log and waits until it is durable.
+/// Calls `start` to queue an operation of the log, and waits until the operation reports through
+/// the given callback that it is durable.
 ///
 /// # Errors
 /// When the log has failed or stopped.
@@ -222,8 +226,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     /// and first collects the whole stream, which can be a backlog of any size. So the state
     /// machine reads the payloads itself, one batch at a time.
     ///
-    /// Membership changes that were appended since the start are complete, because openraft copies
-    /// them into the response to their proposer.
+    /// Membership changes that were appended since the node started keep their payload, because
+    /// openraft copies it into the response to their proposer.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

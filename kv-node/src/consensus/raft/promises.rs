@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Promise {
     /// The term of its vote. A member votes once in a term.
     pub term: u64,
-    /// The index of the last entry that it has stored in that term.
+    /// The index of the last entry that it has stored in that term. `None` if only its vote is
+    /// known.
     pub index: Option<u64>,
 }
 
@@ -49,7 +50,8 @@ impl Promises {
         *latest = promise.max(*latest);
     }
 
-    /// What a member has promised; nothing if it is unknown.
+    /// The latest promise of a member. For an unknown member, it is term 0 without an index, which
+    /// any disk satisfies.
     pub(crate) fn latest_for(&self, member: u64) -> Promise {
         self.0.lock().get(&member).copied().unwrap_or_default()
     }

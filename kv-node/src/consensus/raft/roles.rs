@@ -1,7 +1,8 @@
 //! Waits for changes of the vote, the leader, the members, or this node's role.
 //!
 //! openraft's server metrics also contain the time of the last message from the leader. On a
-//! follower, each request would wake all tasks that wait for them. Here it wakes only one.
+//! follower, each request would wake all tasks that wait for them. Here it wakes only
+//! `notify_role_changes`, which wakes the others if something else has changed.
 
 use std::{
     ops::Deref,
@@ -25,7 +26,8 @@ pub(crate) struct RoleWatcher {
     changes: watch::Receiver<()>,
 }
 
-/// Kept in Raft's handle.
+/// Stored as an extension of the `Raft` handle, so that all watchers of a node share one
+/// `notify_role_changes` task.
 #[derive(Clone, Default)]
 struct SharedChangeReceiver(Arc<OnceLock<watch::Receiver<()>>>);
 

@@ -49,7 +49,7 @@ struct LeaderState<'a> {
 
 impl TermAck {
     /// Acknowledges the term of the vote in the log. A vote is stored before any candidate receives
-    /// it, whereas openraft's metrics may lag.
+    /// it, whereas openraft's metrics may lag. `None` if the log has no readable vote.
     pub(crate) fn from_wal(member: u64, wal: &Wal) -> Option<TermAck> {
         let vote: Vote = format::decode(&wal.vote()?).ok()?;
         let term = vote.leader_id.term;
@@ -105,6 +105,8 @@ impl TermAck {
         2 * present.count() > voters.len()
     }
 
+    /// The commit index, if the node leads in the acknowledged term, has committed an entry in it,
+    /// and forms a quorum with the acknowledging member.
     fn read_index(self, leader: LeaderState<'_>) -> Option<u64> {
         // Until an entry of its own term is committed, a leader does not know how far its
         // predecessors got.

@@ -61,7 +61,9 @@ struct SharedHistory {
     /// The ID of the term that this node follows or leads. It is read for each request, so it needs
     /// no lock.
     followed_term_id: AtomicU64,
+    /// Notified when the summary should be written to `identity.json` again.
     needs_save: Notify,
+    /// Notified when a call has been refused because of a fork.
     conflict: Notify,
 }
 
@@ -86,6 +88,7 @@ struct HistoryState {
     source_log: Option<LogSummary>,
     /// The full summaries of members that are far ahead, until a leader is admitted.
     peer_summaries: Vec<LogSummary>,
+    /// Whether the cluster has continued with another history, so that all leaders are refused.
     is_outvoted: bool,
 }
 
@@ -143,6 +146,8 @@ impl HistoryState {
         id
     }
 
+    /// The ID of a term whose entries are being appended: this node's own if it is the candidate or
+    /// leader, and otherwise the one in `source_log`. `None` if it is unknown.
     fn term_id(&self, term: u64) -> Option<u64> {
         if self.has_voted_for_itself(term) {
             return self.local_term_id;
@@ -150,8 +155,9 @@ impl HistoryState {
         self.source_log.as_ref()?.record_for_term(term)?.id
     }
 
-    /// Notes that the store has applied the log up to an entry, which it may have got with a
-    /// snapshot from `source`.
+    /// Notes that the store has applied the log up to an entry. If the entry came with a snapshot
+    /// and is not in the summary, the summary is replaced with `source_log` up to that entry, or
+    /// else with one that knows only that entry.
     fn advance_to(&mut self, applied: Position) {
         let Position { term, index } = applied;
         // After a crash, the store can be more terms behind the log than the summary remembers.
@@ -281,6 +287,7 @@ impl TermHistory {
     ) -> Result<(), ForkError> {
         let id = remote.and_then(|remote| remote.terms.last()?.id);
         if id == Some(self.followed_term_id()) {
+            // This leader has already been admitted.
             return Ok(());
         }
 
@@ -310,7 +317,8 @@ impl TermHistory {
             && let Some(index) = local.committed
             && remote.omits(index)
         {
-            // The refusal makes both members exchange their summaries.
+            // The leader's summary omits the term of the last entry that is committed here, so the
+            // logs cannot be compared. The refusal makes both members exchange their summaries.
             return Err(self.report_conflict());
         }
 
@@ -529,6 +537,7 @@ mod tests {
     use super::*;
     use crate::format::types::log_summary::tests::{summary, summary_with_terms};
 
+    /// The term and the term's ID of each entry.
     const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
 
     /// Member 1, which has followed member 2 in term 1, and has applied all of [`LOG`] but the last
@@ -545,7 +554,8 @@ mod tests {
         history
     }
 
-    /// The summary of a leader of term 2 that has these entries of [`LOG`].
+    /// The summary of a leader of term 2, with term ID 8, that has the first `entries` entries of
+    /// [`LOG`].
     fn leader(entries: usize) -> LogSummary {
         LogSummary {
             last: LogSummary::OPEN_ENDED,

@@ -91,6 +91,7 @@ pub(crate) async fn force_transfer(raft: &Raft, network: &Network, target: u64) 
         return;
     };
 
+    // Try an ordinary transfer first, with a short timeout. It also makes this node step down.
     if !is_voter(raft, target)
         || transfer_leader(raft, target, timeouts.leader_transfer() / 10).await
     {

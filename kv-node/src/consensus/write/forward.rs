@@ -214,6 +214,7 @@ async fn forward_batches(caller: LeaderCaller, mut queue: mpsc::Receiver<Forward
             return;
         };
 
+        // This batch holds one permit, so any other that is taken belongs to a call in progress.
         let is_busy = permits.available_permits() < CALLS_MAX - 1;
         // If requests have been concurrent lately, let other tasks add theirs to this batch.
         overlap.yield_if_overlapping(is_busy).await;
@@ -223,6 +224,7 @@ async fn forward_batches(caller: LeaderCaller, mut queue: mpsc::Receiver<Forward
     }
 }
 
+/// The proposal that did not fit into the previous batch, or else the next one in the queue.
 async fn next_request(
     overflow: &mut Option<ForwardRequest>,
     queue: &mut mpsc::Receiver<ForwardRequest>,
@@ -354,6 +356,7 @@ impl LeaderCaller {
 
         let applied = match applied_index {
             Some(index) => self.read_index.wait_until_applied(index, deadline).await,
+            // A leader of an older release does not report its applied index.
             None => self.read_index.barrier(deadline).await,
         };
         for (request, attempt) in succeeded {
@@ -382,7 +385,8 @@ fn is_from_leader(attempt: &Attempt) -> bool {
     )
 }
 
-/// The result of each proposal in the leader's response.
+/// The result of each of `count` proposals in the leader's response. A proposal whose result is
+/// missing or cannot be decoded has an unknown outcome.
 fn decode_attempts(response: &ProposeResponse, count: usize) -> Vec<Attempt> {
     let mut outcomes = response.outcomes.iter();
     (0..count)

@@ -121,7 +121,8 @@ async fn run_batcher(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
             return;
         }
 
-        // If requests have been concurrent lately, yield so that more can join this batch.
+        // If requests have been concurrent lately, yield so that more can join this batch. It holds
+        // one permit, so any other that is taken belongs to a batch in progress.
         let is_busy = window.available_permits() < BATCHES_MAX - 1;
         overlap.yield_if_overlapping(is_busy).await;
         fill_batch(&mut queue, &mut batch, BATCH_MAX);
@@ -162,6 +163,7 @@ async fn submit_batch(raft: Raft, batch: Vec<SubmitRequest>, permit: OwnedSemaph
         .await
         .is_err()
     {
+        // Let the next batch start, although this one has not finished.
         drop(permit);
         delivery.await;
     }

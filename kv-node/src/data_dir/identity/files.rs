@@ -36,6 +36,7 @@ struct IdentityFile {
     serial: Option<u64>,
 }
 
+/// Reads one of the two files. `None` if it does not exist.
 fn read(dir: &Path, name: &str) -> Result<Option<IdentityFile>, DirError> {
     #[derive(Deserialize)]
     struct Format {
@@ -55,6 +56,8 @@ fn read(dir: &Path, name: &str) -> Result<Option<IdentityFile>, DirError> {
     };
     let serial = match sealed::verify(&text) {
         SealStatus::Intact(serial) => Some(serial),
+        // Earlier releases and editors leave the primary file without a valid seal. The copy is
+        // written without a sync, so only its seal shows that it is complete.
         SealStatus::Absent if name == PRIMARY_FILE => None,
         SealStatus::Absent | SealStatus::Broken => {
             return Err(damaged(serde_json::Error::custom("its checksum is wrong")));
@@ -97,6 +100,8 @@ pub(super) fn load(dir: &Path) -> Result<Option<Identity>, DirError> {
     let should_use_copy = match &primary {
         Ok(Some(primary)) => *primary != copy && is_outdated(primary, &copy, log_owner(dir)),
         Ok(None) => has_data(dir) && copy_matches_log(),
+        // A file of a later release, or one that this user may not read, is not damaged, so its
+        // error is returned.
         Err(DirError::Newer { .. }) => false,
         Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
             false
@@ -112,6 +117,8 @@ pub(super) fn load(dir: &Path) -> Result<Option<Identity>, DirError> {
     Ok(file.map(|file| file.identity))
 }
 
+/// Whether the copy is to be preferred to a readable primary file that differs from it. If they
+/// name different members, the one that owns the log wins. Otherwise, the later one does.
 fn is_outdated(primary: &IdentityFile, copy: &IdentityFile, log_owner_id: Option<u64>) -> bool {
     if primary.identity.node_id != copy.identity.node_id && log_owner_id.is_some() {
         return log_owner_id == Some(copy.identity.node_id);
@@ -156,6 +163,7 @@ fn write_files(dir: &Path, identity: &Identity, serial: u64) -> io::Result<()> {
 pub(super) fn repair(dir: &Path, identity: &Identity) -> Result<(), DirError> {
     match (read(dir, PRIMARY_FILE), read(dir, COPY_FILE)) {
         (Ok(Some(primary)), Ok(Some(copy))) if primary == copy => return Ok(()),
+        // The primary file is correct, so the files are rewritten without a warning.
         (Ok(Some(primary)), _) if primary.identity == *identity => {}
         _ => incidents::warn(
             dir,

@@ -9,14 +9,16 @@ const SEAL_SUFFIX: &[u8] = b"\",";
 pub(super) enum SealStatus {
     /// The text is unchanged, and has this serial number.
     Intact(u64),
+    /// The seal is malformed, or the text has changed but kept its length.
     Broken,
-    /// There is no seal, or the length has changed. An editor changes the length and leaves valid
-    /// JSON, but disk damage does not.
+    /// There is no seal, or the length differs from the one in the seal. That counts as an edit by
+    /// hand, because disk damage that changes the length leaves no valid JSON.
     Absent,
 }
 
 /// Seals a JSON object that has fields.
 pub(super) fn seal(object: &[u8], serial: u64) -> Vec<u8> {
+    // Skip the opening brace, which `SEAL_PREFIX` supplies.
     let fields = &object[1..];
     [
         SEAL_PREFIX,

@@ -10,7 +10,7 @@ use super::Member;
 /// A proposal to bootstrap a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The node that wrote it. Ballots are ordered by author.
+    /// The ID of the node that wrote it. The ballot of a lower ID takes precedence.
     pub author: u64,
     /// The ID of the new cluster.
     pub cluster_id: u64,

@@ -92,6 +92,8 @@ impl ClusterConfig {
             .into()
     }
 
+    /// Decodes a configuration. Empty bytes mean that the cluster has none, and yield the default.
+    ///
     /// # Errors
     /// If the bytes are neither empty nor the result of [`ClusterConfig::encode`].
     pub(crate) fn decode(bytes: &[u8]) -> Result<ClusterConfig, FormatError> {
@@ -104,8 +106,8 @@ impl ClusterConfig {
     }
 }
 
-/// A cluster configuration as it was applied. An amendment names the bytes, which may have fields
-/// of a later release.
+/// A cluster configuration as it was applied, with its encoding. An amendment compares these bytes,
+/// because encoding the value again would drop the fields of a later release.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AppliedClusterConfig {
     pub bytes: Bytes,

@@ -200,6 +200,7 @@ impl LogSummary {
         (index == record.first || jump < TERMS_MAX as u64).then_some(record)
     }
 
+    /// The first term that begins after an index.
     fn record_after(&self, index: u64) -> Option<&TermRecord> {
         self.terms.get(self.count_terms_up_to(index))
     }
@@ -261,6 +262,7 @@ impl LogSummary {
             return;
         };
 
+        // The oldest term may have begun earlier than this summary knows.
         oldest.first = oldest.first.min(other.terms[position].first);
         self.terms
             .splice(..0, other.terms[..position].iter().copied());
@@ -297,6 +299,7 @@ impl LogSummary {
             };
 
             local.id = local.id.or(remote.id);
+            // `revision` precedes the entry at `first`, so it applies only if that is the same.
             if local.first == remote.first {
                 local.revision = local.revision.or(remote.revision);
             }
@@ -372,6 +375,7 @@ impl LogSummary {
         let first_leader = other
             .record_at(FIRST_LEADER_INDEX)
             .and_then(|record| record.id);
+        // The other log's lineage ID is that of its first leader, who has committed an entry.
         let is_proven =
             first_leader == other.lineage && other.committed >= Some(FIRST_LEADER_INDEX);
         self.has_original_lineage
@@ -392,6 +396,7 @@ impl LogSummary {
         let records = || self.terms.iter().chain(&other.terms);
         let differing = records().filter(|record| agree_at(record.first) == Some(false));
         let fork = differing.map(|record| record.first).min()?;
+        // Unless the entry before is known to be equal, the logs may have forked earlier.
         if agree_at(fork.checked_sub(1)?) != Some(true) {
             return None;
         }
@@ -503,6 +508,7 @@ pub(crate) mod tests {
         assert_eq!(json["terms"], serde_json::json!(log.shortened().terms));
         assert_eq!(serde_json::from_value::<LogSummary>(json).unwrap(), log);
 
+        // Terms 904 to 4999 are remembered, and the short form has those from 4936.
         let omitted = [903, 904, 4935, 4936].map(|index| log.shortened().omits(index));
         assert_eq!(omitted, [false, true, true, false]);
     }
@@ -512,6 +518,7 @@ pub(crate) mod tests {
         let full = summary_with_terms(100);
         let without_ids: Vec<_> = (0..100).map(|term| (term, 0)).collect();
         let mut log = full.shortened();
+        // The short form begins with term 36, so a log needs 37 terms to share one with it.
         for unproven in [summary_with_terms(36), summary(&without_ids, 99)] {
             log.prepend_earlier_terms(&unproven);
             assert_eq!(log, full.shortened());

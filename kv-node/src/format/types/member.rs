@@ -96,6 +96,7 @@ impl Member {
 
     /// This member, after a client has changed its peer URLs.
     pub(crate) fn with_updated_peer_urls(self, peer_urls: Vec<String>) -> Member {
+        // No node has run at the old URLs, so they need not be remembered.
         if !self.is_started() {
             return Member { peer_urls, ..self };
         }
@@ -131,10 +132,10 @@ impl Member {
     /// change if the node advertises others than before, so that a flag which is older than an
     /// update does not undo it.
     pub(crate) fn with_announcement(&self, announcement: Member) -> Member {
-        let is_stale = BTreeSet::from_iter(announcement.advertised_urls())
+        let has_same_urls = BTreeSet::from_iter(announcement.advertised_urls())
             == BTreeSet::from_iter(self.advertised_urls());
         let is_updated = self.is_moving() || !self.advertised_peer_urls.is_empty();
-        let addresses = if is_updated && is_stale {
+        let url_source = if is_updated && has_same_urls {
             self.clone()
         } else {
             Member {
@@ -144,9 +145,9 @@ impl Member {
         };
 
         Member {
-            peer_urls: addresses.peer_urls,
-            advertised_peer_urls: addresses.advertised_peer_urls,
-            former_peer_urls: addresses.former_peer_urls,
+            peer_urls: url_source.peer_urls,
+            advertised_peer_urls: url_source.advertised_peer_urls,
+            former_peer_urls: url_source.former_peer_urls,
             ..announcement
         }
     }
@@ -170,6 +171,7 @@ pub enum MemberRole {
 mod tests {
     use super::*;
 
+    /// One URL for each letter of `hosts`.
     fn urls(hosts: &str) -> Vec<String> {
         hosts
             .chars()

@@ -74,6 +74,7 @@ async fn confirm_empty_archive(node: &Node, archive: &Archive) {
     }
 
     set_failed_check(node, "archive", NEEDS_RESTORE);
+    // If Raft has stopped before catching up, the store may look empty only because it is behind.
     if has_caught_up {
         tracing::error!(%archive, "{NEEDS_RESTORE}");
     }
@@ -93,6 +94,7 @@ fn is_new_and_empty(node: &Node) -> bool {
     node.store().with_state(State::is_unused) && !node.is_descendant() && !has_ancestors
 }
 
+/// Repeats `has_data` until the archive can be read, and fails the readiness check meanwhile.
 async fn has_data_with_retry(node: &Node, archive: &Archive) -> bool {
     loop {
         let error = match has_data(archive).await {
@@ -108,6 +110,7 @@ async fn has_data_with_retry(node: &Node, archive: &Archive) -> bool {
     }
 }
 
+/// Whether any timeline goes beyond `State::FIRST_REVISION`, the revision of an empty store.
 async fn has_data(archive: &Archive) -> Result<bool, ArchiveError> {
     for number in archive.timeline_numbers().await? {
         let timeline = archive.timeline(number).await?;

@@ -18,6 +18,7 @@ use crate::node::change_stream::POLL_INTERVAL;
 
 /// Interval at which the archive is polled for a fence.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a read of the fence may take before a second one is started beside it.
 const HEDGED_READ_DELAY: Duration = Duration::from_secs(5);
 
 /// Whether a fence is addressed to this cluster in its current epoch and primary term. `head` is
@@ -34,13 +35,14 @@ fn is_fence_applicable(
     });
     match fence.successor {
         // The cluster acknowledges the fence through its timeline, so it must have one in this
-        // epoch.
+        // epoch. A fence that release 0.1.2 wrote has no primary term.
         Successor::Waiting { .. } => {
             is_same_epoch
                 && fence.primary_term.is_none_or(|primary_term| {
                     lineage.map(Lineage::primary_term) == Some(primary_term)
                 })
         }
+        // For a forced takeover, `Successor::fence` decides by the revision.
         _ => true,
     }
 }
@@ -106,7 +108,8 @@ impl Archiver<'_> {
         });
 
         let epoch = Epoch::from_revision(revision);
-        // Without a lineage, a large --bump-revision looks like a forced promotion.
+        // Without a lineage, a restore with a large --bump-revision looks like a forced promotion.
+        // It may only be a test, so it must not mark the original cluster as replaced.
         let may_be_test_restore =
             cluster_config.history.is_none() && node.inner.restored_from.is_some();
         if let Some(fence) = fence.and_then(|fence| fence.successor.fence(revision, source)) {

@@ -107,6 +107,7 @@ struct Archiver<'a> {
 /// State shared by the archiver's loops.
 #[derive(Clone, Default)]
 struct ArchiverState {
+    /// The newest segment of this cluster's timeline. `None` until the shipper has found one.
     head: Option<Head>,
     /// The timeline in which a successor would place its fence.
     timeline: Option<u32>,
@@ -120,7 +121,7 @@ struct ArchiverState {
     loss: Option<String>,
     /// Whether the shipper has to look for the newest segment again.
     is_head_lost: bool,
-    /// A timeline, and the segment before which merging has found damage in it.
+    /// A timeline, and the first segment after the last damage that merging has found in it, or 0.
     intact_from: (u32, u64),
     /// The first and last revision that were compacted before they could be uploaded.
     gap: Option<(i64, i64)>,
@@ -128,6 +129,7 @@ struct ArchiverState {
     is_idle: bool,
     /// Whether uploads fail until an operator changes the flags.
     is_refused: bool,
+    /// The archive's timelines as they were last listed, for the status report.
     timelines: Vec<copies::Timeline>,
 }
 
@@ -177,6 +179,7 @@ impl Archiver<'_> {
         report.loss = state.loss;
         report.timelines = state.timelines;
 
+        // The head is restorable from the backup only if no gap lies between them.
         if let Some(head) = state.head
             && let Some(backup) = state.backup
             && span_id(&head) == backup.span
@@ -254,6 +257,8 @@ impl Archiver<'_> {
         self.state.lock().is_refused = is_foreign || matches!(error, Some(ArchiveError::Key(_)));
     }
 
+    /// Updates the shared state after an upload that began at `started_at`. `shipped` is `None` if
+    /// the upload failed.
     fn record_upload(&self, shipper: &Shipper, shipped: Option<Shipped>, started_at: Instant) {
         let mut state = self.state.lock();
 
@@ -288,7 +293,8 @@ impl Archiver<'_> {
         }
     }
 
-    /// Reports a loss in the log and in the console's timeline.
+    /// Logs a loss, and adds it to the console's event timeline, which is unrelated to the
+    /// timelines of the archive.
     fn report_loss(&self, text: String) {
         tracing::warn!("{text}");
         self.node
@@ -298,7 +304,8 @@ impl Archiver<'_> {
     }
 }
 
-/// Counts a failure in the metrics, and records the result for the status report.
+/// Counts a failure in the metrics, and records the result for the status report. Returns `None`
+/// for a failure.
 fn record_result<T>(
     failure: &LastFailure,
     operation: &str,

@@ -56,8 +56,8 @@ fn unmaintained_archive_url(
     cluster_config.archive.clone()
 }
 
-/// Keeps the cluster configuration in line with the flags while this node leads, or reports that it
-/// lacks one.
+/// While this node leads, keeps the cluster configuration in line with its flags, or reports that
+/// the cluster has an archive but this node lacks `--archive`.
 pub(crate) async fn run(node: Node, options: CopyOptions) {
     let needs_update = |cluster_config: &ClusterConfig| {
         let mut desired = cluster_config.clone();
@@ -74,6 +74,7 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
         .await
         .is_ok()
     {
+        // The condition stays true on a follower, so the loop would spin without this pause.
         sleep(POLL_INTERVAL).await;
         let Some(term) = node.inner.leadership.leading_term() else {
             continue;
@@ -119,7 +120,8 @@ async fn warn_while_leading(node: &Node, term: u64, url: String) {
 }
 
 /// Waits briefly until the cluster can have a configuration, so that even the first upload has the
-/// ID of the cluster's revision history.
+/// ID of the cluster's revision history. Does not wait with `--compatible-with`, which may rule a
+/// configuration out.
 pub(super) async fn wait_for_config_support(node: &Node) {
     while !node.can_amend_config()
         && node.uptime() < RELEASE_DISCOVERY_TIMEOUT

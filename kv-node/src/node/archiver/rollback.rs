@@ -19,6 +19,7 @@ use super::Archiver;
 use crate::{format::types::AppliedClusterConfig, node::cluster_config::ConfigChangeError};
 
 impl Archiver<'_> {
+    /// Fences the cluster again if another one has taken over, and otherwise begins a new lineage.
     /// `common_revision` is the last revision that the cluster is known to have in common with its
     /// timeline.
     pub(super) async fn handle_rollback(&self, common_revision: i64) -> Result<(), ArchiveError> {
@@ -90,6 +91,8 @@ fn find_successor(timelines: &[Timeline], local_id: u64, local_lineage: &Lineage
         return Some(successor_id);
     }
 
+    // The latest primary is the one after the most promotions, and in a tie another cluster rather
+    // than this one. It is a successor only if this cluster has not seen that promotion.
     let primaries =
         lineage_timelines().filter_map(|timeline| last_primary(timeline.head.as_ref()?));
     let (promotions, cluster_id) =

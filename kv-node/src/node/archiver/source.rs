@@ -27,7 +27,8 @@ const RECENT_LEADER_WINDOW: Duration = Duration::from_secs(30);
 pub(super) struct ChangeSource<'a> {
     node: &'a Node,
     options: &'a CopyOptions,
-    /// False once Raft has stopped.
+    /// False for the final upload at shutdown. Raft has stopped then, so no read barrier is
+    /// possible.
     is_leading: bool,
 }
 

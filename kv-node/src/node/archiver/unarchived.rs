@@ -49,6 +49,7 @@ const FILE: &str = "revisions.unarchived";
 /// The share of the quota at which the revisions are given up. It is below that of the quota
 /// warning.
 const UNARCHIVED_QUOTA_PERCENT: u64 = 75;
+/// The revisions are given up if less disk space is free, well before writes would be rejected.
 const UNARCHIVED_FREE_BYTES_MIN: u64 = 2 * FREE_BYTES_MIN;
 const UNARCHIVED_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Enough for a healthy archive, and less than the default timeout of `etcdctl`.
@@ -89,6 +90,7 @@ pub(crate) fn start(
     }
 
     let checkpoint_path = data_dir.join(FILE);
+    // Allow no sweep at all until it is known how far the archive has got.
     retained::limit_sweeps(node.store(), State::NEVER_COMPACTED);
     if let Err(error) = block_in_place(|| resume_from_checkpoint(node.store(), &checkpoint_path)) {
         tracing::warn!(%error, "cannot use {FILE}, so this node cannot archive revisions that are already compacted");
@@ -112,13 +114,15 @@ pub(crate) async fn wait_for_upload(store: &Store) {
     }
 }
 
-/// A member that merely lacks the flag also keeps the revisions, until it is restarted with it.
+/// Whether the cluster has an archive, by the flags or by its configuration. A member that merely
+/// lacks the flag also keeps the revisions, until it is restarted with it.
 fn has_archive(node: &Node, options: &CopyOptions) -> bool {
     options.archive.is_some()
         || (node.cluster_config().archive.is_some() && !options.stops_archiving)
 }
 
-/// The last revision in the archive, if this node leads and knows it.
+/// The last revision in the archive, or `NOTHING_NEEDED` if the cluster has no archive of its own.
+/// `None` if this node does not lead, or does not know the revision yet.
 fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
     node.inner.leadership.leading_term()?;
     match node.copies().archive {
@@ -179,8 +183,8 @@ impl RevisionRetainer {
         }
     }
 
-    /// Whether the archive may continue with one of these revisions. If it ends before them, this
-    /// node cannot close the gap anyway.
+    /// Whether the next revision that the archive needs may be one of these, which is assumed while
+    /// the leader does not say. If the archive ends earlier, this node cannot close the gap anyway.
     async fn is_needed_by_archive(&self, revisions: &Range<i64>) -> bool {
         let archived = self.fetch_archived_revision().await;
         archived.is_none_or(|archived| (revisions.start - 1..revisions.end).contains(&archived))
@@ -201,6 +205,7 @@ impl RevisionRetainer {
         }
     }
 
+    /// The leader's `archived_revision`. Also `None` if there is no leader, or it does not respond.
     async fn fetch_archived_revision(&self) -> Option<i64> {
         let leader = match self.node.inner.leadership.current() {
             Leader::Local => return archived_revision(&self.node, &self.options),

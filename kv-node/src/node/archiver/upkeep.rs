@@ -27,13 +27,15 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which expired objects are deleted.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+/// A short retention shortens the intervals of the jobs, so that they run this often within it.
+const RUNS_PER_RETENTION: u32 = 8;
 /// Longest pause in reading a backup. It can be generous, because each part of an upload has its
 /// own timeout.
 const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 impl Archiver<'_> {
     pub(super) fn upkeep_interval(&self) -> Duration {
-        UPKEEP_INTERVAL.min(self.options.retention / 8)
+        UPKEEP_INTERVAL.min(self.options.retention / RUNS_PER_RETENTION)
     }
 
     pub(super) async fn run_backups(&self) {
@@ -53,6 +55,7 @@ impl Archiver<'_> {
                     } else {
                         IDLE_INTERVAL
                     };
+                    // A new span needs a backup of its own, so it is audited at once.
                     span_id(audited_head) != span_id(&head) || audited_at.elapsed() >= interval
                 });
 
@@ -68,8 +71,11 @@ impl Archiver<'_> {
         }
     }
 
+    /// Audits the timeline, and uploads a full backup if there is none, if the next one is due, or
+    /// if damage keeps the head from being restored.
     async fn back_up_if_due(&self, auditor: &mut Auditor, head: &Head) -> Result<(), ArchiveError> {
-        // Merging has found damage before the segment `intact_from`.
+        // Tell the auditor where the last damage that merging has found in this timeline ends. 0
+        // means that it has found none.
         let (timeline, intact_from) = self.state.lock().intact_from;
         auditor.intact_from = if timeline == head.timeline {
             intact_from
@@ -96,6 +102,7 @@ impl Archiver<'_> {
             AuditResult::Broken(damage) => self.record_loss(&damage),
             AuditResult::NoHead(damage) => {
                 self.record_loss(&damage);
+                // The shipper must find the newest segment again before a backup can follow it.
                 self.state.lock().is_head_lost = true;
                 return Ok(());
             }
@@ -131,8 +138,9 @@ impl Archiver<'_> {
             backup::stream_from_store(node.store().clone(), UPLOAD_PAUSE_MAX).await;
         let unix_ms = node.unix_ms();
 
-        // A seeding cluster is still copying another one's backup. A forced failover starts a new
-        // epoch of revisions.
+        // The backup must be complete, and belong to the head's timeline. A seeding cluster is
+        // still copying another one's backup, and a forced failover starts a new epoch of
+        // revisions.
         let position = position.filter(|position| {
             let is_same_epoch = Epoch::from_revision(position.revision)
                 == Epoch::from_revision(head.header.to.revision);
@@ -187,6 +195,8 @@ impl Archiver<'_> {
         let mut newest_timeline_seen_at = Instant::now();
 
         loop {
+            // The first run starts as soon as there is a head, so that the report lists the
+            // timelines.
             let interval = if refreshed_at.is_some() || self.cleanup_failure.get().is_some() {
                 self.upkeep_interval()
             } else {
@@ -204,7 +214,7 @@ impl Archiver<'_> {
                 }
 
                 // After a new timeline appears, list them more often, to see whether the cluster of
-                // an older one is still writing.
+                // an older one is still writing. Timeline 1 has no older one.
                 let has_new_timeline =
                     number > 1 && newest_timeline_seen_at.elapsed() < IDLE_INTERVAL;
                 if has_new_timeline || refreshed_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
@@ -217,7 +227,8 @@ impl Archiver<'_> {
                     merged_head = Some(head.clone());
                 }
 
-                let expiry_interval = EXPIRY_INTERVAL.min(self.options.retention / 8);
+                let expiry_interval =
+                    EXPIRY_INTERVAL.min(self.options.retention / RUNS_PER_RETENTION);
                 if expired_at.is_none_or(|at| at.elapsed() >= expiry_interval) {
                     self.archive
                         .expire(&head, self.node.unix_ms(), self.options.retention)
@@ -230,6 +241,7 @@ impl Archiver<'_> {
         }
     }
 
+    /// Merges the segments of a timeline, from the first one after the last known damage.
     async fn merge_segments(&self, timeline: u32) -> Result<(), ArchiveError> {
         let (intact_timeline, intact_from) = self.state.lock().intact_from;
         let mut from = if intact_timeline == timeline {
@@ -266,6 +278,8 @@ impl Archiver<'_> {
             reports.push(report);
         }
 
+        // `timelines` ends with the one of the highest priority. A restore that names no timeline
+        // uses it, unless an operator has to choose.
         if let Some(report) = reports.last_mut()
             && let Some(latest) = timelines.last()
         {

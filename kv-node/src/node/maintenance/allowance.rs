@@ -70,6 +70,8 @@ async fn sync_with_leader(
 ) {
     let mut roles = RoleWatcher::new(&node.inner.raft);
     loop {
+        // Mark the changes of the leader so far as seen, so that only later ones end the wait
+        // below.
         drop(roles.borrow_and_update());
         let leader_allowance = match node.inner.leadership.current() {
             Leader::Local => compute_as_leader(&node).await,
@@ -101,7 +103,8 @@ async fn sync_with_leader(
 async fn compute_as_leader(node: &Node) -> Option<Allowance> {
     let space = &node.inner.space;
     if space.allowance() != Allowance::NONE {
-        // A store that is still catching up with its log seems to need less.
+        // A store that is still catching up with its log seems to need less, and an allowance never
+        // grows again. One that has ended cannot fall further, and needs no barrier.
         let deadline = Instant::now() + node.limits().request_timeout;
         node.read_barrier(deadline).await.ok()?;
     }
@@ -125,6 +128,7 @@ async fn fetch_from_leader(
             .await
         {
             Ok(bytes) => return bytes.map(Allowance::Fixed),
+            // A leader of an earlier release does not count memory.
             Err(ControlError::Unsupported { .. }) => return Some(Allowance::Unlimited),
             Err(error) => tracing::debug!(%error, "cannot ask the leader for the quota exemption"),
         }

@@ -114,6 +114,8 @@ pub(crate) fn log_terms(history: &TermHistory) -> Option<LogTerms> {
     })
 }
 
+/// Implements `stream_from_store` and `stream_from_node`. Without `log`, the backup records no
+/// terms, and a lineage ID only if the cluster configuration has one.
 async fn start_stream(
     store: Store,
     log: Option<TermHistory>,
@@ -212,7 +214,7 @@ fn write_view(
         ..backup_origin(lineage_id, Role::from_source(source, header.revision))
     };
 
-    // An error without a fault ends the backup early.
+    // `Err(None)` ends the backup early because nobody reads it any more, which is not a failure.
     let records = || {
         view.records().map(|record| {
             if has_receiver() {
@@ -344,7 +346,8 @@ impl Backup {
         }))
     }
 
-    /// Reads and checks all of the backup. Returns what identifies it and the changes to it.
+    /// Reads and checks all of the backup. Returns its hash, followed by the number of skipped
+    /// revisions if there are any, so that founders that skip different numbers get different IDs.
     ///
     /// # Errors
     /// When it cannot be read, or is damaged.
@@ -418,6 +421,7 @@ impl Backup {
         Ok(())
     }
 
+    /// Writes the contents of an etcd database into an `Install`, which the caller finishes.
     fn import(
         &self,
         database: &Database<File>,
@@ -428,6 +432,8 @@ impl Backup {
             Some(scan) => scan,
             None => DatabaseScan::from_database(database)?,
         };
+        // If the restore skips revisions, all up to the new one count as compacted, so that clients
+        // read everything again.
         let (revision, compacted) = match self.changes.revisions_skipped {
             0 => (summary.revision, summary.compacted),
             skipped => (summary.revision + skipped, summary.revision + skipped),
@@ -456,6 +462,7 @@ impl Backup {
                 );
             }
 
+            // Detach a key from its missing lease. Only its last write is changed.
             if let Record::Put(kv) = &mut record
                 && orphans.get(&kv.key[..]) == Some(&record_revision)
             {
@@ -466,6 +473,7 @@ impl Backup {
 
         for group in database.authors() {
             let mut group = group?;
+            // Keep only the authors of revisions that the restored store can still read.
             group.retain(|author| (compacted..=summary.revision).contains(&author.revision));
             install.import_authors(&group)?;
         }

@@ -54,6 +54,7 @@ impl Compactor {
         for (sampled_at, _) in &mut samples {
             *sampled_at = now.min(*sampled_at);
         }
+        // A revision that the store has not reached is no valid target for a compaction.
         samples.retain(|(_, recorded)| *recorded <= revision);
 
         Compactor {
@@ -100,6 +101,7 @@ impl Compactor {
         };
 
         let target = keep_from?;
+        // The target is not positive while the store has no more revisions than it is to keep.
         if !is_due || target <= 0 {
             return None;
         }
@@ -236,6 +238,7 @@ mod tests {
         let mut compactor = compactor(Retention::Period(30 * MINUTE));
         for minute in 1..10_000 {
             compactor.observe(MINUTE * minute, i64::from(minute));
+            // About one sample for each minute of the period.
             assert!(compactor.samples.len() <= 32);
         }
     }

@@ -72,7 +72,7 @@ struct HashRequest {
     cluster_id: u64,
     /// The revision up to which to hash.
     revision: i64,
-    /// The first revision of a slice.
+    /// The first revision of a slice. `None` asks for the hash of the whole store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     from: Option<i64>,
 }
@@ -131,7 +131,8 @@ async fn hash_for_peer(
 
     let HashRequest { revision, from, .. } = request;
     let permit = match from {
-        // Slices are quick, so it is worth waiting.
+        // Slices are quick, so they wait for their turn. A hash of the whole store is refused while
+        // another hash is being computed.
         Some(_) => service.semaphore.acquire().await.ok(),
         None => service.semaphore.try_acquire().ok(),
     };
@@ -263,6 +264,8 @@ struct SliceHashes {
 }
 
 impl Comparison<'_> {
+    /// The other members that have not failed to respond in this comparison. Their former peer URLs
+    /// are added, because a node may still run there after a `member update`.
     fn responsive_peers(&self) -> Vec<MemberInfo> {
         let mut peers = self.node.members();
         peers.retain(|member| {
@@ -285,6 +288,7 @@ impl Comparison<'_> {
                 // Without a majority, retry: a member that did not answer may break the tie.
                 // Members compute one hash at a time, and after a power failure all of them start a
                 // comparison at once.
+                // `hashes` includes this node, so it outnumbers the peers once all have answered.
                 let is_decided =
                     majority_hash(hashes).is_some() || hashes.len() > self.responsive_peers().len();
                 if hashes.len() > 1 && (is_decided || attempt == COMPARISON_ATTEMPTS) {
@@ -296,6 +300,8 @@ impl Comparison<'_> {
         None
     }
 
+    /// One attempt at the next slice. `None` if this node cannot hash it now, or if the comparison
+    /// has to start over.
     async fn try_hash_slice(&mut self) -> Option<SliceHashes> {
         let ids = self.node.identity();
         let store = self.node.store();
@@ -330,8 +336,10 @@ impl Comparison<'_> {
                 HashOutcome::Response(Some(remote)) if remote.compacted == local.compacted => {
                     slice.hashes.push((id, remote.hash))
                 }
+                // The member has no hash now, or one that depends on another compaction.
                 HashOutcome::Response(_) => {}
                 HashOutcome::SlicesUnsupported => {
+                    // Start over, with the whole store as one slice.
                     self.next_revision = 0;
                     self.slice_bytes = u64::MAX;
                     return None;

@@ -30,13 +30,16 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat_interval: Durat
 
     loop {
         persist_fork_state(&survey, &mut stored);
+        // A node counts as starting until it has caught up with a leader. After that, it compares
+        // logs only while a conflict is known, or once a call has shown one.
         if !peers.is_starting() && peers.conflicting_reports().is_empty() {
             history.wait_for_conflict().await;
         }
         sleep(heartbeat_interval).await;
 
-        // Only an election that is imminent needs the latest reports. In the grace period after its
-        // start, a node waits for members that may be ahead of a candidate.
+        // While the node is starting or knows of a conflict, it repeats the survey once per
+        // election timeout. Only an imminent election needs reports sooner: in the grace period
+        // after its start, a node waits for members that may be ahead of a candidate.
         let is_urgent = peers.is_in_grace_period() && !has_live_leader(&node);
         if peers.is_starting() || !peers.conflicting_reports().is_empty() {
             let is_due = surveyed_at.elapsed() >= election_timeout;
@@ -50,6 +53,7 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat_interval: Durat
         peers.update_outvoted(&node.log_report().voters, has_live_leader(&node));
         persist_fork_state(&survey, &mut stored);
 
+        // A node that is starting admits no clients yet, so it needs no restart.
         if history.is_outvoted() && !peers.is_starting() {
             // A restart ends all watches and streams, and the node then admits no client until it
             // has caught up with a leader.
@@ -76,9 +80,9 @@ impl ForkState {
     }
 }
 
-/// Stores the verdict, and marks the directory of an outvoted node as a possible last copy until
-/// the node has caught up with a leader again. The other side may be unreachable at the next start,
-/// or when the directory is about to be discarded.
+/// Stores which voters have outvoted this node, and marks the directory of an outvoted node as a
+/// possible last copy until the node has caught up with a leader again. The other side may be
+/// unreachable at the next start, or when the directory is about to be discarded.
 fn persist_fork_state(survey: &LogSurvey, stored: &mut ForkState) {
     let peers = &survey.peers;
     let current = ForkState {

@@ -27,7 +27,8 @@ const STORE_SIZE_DIVISOR: u64 = 4;
 /// What the log keeps even if the store is small, so that a follower that was briefly away needs no
 /// snapshot.
 const LOG_KEPT_BYTES_MIN: u64 = 32 << 20;
-/// The log is purged when it has grown by this much, or by a sixteenth of what it keeps.
+/// The log is purged when it has grown by this much, or by about a sixteenth of what it keeps if
+/// that is less.
 const PURGE_STEP_BYTES: u64 = 4 << 20;
 /// A follower counts as catching up for this long after it last confirmed an entry.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,6 +68,7 @@ pub(crate) async fn limit_log_size(
         };
 
         let purged = wal.purged().map(|purged| purged.index);
+        // Keep the entries that a follower is still catching up with, unless space is short.
         if !is_disk_low && let Some(slowest) = followers.slowest_match_index(purged, Instant::now())
         {
             purge_index = purge_index.min(slowest);
@@ -133,6 +135,8 @@ struct PurgeBoundary {
 impl PurgeBoundary {
     /// Index of the last entry that can be purged: at least `kept_bytes` of entries follow it.
     fn last_purgeable_index(&mut self, wal: &Wal, kept_bytes: u64) -> Option<u64> {
+        // A power of two, so that small changes of `kept_bytes` rarely change the step, and with it
+        // the cache key.
         let step = (kept_bytes / 16)
             .clamp(1, PURGE_STEP_BYTES)
             .next_power_of_two();
@@ -163,7 +167,7 @@ impl FollowerProgress {
     }
 
     /// The last entry of the slowest follower that is catching up from a log that is purged up to
-    /// `purged`.
+    /// `purged`. Followers behind that index need a snapshot anyway, and do not count.
     fn slowest_match_index(&self, purged: Option<u64>, now: Instant) -> Option<u64> {
         let followers = self.0.values();
         let catching_up = followers

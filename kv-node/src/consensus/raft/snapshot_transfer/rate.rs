@@ -20,6 +20,8 @@ const UNLIMITED_RATE: f64 = 1e12;
 /// A transfer may always be this many times as fast as clients write. Otherwise, its receiver might
 /// never catch up.
 const CATCH_UP_FACTOR: f64 = 2.0;
+/// A transfer is clearly above its lowest permitted rate if it exceeds this multiple of it.
+const ABOVE_FLOOR_FACTOR: f64 = 1.25;
 /// The share of writes that may be slow.
 const SLOW_SHARE: f64 = 0.01;
 /// Factors for the rate after a period. It grows by a factor too, because machines differ by orders
@@ -37,7 +39,7 @@ pub(super) struct PeriodStats {
     pub(super) length: Duration,
     /// Bytes of the transfer.
     pub(super) sent_bytes: u64,
-    /// Whether clients have written lately, if not in this period.
+    /// Whether clients have written recently. It can be true in a period without writes.
     pub(super) has_clients: bool,
     pub(super) writes: u64,
     pub(super) slow_writes: u64,
@@ -57,7 +59,7 @@ impl PeriodStats {
     /// Whether the transfer was clearly above the floor. If not, it has nothing to give up for the
     /// clients.
     pub(super) fn is_above_floor(&self) -> bool {
-        self.per_second(self.sent_bytes) > 1.25 * self.rate_floor()
+        self.per_second(self.sent_bytes) > ABOVE_FLOOR_FACTOR * self.rate_floor()
     }
 }
 
@@ -106,7 +108,8 @@ impl TransferRate {
             self.bytes_per_second * INCREASE_FACTOR
         };
 
-        // Nothing is known about a rate that the transfer has not reached.
+        // The effect of a rate that the transfer has not reached is unknown, so the permitted rate
+        // must not run far ahead of the actual one.
         let ceiling = INITIAL_RATE.max(2.0 * actual_rate);
         TransferRate {
             bytes_per_second: target_rate.min(ceiling).max(period.rate_floor()),
@@ -126,8 +129,9 @@ mod tests {
     const WARM_UP_PERIODS: u64 = 240;
     const MEASURED_PERIODS: u64 = 960;
 
-    /// Runs a transfer for five minutes on a machine where `slow_writes_at` counts the slow writes
-    /// at a rate. Returns the mean rate and the share of slow writes after the first minute.
+    /// Runs a transfer for five minutes on a machine that can send at most `rate_max`, and where
+    /// `slow_writes_at` gives the slow writes per period at a rate. Returns the mean rate and the
+    /// share of slow writes after the first minute.
     fn simulate_transfer(
         mut rate: TransferRate,
         rate_max: f64,
@@ -196,6 +200,7 @@ mod tests {
         fn rate_settles_below_the_limit_that_slows_writes(
             has_clients: bool,
             limit in 15.0 * MIB..2000.0 * MIB,
+            // Slow writes per period, below and above `limit`. 10 are permitted.
             usual in 0..5_u64,
             overloaded in 11..400_u64,
         ) {

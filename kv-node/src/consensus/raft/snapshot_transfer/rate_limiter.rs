@@ -29,8 +29,8 @@ pub(crate) struct RateLimiter {
 /// A token bucket, and what has happened since its rate was set.
 struct TokenBucket {
     rate: TransferRate,
-    /// Bytes that may be sent. Negative after a piece that was larger: a piece is paid for
-    /// afterwards, so that a single large entry is not delayed.
+    /// Bytes that may be sent. It turns negative when `acquire` takes more than is available: the
+    /// next call waits instead, so that a single large entry is not delayed.
     credit_bytes: f64,
     refilled_at: Instant,
     period_start: Instant,
@@ -107,7 +107,8 @@ impl TokenBucket {
 
         self.rate = self.rate.adjust(&period);
         if period.is_above_floor() {
-            // The next period ends late if the receiver pauses.
+            // Keep the writes of the next period out of the baseline. The pause lasts several
+            // intervals, because that period ends late if the receiver stops reading.
             write_stats.pause_baseline_until(now + 4 * ADJUST_INTERVAL);
         } else {
             write_stats.update_slow_threshold();
@@ -129,7 +130,8 @@ mod tests {
     use super::*;
 
     const PIECE_BYTES: usize = 256 << 10;
-    /// Time between two writes, and between two pieces at full speed: 250 MiB/s.
+    const PIECES_PER_MIB: u64 = 4;
+    /// The unit of write latencies, and the time between two pieces at full speed: 250 MiB/s.
     const STEP: Duration = Duration::from_millis(1);
 
     /// A transfer beside a client, whose writes take the milliseconds that `latency` returns for
@@ -140,6 +142,7 @@ mod tests {
     }
 
     impl Fixture {
+        /// Starts a client that writes `bytes` every 10 ms, and lets it establish a baseline.
         async fn with_client(
             bytes: usize,
             latency: impl Fn(u64) -> u32 + Send + 'static,
@@ -152,7 +155,7 @@ mod tests {
             sleep(Duration::from_secs(1)).await;
             tokio::spawn(async move {
                 loop {
-                    let took = STEP * latency(sent.swap(0, Ordering::Relaxed) / 4);
+                    let took = STEP * latency(sent.swap(0, Ordering::Relaxed) / PIECES_PER_MIB);
                     for _ in 0..10 {
                         sleep(10 * STEP).await;
                         write_stats.record_write(Instant::now() - took, bytes);
@@ -174,7 +177,7 @@ mod tests {
                 pieces += 1;
                 sleep(STEP).await;
             }
-            pieces / 4 / seconds
+            pieces / PIECES_PER_MIB / seconds
         }
     }
 

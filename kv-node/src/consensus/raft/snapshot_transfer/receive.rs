@@ -100,6 +100,7 @@ impl ReceivePermit {
         }
     }
 
+    /// Keeps an incomplete snapshot until `RESUME_WINDOW` has passed or `stop` is cancelled.
     fn keep_for_resume(&mut self, install: Install, stop: CancellationToken) {
         assert!(self.0.is_none(), "at most one incomplete snapshot is kept");
         let expires_at = tokio::time::Instant::now() + RESUME_WINDOW;
@@ -119,7 +120,8 @@ impl ReceivePermit {
     }
 }
 
-/// Removes the incomplete snapshot if it expires at or before `expires_at`.
+/// Removes the incomplete snapshot if it expires at or before `expires_at`. One that expires later
+/// was left by a later interruption, and has its own timer.
 async fn discard_if_expired(
     slot: &Weak<Mutex<Option<PartialSnapshot>>>,
     expires_at: tokio::time::Instant,
@@ -156,7 +158,8 @@ pub(crate) async fn receive(
     }
 }
 
-/// Receives chunks until the stream ends or breaks. If it breaks, the status says why.
+/// Receives chunks until the stream ends or breaks. If it breaks, the status in the `Ok` value says
+/// why, and the `Install` can be resumed. `Err` means that a chunk could not be written.
 async fn receive_chunks(
     install: Install,
     mut frames: impl Stream<Item = Result<Frame, Status>> + Unpin,

@@ -83,8 +83,8 @@ pub(crate) fn chunk_stream(
     })
 }
 
-/// A separate thread reads the chunks from the store; a runtime with a single thread reads them all
-/// at once.
+/// Reads the chunks from the store on a separate thread. A runtime with a single thread reads them
+/// all at once instead.
 fn read_ahead(
     view: Arc<SnapshotView>,
     encoding: SnapshotEncoding,
@@ -146,7 +146,8 @@ async fn wait_for_stall(sent_chunks: &AtomicU64, transfer: &TransferGuard) {
     }
 }
 
-/// Asks the receiver how much of a snapshot it has from an interrupted transfer.
+/// Asks the receiver how much of a snapshot it has from an interrupted transfer. `None` means that
+/// no transfer in this encoding can be resumed.
 async fn fetch_progress(
     client: &mut Client,
     view: &SnapshotView,
@@ -186,9 +187,11 @@ struct SendAttempt<'a> {
 }
 
 impl SendAttempt<'_> {
-    /// Returns the response of the receiver.
+    /// Resumes the transfer if possible, and otherwise sends the whole snapshot. Returns the
+    /// response of the receiver.
     async fn run(&self, mut client: Client) -> Result<Frame, Status> {
         let chunks_read_before = self.view.made();
+        // The receiver can have a part only if this view has been sent before, in either encoding.
         if chunks_read_before > 0 {
             for encoding in [SnapshotEncoding::Packed, SnapshotEncoding::Plain] {
                 if let Some(resume_from) = fetch_progress(&mut client, &self.view, encoding).await?
@@ -235,6 +238,7 @@ impl SendAttempt<'_> {
 
         let verification = self.transfer.verification.clone();
         let bytes = self.view.header().bytes_estimate;
+        // This empty stream only notes when the last chunk has been taken.
         let end = futures::stream::poll_fn(move |_| {
             verification.begin(bytes);
             Poll::Ready(None)

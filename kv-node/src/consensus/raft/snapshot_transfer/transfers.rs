@@ -203,8 +203,8 @@ impl Drop for TransferGuard {
             self.transfers
                 .drop_interrupted_if(|interrupted| Arc::ptr_eq(&interrupted.view, &self.view));
         } else if self.view.made() > self.chunks_read_at_start {
-            // Without progress, for example because the receiver is gone, the view is not kept any
-            // longer.
+            // Only a transfer that made progress extends the time for which the view is kept.
+            // Otherwise, retries to a receiver that is gone would keep it forever.
             let expires_at = tokio::time::Instant::now() + RESUME_WINDOW;
             let view = self.view.clone();
             self.transfers.0.send_modify(|state| {
@@ -221,7 +221,8 @@ impl Drop for TransferGuard {
         }
 
         self.transfers.0.send_modify(|state| {
-            // Not the last reference, see `drop_interrupted_if`.
+            // `self.view` still holds the view, so removing it here cannot delete a replaced store
+            // while the lock is held.
             if let Some(index) = state
                 .running
                 .iter()
@@ -242,6 +243,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_log_is_kept_for_as_long_as_verifying_a_snapshot_can_take() {
         let store = Store::in_memory(Options::default()).unwrap();
+        // Verifying 28 GB may take 22 minutes, which ends in the third `PURGE_WAIT_MAX`.
         for (bytes, periods) in [(1 << 20, 1), (28_000_000_000, 3)] {
             let transfers = SnapshotTransfers::default();
             let transfer = transfers.begin(Arc::new(store.snapshot().unwrap()));

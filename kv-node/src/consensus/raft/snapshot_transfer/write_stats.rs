@@ -68,6 +68,7 @@ impl WriteStats {
         self.0.lock().totals
     }
 
+    /// Whether a client has written within `IDLE_AFTER`.
     pub(super) fn has_clients(&self) -> bool {
         self.0
             .lock()

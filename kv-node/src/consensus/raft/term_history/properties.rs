@@ -26,7 +26,9 @@ enum Event {
 struct Follower<'a> {
     entries: &'a [(u64, u64)],
     history: TermHistory,
+    /// The index of the last entry in the store.
     applied: usize,
+    /// The index of the last entry that the member has received.
     last: usize,
 }
 
@@ -69,6 +71,7 @@ impl Follower<'_> {
                     .unwrap();
                 self.last = stored_index;
             }
+            // A snapshot is only needed to skip entries that the member lacks.
             Event::Snapshot | Event::SlowSnapshot if future_index <= self.last + 1 => {}
             Event::Snapshot => self.install_snapshot(future_index),
             Event::SlowSnapshot => {

@@ -25,6 +25,8 @@ impl TermHistory {
         wal: &Wal,
         saved: Option<LogSummary>,
     ) -> Result<(), FormatError> {
+        // The log may have changed since the summary was saved, so its last index and its commit
+        // index are not used.
         let saved = LogSummary {
             last: LogSummary::OPEN_ENDED,
             committed: None,
@@ -51,7 +53,8 @@ fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
     };
     let Some(last) = wal.last() else { return log };
 
-    // Only the saved summary has the terms whose entries are purged.
+    // Start at the last purged entry, or at the first entry if none is purged. Only the saved
+    // summary has the terms up to there.
     let mut next = wal
         .purged()
         .or_else(|| wal.position(last.index + 1 - wal.stats().entries));
@@ -80,6 +83,7 @@ fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
     let commit_mark = wal
         .committed()
         .and_then(|mark| entry::from_commit_mark(&mark));
+    // The mark counts only if the log has its entry. Purged entries are committed in any case.
     let committed =
         commit_mark.filter(|commit_mark| log.contains_entry(commit_mark.term, commit_mark.index));
     log.committed = committed.max(wal.purged()).map(|position| position.index);
