@@ -125,6 +125,8 @@ async fn get_status(State(api): State<Api>, request: Request<Body>) -> Response 
 async fn standby_status(session: &Session) -> Result<Standby, ApiError> {
     session.authorize(AccessRequest::Admin).await?;
     session.read_barrier().await?;
+    // Only now does this node know for certain whether authentication is enabled.
+    session.check_permission(AccessRequest::Admin).await?;
 
     Ok(session.node().store().with_state(|state| {
         let source = state.source();
