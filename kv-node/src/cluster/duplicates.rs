@@ -98,8 +98,8 @@ impl DuplicateCheck {
         })
     }
 
-    /// The process at the listed address of a member. The wait is short, because an abandoned
-    /// address often drops all packets.
+    /// The process that runs as a member at its listed address; `None` if none responds there. The
+    /// wait is short, because an abandoned address often drops all packets.
     pub(crate) async fn find_listed_process(
         &self,
         id: u64,
@@ -120,8 +120,9 @@ impl DuplicateCheck {
         Some(process)
     }
 
-    /// Whether a node merely has the same IDs, which a static list gives to the wiped machine from
-    /// which a member has moved away.
+    /// Whether the node at `url` belongs to another cluster despite having the same IDs. A wiped
+    /// machine from which a member has moved away derives those IDs again from its static member
+    /// list. `false` if this node has no lineage yet, or the other one sends no summary.
     pub(crate) async fn has_other_lineage(&self, url: &str) -> bool {
         let Some(lineage) = self.history.lineage() else {
             return false;
@@ -182,6 +183,7 @@ impl DuplicateCheck {
             sleep(self.election_timeout).await;
         }
 
+        // `is_starting` is true until this node has caught up with a leader.
         while peer_logs.is_starting() && !self.query_peers(bootstrap).await? {
             sleep(self.election_timeout / 4).await;
         }
@@ -190,7 +192,8 @@ impl DuplicateCheck {
         Ok(())
     }
 
-    /// Returns whether any other member has responded.
+    /// Asks the other members which process runs at this member's listed address. Returns whether
+    /// any of them has responded, or an error if one has found another process.
     async fn query_peers(&self, bootstrap: &Bootstrap) -> Result<bool, BootstrapError> {
         let local_hello = self.local_hello();
         let request = ListedProcessRequest {
@@ -237,6 +240,8 @@ impl DuplicateCheck {
             self,
             |check, request: ListedProcessRequest| async move {
                 let local_hello = check.local_hello();
+                // Only another member of the same cluster can check the address. A request about
+                // this member comes from this process or from its duplicate.
                 if request.cluster_id != local_hello.seen.cluster_id
                     || request.node_id == local_hello.seen.node_id
                 {

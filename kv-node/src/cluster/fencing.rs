@@ -1,9 +1,10 @@
 //! Finds out whether `recover` has replaced this node's cluster.
 //!
 //! All members of a recovered cluster name its predecessors in their response to `hello`. They
-//! never call the old members: those ask at the addresses of their own peers. A practice recovery
-//! runs at another address, so production never hears of it. Even at such an address, it is no
-//! successor while the member from whose data it was created still responds.
+//! never call the old members: those ask at the addresses of their own peers. A recovery drill runs
+//! at other addresses, so the production cluster never hears of it. Even at the address of an old
+//! member, a recovered cluster is no successor while the member from whose data it was created (the
+//! survivor) still responds.
 //!
 //! `hello` is the call that asks a node who it is. The field `seen` of the response has that node's
 //! own member and cluster IDs.
@@ -60,6 +61,8 @@ pub(crate) fn find_successor(identity: &Identity, responses: &[HelloResponse]) -
     successor?.seen.cluster_id
 }
 
+/// Whether `predecessor` names this node's cluster, and the responses confirm that the recovery has
+/// taken the place of a member.
 fn is_replaced(
     identity: &Identity,
     predecessor: &Predecessor,
@@ -71,8 +74,8 @@ fn is_replaced(
 
     match predecessor.survivor_id {
         Some(survivor_id) => is_missing(identity, survivor_id, responses),
-        // No member has supplied the data. If all of them respond, the new cluster has taken
-        // nobody's place.
+        // The data did not come from a member of this cluster. If all members respond, the new
+        // cluster has taken nobody's place.
         None => identity
             .members
             .keys()
@@ -80,7 +83,7 @@ fn is_replaced(
     }
 }
 
-/// Whether a member has not responded. A removed member is not missing: a recovery from its
+/// Whether another member has not responded. A removed member is not missing: a recovery from its
 /// directory says nothing about the cluster that has moved on.
 fn is_missing(identity: &Identity, member_id: u64, responses: &[HelloResponse]) -> bool {
     let has_responded = responses.iter().any(|hello| {
@@ -115,8 +118,10 @@ mod tests {
         .hello()
     }
 
+    /// The response of a member of `NEW_CLUSTER`, which claims to replace `cluster_id`.
     fn hello_from_recovered(cluster_id: u64, survivor_id: impl Into<Option<u64>>) -> HelloResponse {
-        let mut identity = Identity::new(7);
+        let recovered_node_id = 7;
+        let mut identity = Identity::new(recovered_node_id);
         identity.cluster_id = Some(NEW_CLUSTER);
         identity.predecessors = vec![Predecessor {
             cluster_id,

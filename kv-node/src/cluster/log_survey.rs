@@ -40,7 +40,8 @@ use crate::{
 
 /// The name of the control call.
 const CALL_NAME: &str = "log";
-/// A request gets one more timeout for this many terms, which take about 10 kB.
+/// The number of terms in a summary for which the timeout of a request is extended by its base
+/// value. They take about 10 kB.
 const TERMS_PER_TIMEOUT: usize = 128;
 /// Maximum number of stored URLs of nodes with another history. Beyond it, the oldest is forgotten.
 const FORKED_PEER_URLS_MAX: usize = 16;
@@ -73,7 +74,8 @@ pub(crate) fn register_calls(
                 report.log = history.summary_for(Some(remote_log)).or(report.log.take());
             }
 
-            // The caller may be the only member that knows both sides.
+            // Make this node ask the other members too, and remember the caller: it may be the only
+            // member that knows both sides of the fork.
             if let Some(report) = &report
                 && let Some(remote_log) = &call.log
                 && report.conflicts_with(remote_log)
@@ -124,6 +126,8 @@ pub(crate) fn register_startup_calls(
 
     register_calls(calls, history, local, move |cluster_id| {
         let identity = block_in_place(|| local_node.lock().identity().clone());
+        // A node that has never created a log reports an empty one. `None` would mean that it is
+        // still opening its log.
         let empty_log = (!identity.log_created).then(LogSummary::default);
         (identity.cluster_id == Some(cluster_id)).then(|| LogReport {
             member_id: identity.node_id,
@@ -147,6 +151,7 @@ pub(crate) async fn fetch_summary(
         .log
 }
 
+/// Asks a single node for its report. Returns `None` if it does not belong to this cluster.
 pub(super) async fn fetch_report(
     client: &ControlClient,
     cluster_id: u64,
@@ -224,6 +229,8 @@ impl LogSurvey {
                     Err(_) => SurveyResponse::TimedOut,
                 }
             }
+            // The URL leads to no node, to another cluster, to a node with this node's own ID, or
+            // to a release without this call.
             Ok(
                 Ok(_) | Err(ControlError::NotExecuted { .. } | ControlError::Unsupported { .. }),
             ) => SurveyResponse::Absent,
@@ -248,6 +255,8 @@ impl LogSurvey {
         }
     }
 
+    /// Whether the node that has sent `report` has this cluster's ID without being one of its
+    /// members. Fails if the node has to be asked for its members, and does not respond.
     async fn is_outsider(
         &self,
         url: &str,
@@ -260,7 +269,8 @@ impl LogSurvey {
             return Ok(false);
         }
 
-        // A member that has joined since this node's disk was written continues its log.
+        // A node whose log continues this node's log is a member that has joined since this node's
+        // disk was written.
         let local_log = self.peers.history().full_summary().unwrap_or_default();
         let is_ahead = report
             .log
@@ -270,13 +280,15 @@ impl LogSurvey {
             return Ok(false);
         }
 
+        // A removed member is an outsider, and so is another node with this node's ID.
         if identity.former_members.contains(&report.member_id)
             || report.member_id == identity.node_id
         {
             return Ok(true);
         }
 
-        // A list from flags can name this node too, but only a member that has run has client URLs.
+        // Otherwise, the node is a member only if this node has run in its cluster. A list from
+        // flags can name this node too, but only a member that has run has client URLs.
         let hello = self.client.hello(url).await?;
         let listed = hello.members.get(&identity.node_id);
         Ok(listed.is_none_or(|member| member.client_urls.is_empty()))

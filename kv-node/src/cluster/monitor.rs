@@ -50,7 +50,7 @@ pub(crate) struct HealthMonitor {
 impl HealthMonitor {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
-        let mut term = 0;
+        let mut followed_term = 0;
         let mut low_space_ticks = 0;
         let transfers = self.network.snapshot_transfers();
         let mut chunks_sent = 0;
@@ -63,7 +63,7 @@ impl HealthMonitor {
             self.membership.tick(is_sending_snapshot);
 
             let sample = self.sample();
-            let is_leader_call_overdue = self.is_leader_call_overdue(&mut term);
+            let is_leader_call_overdue = self.is_leader_call_overdue(&mut followed_term);
             // Counts consecutive ticks, and returns to 0 once there is space.
             low_space_ticks = next_streak(low_space_ticks, self.space.is_disk_low());
 
@@ -101,13 +101,14 @@ impl HealthMonitor {
             },
             leader_committed: self.leader_contact.committed(),
             committed: self.network.log_extent().borrow().committed,
-            // A snapshot is not in the log.
+            // The entries of an installed snapshot are applied without being in the log.
             stored: flushed.map_or(0, |id| id.index).max(applied),
             applied,
         }
     }
 
-    /// While only the leader's log waits, the followers commit without it, until its queue is full.
+    /// Whether a stall has lasted long enough to give up the leadership. A stalled log is tolerated
+    /// for longer while its queue has room, because the followers commit without it.
     fn is_too_stalled_to_lead(&self, progress: &LocalProgress) -> bool {
         let log_stall_max = if self.space.is_log_queue_full() {
             limits::LEADER_FULL_LOG_STALL
@@ -142,6 +143,7 @@ impl HealthMonitor {
             // answered still count.
             Leader::Unknown => return false,
             Leader::Remote(..) if term == *followed_term => {}
+            // This node leads, or follows a new leader, so earlier calls no longer count.
             Leader::Local | Leader::Remote(..) => {
                 *followed_term = term;
                 serving.reset_for_new_leader();
@@ -150,6 +152,8 @@ impl HealthMonitor {
         }
 
         let overdue_after = self.leadership.tick_interval() * limits::OVERDUE_TICKS;
+        // A failed call counts until the leader answers another one, and there may be no other. So
+        // request a read index before the failed call becomes overdue.
         if serving.unanswered_for() > overdue_after / 2 {
             self.read_index.trigger_round();
         }

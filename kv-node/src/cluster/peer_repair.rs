@@ -52,7 +52,8 @@ struct RecordsResponse {
     next: Option<Revision>,
 }
 
-/// Serves records to other members, one call at a time. Clones share the store.
+/// Serves records to other members, one call at a time. Holds the cluster ID and the store, or
+/// `None` while it is not serving. Clones share the store.
 #[derive(Clone, Default)]
 pub(crate) struct RepairServer(Arc<Mutex<Option<(u64, Store)>>>);
 
@@ -138,6 +139,7 @@ impl RepairOffer {
     pub(crate) fn has_snapshot(self, index: u64) -> bool {
         match self {
             RepairOffer::Nothing | RepairOffer::Records => false,
+            // Such a release does not report its applied index, so the snapshot has to be tried.
             RepairOffer::Snapshot => true,
             RepairOffer::Both(applied) => applied >= index,
         }
@@ -177,6 +179,7 @@ impl RepairPeers {
         let pending = FuturesUnordered::new();
         for (id, member) in self.members.clone() {
             pending.push(async move {
+                // A request without spans only asks for the state of the peer's store.
                 let with_values = false;
                 let offer = match self.call(&member, Vec::new(), with_values).await {
                     Ok(response) => match response.intact_applied_index {
@@ -192,14 +195,14 @@ impl RepairPeers {
         pending
     }
 
-    /// Adds a member's records in the ascending `spans` to `copies`. Returns false, and logs why,
+    /// Adds a member's records in the ascending `spans` to `fetched`. Returns false, and logs why,
     /// if not all pages have arrived.
     pub(crate) async fn fetch(
         &self,
         member: &Member,
         spans: &[RevisionSpan],
         with_values: bool,
-        copies: &mut RepairRecords,
+        fetched: &mut RepairRecords,
     ) -> bool {
         let mut spans = spans.to_vec();
         let fetch_pages = async {
@@ -210,8 +213,9 @@ impl RepairPeers {
                     .map_err(internal_error)?;
                 telemetry::damage::record_fetched_bytes(response.page.len());
                 let page = STANDARD.decode(response.page).map_err(internal_error)?;
-                copies.add(&page.into()).map_err(internal_error)?;
+                fetched.add(&page.into()).map_err(internal_error)?;
 
+                // Also stop if the peer makes no progress, which would repeat the page forever.
                 let Some(next) = response.next.filter(|next| *next > start) else {
                     break;
                 };
@@ -245,6 +249,7 @@ impl RepairPeers {
             spans,
             with_values,
         };
+        // For a member without an address, the call fails on the empty URL.
         let url = member.address().map_or("", String::as_str);
         let request = RequestWithLogSummary::new(&self.history, request);
         self.client

@@ -14,7 +14,8 @@ use crate::consensus::peer::network::Transport;
 
 const CALL_NAME: &str = "probe";
 
-/// More than a jumbo frame, and less than what TCP sends in its first round trip.
+/// More than a jumbo frame, so that the probe fails if a link drops large packets. Less than what
+/// TCP sends in its first round trip, so that its size adds no round trip.
 pub(crate) const SMALL_PROBE_BYTES: usize = 10 << 10;
 /// If a probe of this size passes in time, so does a value of 1 MB within the time that clients are
 /// promised.
@@ -50,7 +51,8 @@ impl ProbeTarget {
         let started_at = Instant::now();
         // Boxed, because it is large and becomes part of the futures of all callers.
         match Box::pin(ControlClient::new(transport).call(request)).await {
-            // A release without probes has read the request before it rejects it.
+            // `Unimplemented` counts as success: a release without probes has read the request
+            // before it rejects it, so the link works.
             Err(status) if status.code() != Code::Unimplemented => Err(status),
             _ => Ok(started_at.elapsed()),
         }

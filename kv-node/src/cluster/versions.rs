@@ -32,6 +32,7 @@ impl MemberVersions {
 
     /// Takes the answer of each other member, or `None` if it did not respond.
     pub(super) fn record(&mut self, round: BTreeMap<u64, Option<u32>>) {
+        // A complete round starts the minimum afresh, which is the only way for it to rise.
         if round.values().all(Option::is_some) {
             self.confirmed_by = round.keys().copied().collect();
             self.confirmed_version = self.local_version;

@@ -65,6 +65,8 @@ impl ClusterClock {
         let now = (self.monotonic)();
         let mut state = self.state.lock();
         test_only_bug!("lease-clock-counts-twice" => return state.base_ms = clock_ms);
+        // A leader ignores its own timestamps: it applies them later than it made them, so they
+        // would set its clock back.
         if state.stamped_term != Some(term) {
             state.base_ms = clock_ms;
             state.base_time = now;
@@ -171,10 +173,11 @@ mod tests {
         #[test]
         fn clock_never_runs_fast(steps in prop::collection::vec(step(), 1..200)) {
             let (time_ms, monotonic) = manual_clock();
-            // Term, timestamp, and when the timestamp was created.
+            // Each entry has a term, and may have a timestamp with the real time of its creation.
             let mut log: Vec<(u64, Option<(u64, u64)>)> = vec![(1, None)];
             let mut leader = 0;
             let mut term = 1;
+            // The clock of each node, and how many entries the node has applied.
             let mut nodes: Vec<(ClusterClock, usize)> =
                 (0..3).map(|_| (ClusterClock::new(monotonic.clone()), 0)).collect();
 
@@ -208,7 +211,8 @@ mod tests {
                         let applied = nodes[node].1;
                         let clock = ClusterClock::new(monotonic.clone());
                         let replicated = log[..applied].iter().filter_map(|entry| entry.1).map(|s| s.0).max();
-                        clock.apply_timestamp(0, replicated.unwrap_or(0));
+                        let no_term = 0;
+                        clock.apply_timestamp(no_term, replicated.unwrap_or(0));
                         nodes[node] = (clock, applied);
                         if node == leader {
                             leader = node;

@@ -37,7 +37,8 @@ pub(crate) struct CallRegistry {
 }
 
 impl CallRegistry {
-    /// The calls of a node that is starting. It may know others later.
+    /// The calls of a node that is starting. It answers other calls with a temporary error, because
+    /// it may support them once it is up.
     pub(crate) fn for_starting_node() -> CallRegistry {
         CallRegistry::new(node_starting_error())
     }
@@ -106,6 +107,8 @@ impl CallRegistry {
         self.with_handler(name, state, move |state, call: RequestWithLogSummary<Q>| {
             let checked = match call.log {
                 Some(log) => history.check_for_fork(&log),
+                // A caller that runs an earlier release, or has not opened its log yet, sends no
+                // summary.
                 None => Ok(()),
             };
             let response = checked.map(|()| handle(state, call.request));
@@ -180,7 +183,8 @@ async fn handle_legacy_http(
     Path(name): Path<String>,
     json: Bytes,
 ) -> Response {
-    // A GET request may come from a link on any web page.
+    // A GET request may come from a link on any web page, so it is limited to the calls that change
+    // nothing.
     if method == Method::GET && !matches!(&*name, "hello" | "autopilot") {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
     }

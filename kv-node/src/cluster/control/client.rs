@@ -32,7 +32,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 const LAST_ERRORS_MAX: usize = 64;
 /// Maximum number of peers whose errors a starting node shows.
 const SHOWN_FAILURES_MAX: usize = 5;
-/// Maximum size of a response of release 0.1.0.
+/// Maximum size of a response from a node that runs release 0.1.0.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The error message with which a client port rejects control calls.
@@ -214,6 +214,8 @@ impl ControlClient {
     }
 
     fn classify_error(&self, url: String, name: &'static str, status: &Status) -> ControlError {
+        // A client port answers with `Unimplemented` too, but that indicates a wrong address and
+        // not an earlier release.
         if status.message() == CLIENT_PORT_ERROR {
             self.record_failure(&url, CLIENT_PORT_ERROR);
         } else if status.code() == Code::Unimplemented {
@@ -233,8 +235,9 @@ impl ControlClient {
         }
     }
 
-    /// Notes why a peer cannot be reached. Unreachable peers are common, so only mistakes in the
-    /// configuration are logged, once for each cause.
+    /// Notes why a peer cannot be reached, and logs each new cause that may be a mistake in the
+    /// configuration: a client port, or any failure with TLS, where a certificate may be wrong.
+    /// Other failures are not logged, because unreachable peers are common.
     fn record_failure(&self, peer_url: &str, cause: &str) {
         let mut last_errors = self.last_errors.lock();
         if last_errors.get(peer_url).map(String::as_str) != Some(cause) {
@@ -257,7 +260,8 @@ impl ControlClient {
     }
 }
 
-/// Sends a call on a given connection.
+/// Sends a call on a given connection. If the peer does not know the gRPC service, the call is
+/// repeated as JSON over HTTP, as release 0.1.0 expects it.
 pub(crate) async fn send(
     peer: Transport,
     name: &'static str,
@@ -272,6 +276,7 @@ pub(crate) async fn send(
     let mut client = GrpcClient::new(peer.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
     match client.call(request).await {
         Ok(response) => Ok(response.into_inner().json),
+        // This error has the code `Unimplemented`, but a client port has no HTTP calls either.
         Err(status) if status.message() == CLIENT_PORT_ERROR => Err(status),
         // Release 0.1.0 answers unknown calls with `FailedPrecondition` while it is starting.
         Err(status)
@@ -288,7 +293,7 @@ pub(crate) async fn send(
     }
 }
 
-/// Sends a call as release 0.1.0 does. Returns `None` if that release did not have it.
+/// Sends a call as release 0.1.0 does. Returns `None` if that release has no call of this name.
 async fn send_legacy_http(
     peer: Transport,
     name: &'static str,

@@ -81,6 +81,7 @@ pub struct HelloResponse {
 pub(crate) struct RequestWithLogSummary<Q> {
     #[serde(flatten)]
     pub request: Q,
+    /// `None` also if the sender has not opened its log yet.
     #[serde(default)]
     pub log: Option<LogSummary>,
 }
@@ -106,8 +107,8 @@ pub struct MemberRequest {
     pub member: Member,
     /// Whether to add the node if it is not a member yet.
     pub join: bool,
-    /// Whether the leader's heartbeats for this member reach the node. Releases before 0.1.5 do not
-    /// say.
+    /// Whether the leader's heartbeats for this member reach the node. Always `false` from releases
+    /// before 0.1.5, which do not send the field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub receives_heartbeats: bool,
 }
@@ -119,8 +120,8 @@ pub enum MemberResponse {
     Done,
     /// Ask this member instead, which leads; `None` if there is no leader at the moment.
     Leader(Option<Member>),
-    /// The node that responded belongs to another cluster, which has reused the address of a
-    /// member.
+    /// The node that responded has reused the address of a member, and belongs to the cluster with
+    /// this ID.
     OtherCluster(u64),
     /// The request was refused, for this reason.
     Refused(String),

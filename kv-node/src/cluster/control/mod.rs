@@ -93,7 +93,8 @@ async fn handle_hello(
     control: ControlState,
     request: serde_json::Value,
 ) -> Result<HelloResponse, Status> {
-    // Only a node that looks for a member of its cluster describes itself.
+    // The request describes its caller only if that node expects a member of its cluster at this
+    // address.
     if let Ok(caller) = serde_json::from_value::<PeerCaller>(request) {
         control.callers.record(caller);
     }
@@ -108,7 +109,8 @@ async fn handle_hello(
     Ok(hello)
 }
 
-/// Stores the ballot before responding.
+/// Agrees to a ballot if this node may, and stores it before responding. The response shows which
+/// ballot the node agrees to.
 async fn handle_agree(control: ControlState, ballot: Ballot) -> Result<HelloResponse, Status> {
     let result = block_in_place(|| {
         let mut local = control.local.lock();

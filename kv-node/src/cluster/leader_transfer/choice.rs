@@ -77,6 +77,8 @@ impl Connectivity {
         // A majority with quick links comes before one with slow links.
         let healthy =
             [self.limit, 2 * self.limit].map(|limit| self.healthy_majority_members(limit));
+        // Scores compare in order: the served members of majorities with quick links, those of
+        // majorities with slow links, and all served voters.
         let score = |served: &BTreeSet<u64>| {
             let healthy_counts = healthy
                 .each_ref()
@@ -148,7 +150,8 @@ impl Connectivity {
     }
 
     /// The longest round trip to a voter that the leader has reached, and whose report is missing.
-    /// `None` if no such report is missing.
+    /// `None` if no such report is missing. Zero while the leader's own report is missing, because
+    /// no round trips are known then.
     pub(super) fn missing_report_delay(&self) -> Option<Duration> {
         let Some(leader_report) = self.reports.get(&self.leader) else {
             return Some(Duration::ZERO);
@@ -236,6 +239,7 @@ impl Connectivity {
         })
     }
 
+    /// A voter without a report is assumed to have healthy disks.
     fn has_healthy_disks(&self, id: u64) -> bool {
         self.reports
             .get(&id)
@@ -304,7 +308,8 @@ mod tests {
             (3, &[(1, 0), (2, 0)], 1, &[1, 2]),
             // One voter is down.
             (3, &[(0, 1), (2, 1)], 1, &[]),
-            // No work has failed on the link.
+            // Only voter 4 is faulty, and nobody reaches it. The cut link to voter 1 has delayed no
+            // work, so it justifies no transfer.
             (5, &[(0, 1), (0, 4), (1, 4), (2, 4), (3, 4)], 4, &[]),
             // The leader serves as many, but one of them is in no healthy majority.
             (5, &[(0, 3), (4, 1), (4, 2), (4, 3)], 3, &[1, 2]),
@@ -316,6 +321,7 @@ mod tests {
 
     #[test]
     fn a_majority_with_quick_links_is_served_before_one_with_a_slow_link() {
+        // The sum of two IDs selects the link: 0-1 is cut, 0-2 is slow, and 1-2 is quick.
         let connectivity = connectivity(3, 0, |from, to| {
             [0, TIMED_OUT_MS, 480, 1, 0][(from + to) as usize]
         });

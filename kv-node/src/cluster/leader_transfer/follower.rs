@@ -2,7 +2,8 @@
 //! probes its own links to decide whether to help elect another leader, and whether to reject
 //! clients.
 //!
-//! The `limits` are numbers of ticks, the interval at which health is measured.
+//! The `limits` are numbers of ticks, the interval at which health is measured. In this node's
+//! health, `misses_leader` means that a call to the leader is overdue.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
@@ -25,7 +26,7 @@ impl LeaderTransfer {
         test_only_bug!("useless-leader-stays" => return);
         let deadlines = self.0.network.timeouts();
         let mut request = ProbeRequest::new(CheckKind::Small, deadlines.tick());
-        let mut busy_until = Instant::now();
+        let mut false_alarm_until = Instant::now();
         let mut health = self.0.health.subscribe();
         let mut is_distrusted = false;
 
@@ -37,16 +38,19 @@ impl LeaderTransfer {
         {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
             let voters: BTreeSet<u64> = self.0.raft.voter_ids().collect();
+            // Each other follower counts as unreachable until its probe has succeeded. This node
+            // campaigns later while there are any.
             *self.0.unreachable_followers.lock() =
                 &voters - &[self.local_id(), leader.voted_for].into();
 
-            // Pauses on a busy machine look like silence. They also cause false alarms, after which
-            // the leader gets the full time.
-            request.suspect = (Instant::now() >= busy_until).then_some(leader.voted_for);
+            // The probes end early if the `suspect` is completely silent. But pauses on a busy
+            // machine look like silence too. They also cause false alarms, in which all probes
+            // succeed, so for a while after one the leader gets the full time.
+            request.suspect = (Instant::now() >= false_alarm_until).then_some(leader.voted_for);
             let report = self.clone().probe_voters(request.clone()).await;
             let reaches_all_voters = report.probes.len() + 1 == voters.len();
             if reaches_all_voters {
-                busy_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
+                false_alarm_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
             }
 
             // Trust the leader again as soon as it answers. Otherwise, short faults of two
@@ -60,11 +64,15 @@ impl LeaderTransfer {
             is_distrusted = is_unreachable && self.pending_call_becomes_overdue().await;
             if is_distrusted {
                 tracing::debug!("this member does not reach its leader");
-                // The leader counts as lost until after the next probe.
+                // The leader counts as lost until after the next probe, which takes up to twice the
+                // limit.
                 let duration = 3 * request.limit;
+                // A leader that has been silent for this long may only be paused, so the distrust
+                // takes effect with its next message.
                 let silence_threshold = request.limit / 2;
                 leader_contact.distrust(leader, duration, silence_threshold);
             } else if !is_unreachable {
+                // The probes give no reason for an election, so do not repeat them at once.
                 sleep(deadlines.effective_election_timeout()).await;
             }
 

@@ -167,6 +167,8 @@ impl LeaderTransfer {
                     tracing::debug!(?result, faulty = ?watchdog.confirmed_faults(), "the connectivity check has ended");
                     watchdog.finish_check(result.is_fully_connected());
                     if result.is_contradictory() {
+                        // The probes of a link disagree, which points to paused processes and not
+                        // to a fault.
                         watchdog.record_false_alarm();
                     }
                     latest = Some((result, check, Instant::now()));
@@ -192,6 +194,7 @@ impl LeaderTransfer {
                 );
                 return (successor, *check);
             }
+            // A second check has to agree. Discard this result, so that it cannot confirm itself.
             latest = None;
         }
     }
@@ -248,6 +251,7 @@ impl LeaderTransfer {
                 replication: ReplicationSample {
                     matched: matched.map(|entry| entry.index),
                     leader_last: metrics.last_log_index,
+                    // Only a voter that lacks purged entries needs a snapshot.
                     is_receiving_snapshot: is_sending_snapshot && matched < metrics.purged,
                 },
             };
@@ -273,6 +277,8 @@ fn choose_successor(
     current: &ClusterSample,
 ) -> Option<u64> {
     test_only_bug!("useless-leader-stays" => return None);
+    // The leader's report has its health as a candidate, which a brief fault already spoils. Judge
+    // it by the more tolerant limits for a leader.
     result.reports.get_mut(&result.leader)?.health = current.leader_health;
     let health = |id: &u64| result.reports[id].health;
     let match_index = |id: &u64| {
@@ -291,6 +297,7 @@ fn choose_successor(
 
     let faulty = watchdog.confirmed_faults();
     let better = result.better_leaders(&faulty).into_iter();
+    // A voter in cooldown was the leader recently, so it takes more to return the leadership to it.
     let better = better.filter(|id| match check {
         _ if !health(id).in_cooldown => true,
         // The leader's own traffic may be what fills a link, which would be the same for the
@@ -304,7 +311,8 @@ fn choose_successor(
     });
 
     // Followers replace a distant leader if they are near each other, so a slow check must not
-    // choose one.
+    // choose a distant voter unless the current leader is distant too. Near means within the
+    // ordinary probe timeout, to which the limit of the slow check is scaled down here.
     let is_near_majority = |id: u64| {
         result.is_linked_to_majority(
             id,

@@ -221,7 +221,8 @@ impl LeaderTransfer {
         }
 
         let election_timeout = Duration::from_millis(self.0.raft.config().election_timeout_min);
-        // A leader with broken links would have to be replaced again.
+        // A leader with broken links would have to be replaced again. So for each of up to two
+        // unreachable followers, this node waits until the other candidates have had their turns.
         let broken_links = self.0.unreachable_followers.lock().len().min(2) as u32;
         let link_delay = elections::campaign_spread(election_timeout) * broken_links;
         self.health()
@@ -243,6 +244,7 @@ impl LeaderTransfer {
             .send_modify(|health| health.declines_leadership = true);
 
         let ready = self.0.ready_voters.lock().clone();
+        // Rank the voters by priority. One that could not take over at once gets the lowest rank.
         transfer::transfer_to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0))
             .await;
     }

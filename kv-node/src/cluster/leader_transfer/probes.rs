@@ -71,6 +71,7 @@ impl LeaderTransfer {
     ) -> Connectivity {
         let timeouts = self.0.network.timeouts();
         let started_at = Instant::now();
+        // The extra time for a report to arrive after the probes have ended.
         let slack = timeouts.effective_election_timeout() / 8;
         let mut pending_reports: FuturesUnordered<_> = voters
             .iter()
@@ -85,7 +86,10 @@ impl LeaderTransfer {
 
         loop {
             let deadline = match (result.is_conclusive(), result.missing_report_delay()) {
+                // Only voters that the leader's probes have not reached have yet to report. They
+                // get the time of a quick probe.
                 (true, None) => Instant::now().max(started_at + request.limit) + slack,
+                // Wait for the slowest possible probes, and for the round trip of the report.
                 (true, Some(delay)) => started_at + 2 * request.limit + slack + delay,
                 // If most reports are late, the links of this node are slow, and that is when the
                 // reports are needed.
@@ -112,6 +116,7 @@ impl LeaderTransfer {
 
     /// Probes the other voters.
     pub(super) async fn probe_voters(self, request: ProbeRequest) -> Report {
+        // The request may come from another node, so its size and duration are bounded here.
         let bytes = request.bytes.clamp(SMALL_PROBE_BYTES, LARGE_PROBE_BYTES);
         let limit = request.limit.min(self.0.network.timeouts().call());
         let others: BTreeSet<u64> = self
@@ -126,6 +131,8 @@ impl LeaderTransfer {
             .collect();
 
         let mut probes = BTreeMap::new();
+        // A response is quick if it arrives in the first quarter of the limit. The suspect gets the
+        // other three quarters.
         let _ = timeout(limit / 4, collect_probes(&mut pending, &mut probes)).await;
 
         // Once a majority has responded quickly, stop waiting for a suspect that answers nothing.
@@ -150,6 +157,7 @@ impl LeaderTransfer {
     async fn is_silent(&self, voter: Option<u64>, window: Duration) -> bool {
         let Some(id) = voter else { return false };
         let bytes = 0;
+        // A probe lasts for up to twice its limit.
         self.probe_voter(id, bytes, window / 2).await.is_none()
     }
 
@@ -163,6 +171,7 @@ impl LeaderTransfer {
         };
         let elapsed = self.probe_with_retries(connect, id, bytes, limit).await?;
 
+        // An empty probe only shows that single packets pass, which is too little for a leader.
         if bytes > 0 && elapsed <= limit {
             self.0.unreachable_followers.lock().remove(&id);
         }

@@ -64,7 +64,8 @@ impl VoterHealth {
 }
 
 impl LeaderTransfer {
-    /// Answers once this node's health differs from the one that the leader knows.
+    /// Answers once this node's health differs from `last_reported`, or when the long poll times
+    /// out. `None` means that the leader knows no health yet, and is answered at once.
     pub(super) async fn report_health(self, last_reported: Option<VoterHealth>) -> VoterHealth {
         let mut health = self.0.health.subscribe();
         let changed = health.wait_for(|health| Some(*health) != last_reported);
@@ -89,7 +90,8 @@ impl LeaderTransfer {
                 Ok(health) => {
                     voters.lock().insert(id, health);
                 }
-                // The voter runs release 0.1.2 or earlier.
+                // The voter runs release 0.1.2 or earlier, so assume the defaults. Ask again only
+                // occasionally, because the answer changes only with an upgrade.
                 Err(status) if status.code() == Code::Unimplemented => {
                     voters
                         .lock()

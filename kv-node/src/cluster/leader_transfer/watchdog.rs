@@ -64,6 +64,7 @@ struct VoterState {
     /// Consecutive ticks at which the voter could have taken over.
     ready_ticks: u32,
     is_heartbeat_overdue: bool,
+    /// 0 while the voter does not answer the leader's health poll.
     priority: u8,
 }
 
@@ -98,6 +99,7 @@ pub(super) struct Watchdog {
     now: Duration,
     /// For how many ticks a voter has to be ready before its priority counts.
     stable_ticks: u32,
+    /// The leader's own priority.
     priority: u8,
     /// Whether the leader has a fault of its own that another leader could avoid.
     has_local_fault: bool,
@@ -219,6 +221,8 @@ impl Watchdog {
         };
 
         let check = match self.running_check {
+            // A new fault restarts the series, unless the running check is at least as strict as
+            // the first one. `Large` is the strictest.
             Some(running) if has_new_fault && running != first && running != CheckKind::Large => {
                 first
             }
@@ -242,6 +246,7 @@ impl Watchdog {
     pub(super) fn finish_check(&mut self, is_fully_connected: bool) {
         // At the beginning of a term, voters still report that they missed the previous leader.
         let is_settled = self.now > self.tick * limits::ELECTION_TICKS;
+        // Only large probes prove the links healthy: small ones also succeed with a low bandwidth.
         if is_fully_connected && is_settled && self.running_check == Some(CheckKind::Large) {
             self.record_false_alarm();
         }
@@ -279,7 +284,7 @@ impl Watchdog {
     }
 
     /// The voters whose faults justify a transfer at the end of this check. The leader is among
-    /// them if its own fault lasts.
+    /// them only while it still has its own fault.
     pub(super) fn confirmed_faults(&self) -> BTreeSet<u64> {
         let mut faulty = self.lasting_faults.clone();
         if self.has_local_fault {
@@ -302,6 +307,8 @@ impl Watchdog {
 
     /// Whether there is a fault that is too new for the checks to have settled it.
     pub(super) fn expects_transfer(&self) -> bool {
+        // The countdown starts at `EXPIRY_DELAY_INTERVAL` when a new fault appears, so this holds
+        // for the first `EXPIRY_DELAY` ticks.
         let is_recent =
             self.expiry_cooldown_ticks > limits::EXPIRY_DELAY_INTERVAL - limits::EXPIRY_DELAY;
         is_recent && !self.faulty_voters(1).is_empty()
@@ -309,6 +316,8 @@ impl Watchdog {
 
     /// The voters that should lead because of their priority.
     pub(super) fn preferred_voters(&self) -> BTreeSet<u64> {
+        // A leader with priority 0 leads only until another voter can, so it does not wait for that
+        // voter to prove stable.
         let ticks = if self.priority == 0 {
             limits::OVERDUE_TICKS
         } else {
@@ -472,6 +481,7 @@ mod tests {
             }
         }
 
+        // Lease expiry is postponed repeatedly, but for less than a third of the 1000 ticks.
         assert!((200..333).contains(&delayed_ticks), "{delayed_ticks}");
     }
 

@@ -101,6 +101,8 @@ impl LeaseKeeper {
             .leadership
             .leading_term()
             .ok_or(ReadBarrierError::NoLeader)?;
+        // Members that run an earlier release rely on the replicated deadline, so renewals go
+        // through the log until all are upgraded.
         if operation == LeaseOperation::Renew
             && !self.releases.all_support(Feature::RenewalsInMemory)
         {
@@ -132,6 +134,7 @@ impl LeaseKeeper {
         });
     }
 
+    /// Applies the operation to the ledger of `term`, and builds the answer.
     fn execute(
         &self,
         term: u64,

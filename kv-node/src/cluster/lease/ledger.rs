@@ -92,7 +92,8 @@ impl LeaseLedger {
         }
     }
 
-    /// Marks the leases whose time is up, and returns when the next of the others ends.
+    /// Adds the leases whose time is up to `expiring`. The result only describes the other leases,
+    /// so it is `NoneExpired` even if some were added.
     fn mark_expired(&mut self, state: &State, now_ms: u64) -> ExpiryScan {
         // Forget the renewals of leases that no longer exist, once they are the majority.
         if self.renewed_at_ms.len() > 2 * state.leases().len() {
@@ -102,6 +103,8 @@ impl LeaseLedger {
 
         let mut next_expiry_ms = u64::MAX;
         let mut scanned = 0;
+        // The leases are sorted by their replicated deadlines, which renewals in memory can only
+        // extend. So the scan ends at the first one in the future.
         for (replicated_deadline_ms, id) in state.lease_ends() {
             if replicated_deadline_ms > now_ms {
                 next_expiry_ms = next_expiry_ms.min(replicated_deadline_ms);
@@ -123,6 +126,8 @@ impl LeaseLedger {
         }
     }
 
+    /// When a lease ends: a TTL after its last renewal in memory, or at its replicated deadline if
+    /// that is later.
     fn deadline_ms(&self, id: i64, lease: LeaseTerm) -> u64 {
         let renewed = self.renewed_at_ms.get(&id);
         let deadline_ms = renewed.map_or(0, |at_ms| at_ms.saturating_add(ttl_ms(lease)));
@@ -176,15 +181,16 @@ mod tests {
         assert_eq!(ledger.renew(&state, 7, 1500), Some(0));
 
         apply(&mut state, &grant(7, 2, 2000));
+        let max_ids = 9;
         assert!(matches!(
-            ledger.find_expired(&state, 3999, 9),
+            ledger.find_expired(&state, 3999, max_ids),
             ExpiryScan::NoneExpired {
                 next_expiry_ms: 4000,
                 ..
             }
         ));
         assert_eq!(
-            ledger.find_expired(&state, 4000, 9),
+            ledger.find_expired(&state, 4000, max_ids),
             ExpiryScan::Expired(vec![7])
         );
     }
@@ -239,7 +245,8 @@ mod tests {
         ledger: LeaseLedger,
         now_ms: u64,
         ids_to_expire: Option<Vec<i64>>,
-        /// Commands that are not applied yet, and whether expiry waits for them.
+        /// Commands that are not applied yet. The flag marks an expiry whose outcome the leader
+        /// waits for before it scans again.
         log: VecDeque<(Command, bool)>,
         /// Until when clients can count on each lease.
         promised_until_ms: BTreeMap<i64, u64>,
@@ -331,6 +338,8 @@ mod tests {
             };
             steps.into_iter().for_each(|step| leader.run_step(step));
 
+            // Let both leases run out. Each round waits for the longest TTL and expires at most one
+            // lease, and the extra rounds finish what the steps have left pending.
             for _ in 0..5 {
                 while !leader.log.is_empty() {
                     leader.apply_next();

@@ -124,6 +124,7 @@ async fn renew_batch(
         match renew_in_log(proposer, deferred_ids, deadline).await {
             Ok(logged_ttls_s) => ttls_s.extend(logged_ttls_s),
             // The others were renewed, so the batch must not be reported as not executed.
+            // `LeaderLost` tells the callers that the outcome is unknown.
             Err(error) if !error.is_unknown() && !ttls_s.is_empty() => {
                 return Err(ProposeError::LeaderLost);
             }
@@ -152,7 +153,8 @@ async fn renew_in_log(
         Ok(Response::LeaseRenew { ttls_s }) if ttls_s.len() == ids.len() => {
             Ok(ids.into_iter().zip(ttls_s).collect())
         }
-        // Possible if the leader runs another version.
+        // Possible if the leader runs another version. `ConnectionLost` tells the callers that the
+        // outcome is unknown.
         result => {
             tracing::error!(?result, "unexpected response to a lease renewal");
             Err(ProposeError::ConnectionLost)

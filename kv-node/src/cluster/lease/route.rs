@@ -55,8 +55,8 @@ struct LeaseRequest {
     /// field.
     #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
     term_ack: Option<TermAck>,
-    /// See [`crate::consensus::peer::log_headers::check_follower`]. Releases before 0.1.4 neither
-    /// send nor read it.
+    /// The random ID of the term that the sender follows. It tells apart leaders with the same term
+    /// number, as after disks were rolled back. Releases before 0.1.4 neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     term_id: Option<u64>,
 }
@@ -138,8 +138,8 @@ impl LeaseRouter {
     /// the leader had: a client that learns here that its lease is gone must not find its keys
     /// here. A final answer does not wait.
     ///
-    /// Only after [`ReadBarrierError::TimedOut`] may leases have been renewed, unless the leader
-    /// has no quorum. Then all are restarted anyway.
+    /// After any error but `TimedOut`, no lease has been renewed. The exception is a leader that
+    /// has lost its quorum, which is harmless: all leases then get their full TTL again.
     pub(super) async fn send_to_leader(
         &self,
         operation: LeaseOperation,
@@ -147,6 +147,7 @@ impl LeaseRouter {
         deadline: Instant,
     ) -> Result<Vec<Option<u64>>, ReadBarrierError> {
         let is_outcome_unknown = &AtomicBool::new(false);
+        // An attempt returns `None` to be repeated.
         let attempt = |leader| async move {
             let response = match leader {
                 Leader::Local => {
@@ -233,6 +234,7 @@ impl LeaseRouter {
             Ok(response) => response.ok_or(ReadBarrierError::NoLeader),
             // A leader before release 0.1.2, which has all renewals in the log.
             Err(status) if status.code() == Code::Unimplemented => {
+                // The caller will read the deadlines from this node's state, which must be current.
                 if operation == LeaseOperation::TimeLeft {
                     self.keeper.read_index.barrier(deadline).await?;
                 }
@@ -251,6 +253,8 @@ impl LeaseRouter {
         }
     }
 
+    /// Sends the request. Returns `None` if the node has done nothing, for example because it does
+    /// not lead.
     async fn call(
         &self,
         leader: u64,

@@ -89,6 +89,7 @@ impl Announcer {
             biased;
             rejection = &mut announce => rejection,
             Err(duplicate) = duplicate_check => JoinRejection::Denied(duplicate.to_string()),
+            // Tracking moves ends only when Raft has stopped, which is no rejection.
             () = moves => announce.await,
         }
     }
@@ -99,6 +100,8 @@ impl Announcer {
         let mut is_admitted = false;
 
         loop {
+            // An admitted node announces itself again only if it is told to check its membership,
+            // or if it follows and has lost its leader or its entry in the membership.
             if is_admitted {
                 let notified = self.membership.recheck_membership.notified();
                 let is_notified = tokio::time::timeout(LEADER_SILENCE_TIMEOUT, notified)
@@ -114,6 +117,8 @@ impl Announcer {
                 }
             }
 
+            // The response to an earlier attempt may have been lost. A member must stop asking to
+            // join, or it would be added again after its removal.
             if self.request.join && self.membership.member(self.request.node_id).is_some() {
                 self.record_admission();
             }
@@ -150,8 +155,8 @@ impl Announcer {
             }
 
             attempt += 1;
-            // Clients are not served before the first announcement, so it does not wait if a leader
-            // is found.
+            // A change of the leader ends the pause early, because clients are not served before
+            // the first announcement has succeeded.
             let leadership = &mut self.membership.leadership;
             leadership
                 .wait_for_change(Instant::now() + RETRY_INTERVAL)
@@ -167,10 +172,12 @@ impl Announcer {
         self.survey.peers.has_rival()
     }
 
-    /// Keeps the directory of a member that was removed while it was down, unless the cluster is
-    /// known to have its writes. The others may have been rolled back meanwhile.
+    /// Marks the directory of a member that was removed while it was down as the possible last copy
+    /// of some writes, unless the cluster is known to have them. The other members may have been
+    /// rolled back meanwhile.
     fn protect_possible_last_copy(&self) -> Result<(), DirError> {
         let peers = &self.survey.peers;
+        // A node that has caught up since its start was not removed while it was down.
         if !peers.is_starting() || peers.has_other_copy() {
             return Ok(());
         }
@@ -185,7 +192,9 @@ impl Announcer {
 
     async fn announce_once(&self, attempt: usize) -> Result<MemberResponse, AnnounceError> {
         let target_url = match self.membership.leadership.current() {
-            Leader::Local => return Ok(self.membership.admit(self.request.clone()).await),
+            Leader::Local => {
+                return Ok(self.membership.admit_as_leader(self.request.clone()).await);
+            }
             Leader::Remote(_, leader) => leader.address().cloned(),
             Leader::Unknown => {
                 self.discover_member_addresses().await;

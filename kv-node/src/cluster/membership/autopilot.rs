@@ -101,6 +101,9 @@ pub(crate) enum KeepReason {
 impl Roster {
     /// The next change, if one is due.
     pub(crate) fn next_action(&self) -> Option<AutopilotAction> {
+        // Members that a client added as voters get their votes first, whatever the resulting
+        // number. Learners that joined through `--join` are promoted with them if that leaves an
+        // odd number of voters.
         let added_as_voters = self.ready_learners(MemberRole::Voter);
         if !added_as_voters.is_empty() {
             let ids = added_as_voters
@@ -169,7 +172,8 @@ impl Roster {
             return Ok(AutopilotAction::Remove { id });
         }
 
-        // Another voter that has failed only recently may still return.
+        // Another voter that has failed only recently may still return. If silent members are never
+        // removed, recently means within `MEMBER_ABSENCE`.
         let has_recent_failure = self.peers.iter().any(|(other, peer)| {
             *other != id
                 && peer.has_vote
@@ -253,7 +257,8 @@ impl Roster {
         working as i64 - quorum_size(self.voters().count()) as i64
     }
 
-    /// Learners with this role that have caught up and respond. A dead one must not become a voter.
+    /// Learners with this role that have caught up and respond. The role is `Voter` if a client
+    /// added the member as a voter, and `Joined` if it joined through `--join`.
     fn ready_learners(&self, role: MemberRole) -> Vec<u64> {
         let peers = self.peers.iter().filter(|(_, peer)| {
             !peer.has_vote && peer.member.role == role && peer.is_in_sync && peer.is_responsive
@@ -293,7 +298,8 @@ impl Roster {
                 .any(|other| self.is_same_machine(id, other))
     }
 
-    /// The learner that replaces a voter.
+    /// The learner that replaces a voter: preferably the same machine under a new ID, and never a
+    /// machine that is also one of the remaining voters, because it would count twice.
     fn find_replacement(&self, removed_id: u64) -> Option<u64> {
         let remaining: BTreeSet<u64> = self
             .voters()

@@ -84,8 +84,9 @@ impl Membership {
         }
     }
 
-    /// Must be called at each tick. `is_sending_snapshot` is whether a transfer has made progress
-    /// since the last one.
+    /// Records the members' health, and wakes autopilot if a change is due. Must be called at each
+    /// tick. `is_sending_snapshot` is whether a snapshot transfer has made progress since the last
+    /// tick.
     pub(crate) fn tick(&self, is_sending_snapshot: bool) {
         self.record_progress(is_sending_snapshot);
         if self.leadership.current() != Leader::Local {
@@ -93,6 +94,7 @@ impl Membership {
         }
 
         let roster = self.roster();
+        // A joint configuration is an unfinished change, which acquiring the permit completes.
         if self.is_joint_config()
             || self.find_fork_update(&roster).is_some()
             || roster.next_action().is_some()
@@ -105,8 +107,8 @@ impl Membership {
     fn record_progress(&self, is_sending_snapshot: bool) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let is_leader = self.leadership.live_leader_id(&metrics) == Some(metrics.id);
-        let term = self.leadership.leading_term().filter(|_| is_leader);
+        let leads_with_quorum = self.leadership.live_leader_id(&metrics) == Some(metrics.id);
+        let term = self.leadership.leading_term().filter(|_| leads_with_quorum);
 
         let members = metrics.membership_config.membership();
         let silence_timeout = self.silence_timeout();
@@ -115,6 +117,7 @@ impl Membership {
             let replication = ReplicationSample {
                 matched,
                 leader_last: metrics.last_log_index,
+                // Only a member that lacks purged entries needs a snapshot.
                 is_receiving_snapshot: is_sending_snapshot
                     && matched < metrics.purged.map(|purged| purged.index),
             };

@@ -27,8 +27,8 @@ pub(super) const REROUTE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The shortest time that a promotion waits for entries that are on their way to the learner.
 const IN_FLIGHT_WAIT_MIN: Duration = Duration::from_millis(200);
-/// How long a promotion waits for the response of a learner that has all entries, which may have
-/// started since the last heartbeat.
+/// How long a promotion waits for the response of a learner that has all entries. The learner may
+/// have started only after the last heartbeat.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a promotion checks the learner.
 const LEARNER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -66,7 +66,8 @@ impl Membership {
         let initial_term = self.leadership.leading_term();
 
         let attempt = |leader| async move {
-            // This node has become the leader since the request began.
+            // This node has become the leader while it is leaving. It handles the changes of others
+            // first, because two leaving nodes could otherwise pass the leadership back and forth.
             if is_leaving
                 && leader == Leader::Local
                 && self.leadership.leading_term() != initial_term
@@ -144,6 +145,7 @@ impl Membership {
     }
 
     async fn change_with_permit(self, permit: ChangePermit, change: Change) -> ChangeResponse {
+        // The ID for a member that is added. As in etcd, 0 means no member.
         let new_id = rand::random::<u64>().max(1);
         let roster = match change {
             Change::Promote { id } => self.roster_for_promotion(id, permit.read_index).await,
@@ -163,6 +165,7 @@ impl Membership {
         }
 
         tracing::info!(?change, "changing the membership");
+        // A member that leaves has made the request itself, so it needs no notification.
         let removed = match change {
             Change::Remove { id } => self.member(id),
             _ => None,
@@ -196,9 +199,10 @@ impl Membership {
         }
     }
 
-    /// The members, among which a learner is only in sync if it has the entry at `read_index`. A
-    /// few entries can take a slow learner long, and the promotion would wait for them, as would
-    /// all writes behind it.
+    /// The roster for checking the promotion of `id`, after a short wait for that learner to catch
+    /// up and respond. It only counts as in sync if it has the entry at `read_index`. A slow
+    /// learner can need a long time for even a few entries, and the promotion would wait for them,
+    /// as would all writes behind it.
     async fn roster_for_promotion(&self, id: u64, read_index: u64) -> Roster {
         let metrics = self.raft.metrics();
         let started_at = Instant::now();
@@ -210,6 +214,7 @@ impl Membership {
             let Some(learner) =
                 learner.filter(|peer| !peer.counts_as_voter() && peer.member.is_started())
             else {
+                // The promotion will be refused, so there is nothing to wait for.
                 return roster;
             };
 

@@ -14,8 +14,8 @@ use super::{ChangeFailure, Membership, rules::Roster};
 use crate::format::types::Member;
 
 impl Membership {
-    /// A member whose record is outdated, with the new one. A fork ends when the member has caught
-    /// up with this leader's log.
+    /// Finds a member whose `is_forked` flag is outdated, and returns its ID and its corrected
+    /// entry. A fork ends when the member has caught up with this leader's log.
     pub(super) fn find_fork_update(&self, roster: &Roster) -> Option<(u64, Member)> {
         let conflicting = self.peer_logs.conflicting_reports();
         for (id, peer) in &roster.peers {

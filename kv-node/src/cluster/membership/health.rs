@@ -72,6 +72,7 @@ impl HealthTracker {
                 state.since = now;
             }
 
+            // Only time in which the member has responded counts towards a stall.
             let responded_for = if is_responsive {
                 elapsed.min(now - state.since)
             } else {

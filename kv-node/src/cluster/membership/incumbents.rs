@@ -20,8 +20,9 @@ use crate::{
 };
 
 impl Membership {
-    /// The answer to an announcement that would change a member, unless it comes from that member
-    /// or the member is gone.
+    /// Returns a refusal, or a request to retry, if an announcement would displace an incumbent.
+    /// `None` means that the announcement may proceed: it changes nothing, it comes from the
+    /// incumbent, or there is no incumbent.
     pub(super) async fn check_incumbent(&self, request: &MemberRequest) -> Option<MemberResponse> {
         // A deliberate bug that tests can enable, to show that they detect it.
         test_only_bug!("copy-displaces-member" => return None);
@@ -39,16 +40,17 @@ impl Membership {
                 hello: self.duplicates.local_hello(),
             }
         } else if peer.is_responsive && !request.receives_heartbeats {
-            // Some process has just answered a heartbeat, so one lost call does not show that it is
-            // gone. The node asks again.
-            // `Leader(None)`, which means that no leader is known, makes it do so.
+            // A process other than the sender has just answered a heartbeat, so one lost call does
+            // not show that it is gone. `Leader(None)`, which means that no leader is known, makes
+            // the sender ask again.
             let Ok(hello) = self.client.hello(&url).await else {
                 return Some(MemberResponse::Leader(None));
             };
             self.duplicates.identify_member(&url, hello, id)?
         } else {
-            // Heartbeats use an open connection, which can lead to the sender even though the
-            // listed host name no longer does.
+            // The member is silent, or the sender itself answers the heartbeats, so a failed call
+            // means that there is no incumbent. Heartbeats use an open connection, which can lead
+            // to the sender even though the listed host name no longer does.
             self.duplicates.find_listed_process(id, listed).await?
         };
 

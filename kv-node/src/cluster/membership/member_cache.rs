@@ -28,6 +28,7 @@ pub(crate) async fn run_member_cache(raft: Raft, network: Network, local: Arc<Mu
             )
         };
 
+        // The membership is empty until this node has received one. Keep the saved list until then.
         if !members.is_empty() {
             network.set_members(members.clone(), voters);
             let local = local.clone();

@@ -182,6 +182,7 @@ impl Membership {
         self.wait_until_committed().await?;
         if self.is_joint_config() {
             tracing::info!("finishing a membership change");
+            // An empty change makes openraft leave the joint configuration.
             self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new()))
                 .await
                 .ok()?;
@@ -193,9 +194,8 @@ impl Membership {
         })
     }
 
-    /// On the leader: admits a node, or updates its name and addresses. `Leader(None)` tells the
-    /// node to retry.
-    async fn admit(&self, request: MemberRequest) -> MemberResponse {
+    /// Admits a node, or updates its name and addresses. `Leader(None)` tells the node to retry.
+    async fn admit_as_leader(&self, request: MemberRequest) -> MemberResponse {
         if !request.speaks.is_compatible() {
             let remote_versions = request.speaks;
             let local_versions = ProtocolRange::CURRENT;
@@ -239,6 +239,7 @@ impl Membership {
                 ));
             }
             Some(listed) => {
+                // The cluster decides these two fields, and not the node.
                 member.role = listed.role;
                 member.is_forked = listed.is_forked;
                 let member = listed.with_announcement(member);
@@ -449,11 +450,14 @@ impl Membership {
             let is_responsive = has_responded(&metrics, *id, silence_timeout);
             let state_duration = match health.responsiveness(*id, now) {
                 Some((was_responsive, duration)) if was_responsive == is_responsive => duration,
+                // The state has changed since the last tick, or is not tracked yet.
                 _ => Duration::ZERO,
             };
 
             let is_local = *id == metrics.id;
             let progress = health.progress(*id);
+            // Under load, even a healthy member lacks some entries. It keeps up if they are few and
+            // were written recently.
             let keeps_up = match_index(&metrics, *id).is_some_and(|matched| {
                 let is_recent = progress
                     .is_none_or(|progress| progress.is_keeping_up(now, Some(matched), tick));
@@ -497,7 +501,7 @@ impl MembershipHandler for Membership {
     fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberResponse> {
         Box::pin(async move {
             match self.leadership.current() {
-                Leader::Local => Membership::admit(self, request).await,
+                Leader::Local => self.admit_as_leader(request).await,
                 Leader::Remote(_, member) => {
                     MemberResponse::Leader(Some(Arc::unwrap_or_clone(member)))
                 }

@@ -52,6 +52,8 @@ impl Membership {
         self.member(id).unwrap_or_default().former_peer_urls
     }
 
+    /// Looks for a moving member, first at its new URLs and then at its former ones, and directs
+    /// calls to the first URL at which it responds.
     async fn locate_member(&self, id: u64, member: &Member, network: &Network) {
         for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
             // Ask the node at this URL for its identity, which it reports in `seen`.
@@ -77,6 +79,7 @@ impl Membership {
         let Some(_permit) = self.acquire_change_permit().await else {
             return;
         };
+        // Do not overwrite a change that was made since the search began.
         if self.member(id).as_ref() != Some(member) {
             return;
         }

@@ -72,7 +72,7 @@ pub struct MemberReport {
     /// For how many milliseconds the member has been responding, silent or stalled, as seen by this
     /// leader.
     pub for_ms: u64,
-    /// What autopilot will do with the member if nothing changes.
+    /// What autopilot will do with the member if nothing changes; `None` if it has no plan for it.
     pub next: Option<Next>,
 }
 

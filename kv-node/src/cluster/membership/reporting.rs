@@ -170,6 +170,8 @@ impl Membership {
         result.unwrap_or_else(|| Err(last_error.lock().clone()))
     }
 
+    /// Asks the leader at `url`. Returns `None` if the leader has no address, or if the node there
+    /// does not lead this cluster.
     async fn fetch_report(
         &self,
         url: Option<&String>,

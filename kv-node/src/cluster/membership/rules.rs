@@ -192,7 +192,7 @@ impl Roster {
 
         if !is_learner {
             let (voter_count, started) = self.count_voters(None);
-            // Otherwise, a cluster with one member could not get a second one.
+            // A cluster with one member is exempt, or it could never get a second one.
             let is_second_member = started == 1 && voter_count == 1;
             if !is_second_member && started < quorum_size(voter_count + 1) {
                 return Err(Refusal::NotEnoughStarted);
@@ -260,6 +260,7 @@ impl Roster {
         }
 
         let (voter_count, started) = self.count_voters(None);
+        // The learner will count as one more voter, and has been started.
         if started + 1 < quorum_size(voter_count + 1) {
             return Err(Refusal::NotEnoughStarted);
         }
@@ -459,7 +460,8 @@ mod tests {
                 let voters: Vec<&PeerState> = roster.peers.values().filter(|peer| peer.has_vote).collect();
                 voters.iter().filter(|peer| peer.is_responsive).count() >= quorum_size(voters.len())
             };
-            if has_quorum(&before) && before.check(&Change::Remove { id }, 99).is_ok() {
+            let unused_id = 99;
+            if has_quorum(&before) && before.check(&Change::Remove { id }, unused_id).is_ok() {
                 let mut after = before.clone();
                 after.peers.remove(&id);
                 prop_assert!(has_quorum(&after), "{kinds} without {id}");

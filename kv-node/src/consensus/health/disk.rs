@@ -34,8 +34,10 @@ pub(super) struct DiskProgress {
     stall_threshold: Duration,
     completed: u64,
     stalled_ticks: u32,
-    /// The time of long waits, less that of quick writes.
+    /// The total time of the long waits, minus one tick for each tick with a quick write. A wait is
+    /// long if it reaches `slow_threshold`.
     excess_wait: Duration,
+    /// The number of long waits since `excess_wait` was last zero.
     long_waits: u32,
     last_long_wait: Duration,
     since_long_wait: Duration,
@@ -66,6 +68,8 @@ impl DiskProgress {
             return;
         }
 
+        // A quick write shows that the disk has recovered. Idle time does not, so it takes longer
+        // to clear the long waits.
         let reset_after = if has_written {
             limits::DISK_RESET
         } else {
@@ -99,6 +103,7 @@ impl DiskProgress {
         let usual_wait = is_slow.then_some(self.last_long_wait);
 
         let current_wait = self.tick * self.stalled_ticks;
+        // A slow disk only counts as stalled if it takes twice as long as it usually does.
         let is_stalled =
             current_wait >= self.stall_threshold.max(2 * usual_wait.unwrap_or_default());
 

@@ -55,6 +55,8 @@ impl FollowerProgress {
             self.stuck_for += elapsed;
         }
 
+        // Under load, a follower rarely has the leader's latest entry. So measure how long it takes
+        // to reach a fixed target, and then set the next one.
         if sample.matched >= self.target_index {
             self.caught_up_as_of = Some(self.target_set_at);
             self.target_index = sample.leader_last;
@@ -79,6 +81,7 @@ impl FollowerProgress {
         matched: Option<u64>,
         tick: Duration,
     ) -> bool {
+        // `matched` may be more recent than the last recorded sample.
         let caught_up_as_of = if matched >= self.target_index {
             Some(self.target_set_at)
         } else {
@@ -100,8 +103,9 @@ mod tests {
     const TICK: Duration = Duration::from_millis(100);
     const STEP: Duration = Duration::from_millis(250);
 
-    /// Whether a member keeps up, and for how many seconds it has been stalled, after 20 s in which
-    /// `sample_at` returns the state at each step, and whether the member responds.
+    /// Whether a member keeps up, and for how many seconds it has been stalled, after 20 s.
+    /// `sample_at` returns the state at each of the 80 steps, and whether the member responds. In
+    /// it, `step / 80` is 1 at the last step only.
     fn simulate(sample_at: impl Fn(u64) -> (ReplicationSample, bool)) -> (bool, Option<u64>) {
         let mut progress = FollowerProgress::new(Duration::ZERO, sample_at(0).0);
         for step in 1..=80 {

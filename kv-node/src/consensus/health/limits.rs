@@ -38,6 +38,8 @@ macro_rules! fixed_limits {
     };
 }
 
+// Unless a comment says otherwise, it describes what happens once its condition has lasted for the
+// given number of ticks.
 limits! {
     /// A write, a heartbeat or a call to the leader is overdue.
     OVERDUE_TICKS = ELECTION_TICKS / 2;
@@ -243,6 +245,7 @@ const _: () = {
     );
     assert!(FOLLOWER_LAG < FOLLOWER_STALL);
     assert!(
+        // A series has two ordinary checks and a slow one, and each takes up to twice its timeout.
         CHECK_PAUSE_MAX + 2 * (2 * PROBE_TIMEOUT_TICKS + SLOW_PROBE_TIMEOUT_TICKS) < FALSE_ALARM,
         "the next series of checks can confirm a result"
     );

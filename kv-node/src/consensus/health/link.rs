@@ -15,7 +15,7 @@ const RECENT_PROBES_MASK: u8 = 0b1111;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ProbeFault {
-    /// The name cannot be looked up, and never could.
+    /// The host name cannot be resolved, and no earlier lookup has succeeded.
     NoAddress,
     Refused,
     /// There is no connection in time, or no route.
@@ -29,6 +29,7 @@ pub(crate) enum ProbeFault {
     OtherCluster,
     /// A node with the member's name, but another ID answers.
     Replaced,
+    /// The member's node answers, but is still starting.
     Starting,
     /// The round trip is too long for the election timeout.
     Slow,
@@ -59,11 +60,14 @@ pub(crate) enum LinkState {
 /// The result of one probe.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ProbeResult {
+    /// The fault and its error message; `None` if the probe has succeeded.
     pub failure: Option<(ProbeFault, String)>,
+    /// `None` if the ping with which the probe begins has failed.
     pub round_trip: Option<Duration>,
+    /// How far the member's clock is ahead at least, or behind if negative; `None` if unknown.
     pub clock_offset_ms: Option<i64>,
-    /// Whether a ping has passed, but took longer than the election timeout, or the probe after it
-    /// has failed.
+    /// Whether a leader could not use the link although a ping has passed: the round trip exceeds
+    /// the election timeout, or a message of several packets has failed.
     pub is_blocked: bool,
     /// Whether the probe has shown that the link carries large values.
     pub carries_large_values: bool,
@@ -97,6 +101,7 @@ pub(crate) struct LinkHistory {
     same_kind_failures: u32,
     /// One bit for each of the last probes that has met a loss; the lowest is the latest.
     loss_bits: u8,
+    /// The share of retransmitted TCP segments at the latest probe that has met a loss.
     resent_percent: u64,
     /// The latest error of the kind that the state names.
     last_error: String,
@@ -134,6 +139,8 @@ impl LinkHistory {
         }
 
         self.usual_round_trip = match (self.usual_round_trip, result.round_trip) {
+            // The bandwidth is tested when a probe takes longer than usual. It has proved
+            // sufficient, so the longer round trip is the usual one from now on.
             (_, latest) if result.carries_large_values => latest,
             (Some(usual), Some(latest)) => Some(usual.min(latest)),
             (usual, latest) => usual.or(latest),
@@ -154,6 +161,7 @@ impl LinkHistory {
 
     fn record_success(&mut self) {
         self.failures = 0;
+        // A link that was found lossy stays so until none of the recent probes has met a loss.
         let is_lossy = self.loss_bits.count_ones() >= limits::LINK_LOSSES
             || self.state == LinkState::Faulty(ProbeFault::Lossy);
         self.state = match (self.loss_bits & RECENT_PROBES_MASK, is_lossy) {
@@ -175,12 +183,15 @@ impl LinkHistory {
         let same_kind_min = if fault == ProbeFault::Slow { 3 } else { 2 };
         let failing_for = self.changed_at.map_or(Duration::ZERO, |at| now - at);
         let has_lasted = failing_for >= limits::LINK_FAILING_MIN;
+        // Each probe of a congested link takes seconds, so fewer suffice after a long time.
         let failures_min = if failing_for >= limits::LINK_FAILING_MAX {
             2
         } else {
             limits::LINK_FAILURES
         };
 
+        // Repeated failures of one kind name the fault. Failures of mixed kinds make a link faulty
+        // too, but do not replace a fault that is already named.
         self.state = match self.state {
             _ if has_lasted && self.same_kind_failures >= same_kind_min => LinkState::Faulty(fault),
             LinkState::Faulty(current) => LinkState::Faulty(current),

@@ -16,7 +16,8 @@ use super::{
 pub(crate) struct ProgressSample {
     pub log: WriteSample,
     pub store: WriteSample,
-    /// The last index that a leader has reported as committed. This node may not have that entry.
+    /// The last index that another node has reported as committed while it led. This node may not
+    /// have that entry.
     pub leader_committed: u64,
     /// The last index in this node's log that it knows to be committed.
     pub committed: u64,
@@ -36,7 +37,7 @@ pub(crate) struct LocalProgress {
     /// Consecutive ticks at which no entry was applied, although the log had committed ones.
     unapplied_ticks: u32,
     /// The leader's commit index at each recent tick, as far as this node has not stored that entry
-    /// yet.
+    /// yet. The length is therefore the number of ticks by which the log lags behind the commits.
     unstored_commits: VecDeque<u64>,
     is_left_behind: bool,
 }
@@ -74,11 +75,13 @@ impl LocalProgress {
         self.unstored_commits.push_back(sample.leader_committed);
         self.unstored_commits.retain(|index| *index > sample.stored);
 
+        // A node that is left behind has to meet a stricter limit, so that its state does not flap.
         let delay_max = if self.is_left_behind {
             limits::CAUGHT_UP
         } else {
             limits::LOG_DELAY
         };
+        // The last comparison exempts a leader, whose own commits do not raise `leader_committed`.
         self.is_left_behind = self.unstored_ticks >= limits::LOG_STALL
             || self.unstored_commits.len() >= delay_max as usize
             || (self.unapplied_ticks >= limits::APPLY_STALL
@@ -113,6 +116,7 @@ impl LocalProgress {
             return None;
         }
 
+        // The stall is over if an entry has been applied since the last tick.
         if applied == self.last_sample.applied && self.unapplied_ticks >= limits::APPLY_STALL {
             let stalled = self.tick * self.unapplied_ticks;
             return Some(format!(

@@ -16,8 +16,8 @@ use super::limits;
 pub(crate) struct ServingState {
     /// Whether there has been no leader for some time.
     pub(crate) leaderless: watch::Sender<bool>,
-    /// Whether there has been no leader for at least as long as `leaderless` takes with the default
-    /// timeouts.
+    /// Like `leaderless`, but a short election timeout does not make it true any sooner than the
+    /// default one does.
     pub(crate) is_long_leaderless: AtomicBool,
     /// Whether the others commit entries that this node does not get, store or apply.
     pub(crate) left_behind: watch::Sender<bool>,
@@ -86,7 +86,8 @@ impl ServingState {
             || self.loses_large_requests.load(Ordering::Relaxed)
     }
 
-    /// Forgets that calls have failed, because they were for another leader.
+    /// Forgets that calls have failed, because they were for another leader. Calls that are still
+    /// in progress count as unanswered from now on.
     pub(crate) fn reset_for_new_leader(&self) {
         let mut calls = self.calls.lock();
         calls.unanswered_since = (!calls.pending.is_empty()).then(Instant::now);

@@ -198,6 +198,7 @@ mod tests {
         let commit_interest = CommitInterest::default();
         let responses = stream::iter([shortest_response()]).chain(stream::pending());
         let frames = commit_interest.clone().insert_notices(responses, || false);
+        // The frames are `Unawaited`, the only response, and `Awaited`.
         let sent = tokio::spawn(frames.take(3).collect::<Vec<_>>());
         tokio::time::sleep(INTEREST_TTL).await;
 

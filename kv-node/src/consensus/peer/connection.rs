@@ -230,7 +230,8 @@ fn track_acknowledgement(
 ) -> AppendRpcResult {
     test_only_bug!("older-disk-goes-on" => return response);
     match &response {
-        // Without an entry, a heartbeat may be answered before the vote is stored.
+        // Only a response that confirms an entry is a promise. One without an entry may be sent
+        // before the follower has stored its vote.
         Ok(Ok(Some(confirmed))) => {
             let index = Some(confirmed.index);
             promises.record(target, Promise { term, index });
@@ -247,6 +248,8 @@ fn track_acknowledgement(
 }
 
 impl Connection {
+    /// Sends the first request of `input` on the heartbeat stream, which is opened anew if it is
+    /// not open for the request's term. Returns a stream with the single response.
     async fn send_heartbeat<'s, S>(
         &mut self,
         mut input: S,
@@ -409,7 +412,7 @@ fn end_on_stall(
         Some((responses, flow, log, cancel_guard)),
         |state| async move {
             let (mut responses, flow, log, cancel_guard) = state?;
-            let mut has_waited = false;
+            let mut was_pending_at_last_check = false;
             loop {
                 match tokio::time::timeout(RESPONSE_CHECK_INTERVAL, responses.next()).await {
                     Ok(response) => {
@@ -425,19 +428,21 @@ fn end_on_stall(
                         }
                         return Some((response, Some((responses, flow, log, cancel_guard))));
                     }
-                    Err(_) if has_waited && !flow.is_idle() => {
+                    Err(_) if was_pending_at_last_check && !flow.is_idle() => {
                         let stuck = Status::unavailable("the peer is not storing entries");
                         return Some((Err(rpc_error(&stuck)), None));
                     }
-                    Err(_) => has_waited = !flow.is_idle(),
+                    // A request may have been sent just now, so it gets a whole further interval.
+                    Err(_) => was_pending_at_last_check = !flow.is_idle(),
                 }
             }
         },
     )
 }
 
-/// Limits the rate at which entries are sent to a learner that is far behind. Voters have to catch
-/// up as fast as possible, because the cluster tolerates fewer failures until then.
+/// Limits the rate at which entries are sent to a learner, which matters when it is far behind.
+/// Voters have to catch up as fast as possible, because the cluster tolerates fewer failures until
+/// then.
 fn throttle_learner(
     network: Network,
     target: u64,
@@ -619,7 +624,8 @@ mod tests {
         let silent = futures::stream::pending::<AppendEntriesRequest<TypeConfig>>();
         let appending = connection.stream_append(silent, RPCOption::new(Duration::from_secs(1)));
 
-        // A call to the same address fails, and so would the stream if it had tried.
+        // A call to the same address fails, and so would the stream if it had tried. Several calls
+        // give it enough time.
         let mut client = network.connect(2, &member).unwrap();
         tokio::select! {
             biased;

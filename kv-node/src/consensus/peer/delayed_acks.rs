@@ -19,8 +19,8 @@ use crate::format::types::TypeConfig;
 
 /// Maximum delay of a duplicate acknowledgement.
 ///
-/// Longer than the interval of the election timer: tokio wakes its thread for a timer that ends
-/// before all others.
+/// This is longer than the default tick interval of the election timer, because tokio has to wake a
+/// thread whenever a new timer expires before all others.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// Yields all responses in order. A duplicate acknowledgement is delayed until the next different
@@ -32,7 +32,8 @@ pub(super) fn delay_duplicates<E: Send>(
     let mut delay_timer = Box::pin(sleep(ACK_DELAY_MAX));
     let mut pending = VecDeque::new();
     let mut last_acked = None;
-    // Whether a packet is being filled, which ends when nothing more is ready.
+    // While this is true, responses pass without delay, so that they share a packet. It is reset
+    // when no further response is ready.
     let mut is_sending = false;
 
     stream::poll_fn(move |context| {
@@ -47,6 +48,8 @@ pub(super) fn delay_duplicates<E: Send>(
                         Ok(Ok(log_id)) => *log_id,
                         Ok(Err(_)) | Err(_) => None,
                     };
+                    // Only a repeated acknowledgement of an entry may wait, not an error or a
+                    // conflict.
                     is_sending |= acked.is_none() || acked != last_acked;
                     last_acked = acked;
 
@@ -95,6 +98,7 @@ mod tests {
             log_id: LogId::new_term_index(1, 9),
             hint: None,
         }));
+        // The responses that become ready, and how many responses are sent as a result.
         let steps = [
             (vec![ack(1)], 1),
             (vec![ack(1)], 0),

@@ -38,9 +38,9 @@ struct FlowState {
     in_flight: usize,
     /// The index of the entry with which the latest request ended.
     last_index: Option<u64>,
-    /// Whether the latest request had entries, and only commands. A change of members is never held
-    /// back.
-    had_commands: bool,
+    /// Whether the latest request had entries, all of them commands, and `COMMIT_DELAY_MAX` has not
+    /// passed since. The commit of a membership change is never held back.
+    may_delay_commit: bool,
     /// What the follower last said about whether any of its clients waits for commits.
     notice: InterestNotice,
     /// The task that sends the requests, while it waits. A notice wakes it.
@@ -50,11 +50,11 @@ struct FlowState {
 impl FlowState {
     /// Whether the next request has to wait, unless there are new entries.
     fn should_delay(&self) -> bool {
-        self.notice == InterestNotice::Unawaited && self.had_commands
+        self.notice == InterestNotice::Unawaited && self.may_delay_commit
     }
 
     fn record_request(&mut self, request: &Request) {
-        self.had_commands = !request.entries.is_empty()
+        self.may_delay_commit = !request.entries.is_empty()
             && request
                 .entries
                 .iter()
@@ -77,12 +77,13 @@ impl AppendFlow {
 
         stream::poll_fn(move |context| {
             let mut state = self.0.lock();
-            // The log only grows, so it matters only while the request waits.
+            // Wait while the log has no entries to send. `extent` may be outdated, but only too
+            // low, so it is enough to refresh it inside this loop.
             while state.should_delay() && Some(extent.appended) <= state.last_index {
                 if let Poll::Ready(Some(latest)) = log.poll_next_unpin(context) {
                     extent = latest;
                 } else if delay_timer.poll_unpin(context).is_ready() {
-                    state.had_commands = false;
+                    state.may_delay_commit = false;
                 } else {
                     state.sender_waker = Some(context.waker().clone());
                     return Poll::Pending;
@@ -177,6 +178,8 @@ mod tests {
             flow.record_response();
             log.send_modify(|extent| extent.committed = index);
             assert!(requests.next().now_or_never().is_none());
+            // The first commit is carried by the next entry, the second waits for the timeout, and
+            // the third for a client.
             if index == 2 {
                 assert!(requests.next().await.is_some());
                 flow.record_response();

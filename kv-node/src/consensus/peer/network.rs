@@ -61,7 +61,7 @@ const SOURCE_HEADER: &str = "quorate-source-id";
 
 /// Interval at which the names of all members are looked up.
 const DNS_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
-/// Flow-control windows. A stream must hold the entries sent during one round trip.
+/// HTTP/2 flow-control windows. That of a stream must hold the entries sent during one round trip.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
@@ -112,6 +112,7 @@ pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
         );
     }
 
+    // With TLS, tonic applies the timeout to the whole connector. Here it has to be set.
     tcp.set_connect_timeout(endpoint.get_connect_timeout());
     // `was_never_accepted` looks for this error.
     let tcp = tcp.map_err(|error| tonic::ConnectError(error.into()));
@@ -228,6 +229,7 @@ struct AddressBook {
 /// The addresses where a member was found, if the membership expects it at others. If all members
 /// move at once, there is no leader that could update the membership.
 struct DiscoveredUrls {
+    /// The addresses in the membership at the time of the discovery.
     listed: Vec<String>,
     actual: Vec<String>,
 }
@@ -258,6 +260,7 @@ impl Network {
             node_id,
             dial,
             tls,
+            // The shortest timeouts apply until `with_election_timeout` is called.
             timeouts: PeerTimeouts::from_election_timeout(Duration::ZERO),
             address_book: Arc::default(),
             shared_transports: Arc::default(),
@@ -356,10 +359,12 @@ impl Network {
                 .await;
                 previous_hosts = hosts;
             }
+            // Wake more often than names are refreshed, so that a new host is resolved soon.
             tokio::time::sleep(DNS_REFRESH_INTERVAL / 10).await;
         }
     }
 
+    /// The host names at which the other members are called, without IP addresses.
     fn host_names(&self) -> BTreeSet<String> {
         let address_book = self.address_book.lock();
         let others = address_book
@@ -387,6 +392,7 @@ impl Network {
         };
 
         let listed = member.addresses().to_vec();
+        // Only the first URL is called, so the member is where the membership expects it.
         if listed.first() == peer_urls.first() {
             address_book.discovered.remove(&id);
             return;
@@ -447,7 +453,8 @@ impl Network {
             target: target.into(),
         };
         PeerClient::with_interceptor(transport, interceptor)
-            // Each frame in a response is limited, but not their number.
+            // One response can hold the results of many forwarded requests. The size of each is
+            // limited, but not their number.
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(format::MAX_FRAME_BYTES)
     }

@@ -61,10 +61,12 @@ struct HostEntry {
     latest_lookup: Option<Shared<BoxFuture<'static, LookupResult>>>,
     /// Sequence number of the last access to this name, for LRU eviction.
     last_access: u64,
+    /// When the running lookup began; `None` if none is running.
     running_since: Option<Instant>,
     /// The number of lookups in a row that have failed, and why the last one did.
     failures: u32,
     error: String,
+    /// Whether the last lookup that has ended took at least `SLOW_LOOKUP`.
     was_slow: bool,
 }
 
@@ -126,6 +128,7 @@ impl CachingResolver {
         let lookup =
             running.unwrap_or_else(|| self.clone().look_up_and_cache(host).boxed().shared());
         entry.latest_lookup = Some(lookup.clone());
+        // A task drives the lookup, so that it finishes even if its callers stop waiting.
         kv_process::spawn(lookup.clone().map(drop));
         (lookup, entry.addresses.clone())
     }
@@ -227,6 +230,7 @@ mod tests {
         });
         let resolve = || resolver.clone().resolve("n1".to_owned());
 
+        // The last octet of the name server's reply, and of the result. `None` is a failure.
         for (reply, expected) in [
             (None, None),
             (Some(1), Some(1)),
@@ -243,6 +247,7 @@ mod tests {
             );
         }
 
+        // The name server does not reply yet.
         for _ in 0..3 {
             assert_eq!(resolve().await.unwrap(), addresses_ending_in(2));
         }

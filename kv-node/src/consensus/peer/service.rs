@@ -62,7 +62,7 @@ use crate::{
     watch::Hub,
 };
 
-/// How often a request that is held for an election checks whether it may proceed.
+/// How often a leader's request that is delayed for an election checks whether it may proceed.
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 type FrameStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
@@ -109,7 +109,8 @@ impl tonic::service::Interceptor for Guard {
 
 impl PeerService {
     /// Registers a new stream of entries from `leader`, and ends its previous one. Returns the
-    /// cancellation token of the new stream.
+    /// cancellation token of the new stream. `leader` is `None` if the caller has not sent its ID,
+    /// and no stream is ended then.
     ///
     /// A leader cannot end a stream that it has given up while the flow-control window of that
     /// stream is full. With a full disk, this node would keep the contents of one more window in
@@ -148,7 +149,7 @@ impl PeerService {
     async fn wait_for_raft(&self) -> Result<(), Status> {
         let (sender, receiver) = oneshot::channel();
         let ping = self.raft.external_request(move |_| {
-            // The leader may have given up.
+            // The receiver is gone if the leader has cancelled its call.
             let _ = sender.send(());
         });
         self.call_raft(ping).await?;
@@ -180,7 +181,8 @@ impl PeerService {
             .as_ref()
             .map(position)
             .map(|end| (end.term, end.index));
-        // Release 0.1.4 can send a summary that ends too early.
+        // Release 0.1.4 can send a summary that ends too early. Without a usable summary, only the
+        // candidate's last entry is known.
         let log = log.filter(|log| log.last_term_and_index() >= end);
         let log = log.or(end.map(|(term, index)| LogSummary::from_last_entry(term, index)));
 
@@ -192,11 +194,14 @@ impl PeerService {
                 .history()
                 .summary()
                 .and_then(|local| local.last_term_and_index());
-        // Even a recent log is rejected if it lacks entries that are known to be committed.
+        // In that case, and if this node may elect the candidate, only the usual check for a live
+        // leader remains.
         if is_behind || self.peer_logs.may_elect(&log.unwrap_or_default()) {
             return elections::vote_rejection(&self.raft, &self.leader_contact, request);
         }
 
+        // Raft might grant the vote, but the candidate may lack acknowledged writes, or the cluster
+        // has continued with another history than this node's.
         let vote = self.raft.server_metrics().borrow_watched().vote;
         let is_granted = false;
         Some(VoteResponse::new(vote, None, is_granted))
@@ -296,6 +301,7 @@ impl LeaderStream {
             .map(guards::strip_later_term_commit)
             .map_err(decode_error_status);
         if let Ok(request) = &request {
+            // Raft must not see a leader whose log has forked from this node's.
             if let Err(forked) = self.history.admit_leader(&request.vote, self.log.as_ref()) {
                 return Some(Err(forked.into()));
             }
@@ -310,6 +316,8 @@ impl LeaderStream {
                     .record(request.vote.leader_id.voted_for, Promise::from_vote(term));
             }
 
+            // While this node tries to replace a leader that it does not reach, that leader's
+            // requests wait. Each of them would cancel the pre-vote.
             while self.leader_contact.should_delay_request(term) {
                 tokio::time::sleep(HOLD_CHECK_INTERVAL).await;
             }
@@ -318,6 +326,7 @@ impl LeaderStream {
     }
 }
 
+/// Receives a snapshot from the leader, has Raft install it, and returns Raft's response.
 async fn receive_snapshot(
     raft: Raft,
     store: Store,
@@ -468,6 +477,8 @@ impl Peer for PeerService {
             None => self.call_raft(self.raft.vote(request)).await?,
         };
 
+        // If this node has a longer log than the candidate, it may be the only one that can win, so
+        // the old leader must not keep it from campaigning.
         let has_longer_log =
             elections::record_vote_response(&self.leader_contact, candidate_last, &response);
         if has_longer_log {
@@ -486,10 +497,12 @@ impl Peer for PeerService {
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let candidate_last = request.last_log_id;
 
+        // A leader that asks for a pre-vote has stepped down.
         elections::detect_leader_step_down(&self.raft, &self.leader_contact, &request);
         let response = match self.vote_rejection(&request, log) {
             Some(rejection) => rejection,
             None => {
+                // Keep a leader that this node does not reach from disturbing the election.
                 elections::delay_leader_requests(&self.raft, &self.leader_contact);
                 self.call_raft(self.raft.pre_vote(request)).await?
             }
@@ -558,6 +571,7 @@ impl Peer for PeerService {
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<FrameStream>, Status> {
         self.check_caller_log(&request)?;
+        // Callers that cannot read compressed records do not send this header.
         let encoding = if request.metadata().contains_key(send::ACCEPT_PACKED_HEADER) {
             SnapshotEncoding::Packed
         } else {
@@ -598,8 +612,8 @@ impl Peer for PeerService {
             .await;
 
         let outcomes = outcomes.iter().map(|outcome| {
-            // The request has been executed, and so have the others in this call, whose results can
-            // be sent.
+            // A result that cannot be encoded must not fail the call, because all its requests have
+            // been executed. `ConnectionLost` reports that one outcome as unknown.
             let frame = encode(outcome).or_else(|status| {
                 tracing::warn!(%status, "cannot send the result of a request that another node forwarded");
                 encode(&Attempt::Failed(ProposeError::ConnectionLost))

@@ -108,6 +108,7 @@ enum EarlyCampaign {
     /// The first early campaign has begun. If it only learns the term of the other candidate, a
     /// second one follows.
     Tried,
+    /// Like `First`, for the second and last early campaign.
     Second(Duration),
 }
 
@@ -140,11 +141,13 @@ impl ElectionTimer {
     /// Updates the timer with the time that has passed, and with what has changed meanwhile.
     fn advance(&mut self, now: Duration, input: &TimerInput) {
         let elapsed = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
+        // A longer gap between ticks means that this node was not running, and does not count.
         self.quiet_for += elapsed.min(2 * self.tick_interval());
 
         let is_disconnected = is_leader_disconnected(input);
         if is_disconnected && !self.was_disconnected && self.campaigns == 0 {
-            // After a long silence, the turns of all voters would be over at once.
+            // The timeouts for a lost connection are shorter. After a long silence, they would all
+            // have passed, and the voters would campaign at once instead of in turns.
             self.quiet_for = self
                 .quiet_for
                 .min(self.reconnect_timeout() + input.campaign_delay);
@@ -195,9 +198,11 @@ impl ElectionTimer {
         ElectionAction::Wait
     }
 
+    /// The state of the early campaign after this tick. Must be called before `advance` records the
+    /// input, because it compares the input with the previous one.
     fn next_early_campaign(&self, input: &TimerInput) -> EarlyCampaign {
         let rank_delay = self.heartbeat_interval / 2 * (1 + input.campaign_rank);
-        let has_leader = input.activity.count != self.last_activity_count
+        let has_live_leader = input.activity.count != self.last_activity_count
             || (input.has_leader && !self.has_abandoned_leader && !is_leader_disconnected(input));
         let is_new_term = input.term != self.last_term;
         let quiet_for = if is_new_term {
@@ -207,12 +212,14 @@ impl ElectionTimer {
         };
 
         match self.early_campaign {
-            _ if has_leader || input.is_candidate => EarlyCampaign::No,
+            _ if has_live_leader || input.is_candidate => EarlyCampaign::No,
             EarlyCampaign::No | EarlyCampaign::Tried
                 if input.activity.rejected_candidates != self.rejected_candidates =>
             {
                 EarlyCampaign::First(quiet_for + rank_delay)
             }
+            // A new term restarts the timer, so the early campaign is scheduled again, but once
+            // only.
             EarlyCampaign::First(_) | EarlyCampaign::Tried if is_new_term => {
                 EarlyCampaign::Second(rank_delay)
             }
@@ -226,6 +233,8 @@ impl ElectionTimer {
         self.heartbeat_interval * 3 / 2
     }
 
+    /// How long the timer has to be quiet before this node campaigns, without the campaign delay.
+    /// Each rank adds one turn, so that the voters campaign one after another.
     fn campaign_timeout(&self, input: &TimerInput) -> Duration {
         if let EarlyCampaign::First(due) | EarlyCampaign::Second(due) = self.early_campaign {
             due
@@ -250,8 +259,9 @@ impl ElectionTimer {
         }
     }
 
-    /// The campaign delay. A node with a longer log than a candidate may be the only one that can
-    /// win, so a single unreachable voter does not delay it.
+    /// How much longer than its turn this node waits. The input's delay allows one
+    /// `campaign_spread` for each of up to two unreachable voters. A node with a longer log than a
+    /// candidate may be the only one that can win, so a single unreachable voter does not delay it.
     fn campaign_delay(&self, input: &TimerInput) -> Duration {
         match self.early_campaign {
             EarlyCampaign::First(_) | EarlyCampaign::Second(_) => input
@@ -306,6 +316,8 @@ pub(crate) async fn run(
             // Heartbeats follow the clock, because a process that is short of CPU time misses most
             // ticks.
             if Instant::now() >= heartbeat_due {
+                // Half a tick early, so that a slightly early tick does not postpone the next
+                // heartbeat by a whole one.
                 heartbeat_due = Instant::now() + heartbeat_interval - timer.tick_interval() / 2;
                 if raft.trigger().heartbeat().await.is_err() {
                     return;
@@ -322,6 +334,7 @@ pub(crate) async fn run(
             )
         };
         let Some(mut input) = input else { continue };
+        // A sole voter has no peers that could rule out a duplicate, and none to mislead.
         input.may_campaign =
             peer_logs.may_campaign() && (input.is_sole_voter || !peer_logs.may_be_duplicate());
 
@@ -380,6 +393,7 @@ pub(crate) fn vote_rejection(
     // off.
     let last_log_id = None;
     let is_granted = false;
+    // A candidate to which the leader has transferred the leadership is not rejected.
     (should_reject && request.leadership_transfer_from.is_none())
         .then(|| VoteResponse::new(vote, last_log_id, is_granted))
 }
@@ -436,8 +450,9 @@ pub(crate) fn abandon_leader(raft: &Raft, leader_contact: &LeaderContact, candid
     }
 }
 
-/// Names the leader that has handed over to a candidate, if this node follows it. See
-/// `format::peer::previous_leader_vote`.
+/// Fills in the ID of the leader that has transferred the leadership to a candidate, if this node
+/// is in that leader's term. openraft needs the ID, but on the wire a request only says that there
+/// was a transfer.
 pub(crate) fn with_transfer_source(
     raft: &Raft,
     mut request: VoteRequest<TypeConfig>,
@@ -488,6 +503,7 @@ fn timer_input(
         } else {
             campaign_delay
         },
+        // The caller decides this from the logs of the peers.
         may_campaign: true,
     })
 }
@@ -504,6 +520,8 @@ mod tests {
     const HEARTBEAT: Duration = Duration::from_millis(100);
     const ELECTION: Duration = Duration::from_millis(1000);
     const TICK: Duration = Duration::from_millis(25);
+    /// Any jitter between 0 and 1, for tests that do not measure the pause after a campaign.
+    const JITTER: f64 = 0.5;
 
     fn follower() -> TimerInput {
         let activity = LeaderActivity {
@@ -562,11 +580,11 @@ mod tests {
     /// timer gives up the leader and campaigns.
     fn action_times_ms(input: &TimerInput) -> (Option<u128>, u128) {
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
-        timer.decide(Duration::ZERO, input, 0.5);
+        timer.decide(Duration::ZERO, input, JITTER);
 
         let mut abandoned_ms = None;
         for tick in 1.. {
-            match timer.decide(TICK * tick, input, 0.5) {
+            match timer.decide(TICK * tick, input, JITTER) {
                 ElectionAction::Wait => {}
                 ElectionAction::AbandonLeader => abandoned_ms = Some((TICK * tick).as_millis()),
                 ElectionAction::Campaign => return (abandoned_ms, (TICK * tick).as_millis()),
@@ -623,10 +641,10 @@ mod tests {
         };
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
         assert_eq!(
-            timer.decide(Duration::ZERO, &alone, 0.5),
+            timer.decide(Duration::ZERO, &alone, JITTER),
             ElectionAction::Campaign
         );
-        assert_eq!(timer.decide(TICK, &alone, 0.5), ElectionAction::Wait);
+        assert_eq!(timer.decide(TICK, &alone, JITTER), ElectionAction::Wait);
     }
 
     #[test]
@@ -638,6 +656,7 @@ mod tests {
                 ..follower()
             };
             for tick in 0_u32.. {
+                // The connection breaks after 500 ms of silence.
                 input.activity.is_connected = tick < 20;
                 if timer.decide(TICK * tick, &input, 0.0) == ElectionAction::Campaign {
                     return Some((TICK * tick).as_millis());

@@ -6,9 +6,9 @@
 //! leader that lacks acknowledged writes. So until a node has caught up, it votes for no candidate
 //! that is behind a member that it can reach.
 //!
-//! Two sides with different voters can each have a quorum. A node that has yielded to the leader of
-//! such a side stores that verdict, because it cannot tell whether a silent rival was given up or
-//! still serves behind a partition.
+//! Two sides with different voters can each have a quorum. A node that has *yielded* to the leader
+//! of such a side stores that verdict and stays outvoted, because it cannot tell whether a silent
+//! rival was given up or still serves behind a partition.
 //!
 //! Two logs have *forked* if they have committed different entries at the same index, for example
 //! after disks were replaced by older copies. A *rival* is a member whose log has forked from this
@@ -67,6 +67,7 @@ pub(crate) enum SurveyResponse {
     Report(LogReport),
     /// No member that can report runs there.
     Absent,
+    /// There was no response, but a member may still run there.
     TimedOut,
 }
 
@@ -173,6 +174,7 @@ impl PeerLogs {
         self.state.lock().starting_since = None;
     }
 
+    /// Whether this node has not caught up since its start.
     pub(crate) fn is_starting(&self) -> bool {
         self.state.lock().starting_since.is_some()
     }
@@ -232,6 +234,7 @@ impl PeerLogs {
             rival.has_quorum &= !is_quorum_refuted(rival, local_id, &local_log, &reports);
         }
 
+        // Yield to a rival that wins now, or else keep yielding to the side that won earlier.
         let winners = rivals
             .iter()
             .filter(|rival| is_winning_rival(rival, voters, has_leader));
@@ -240,7 +243,7 @@ impl PeerLogs {
             .chain([self.outvoted_by()])
             .find(|winners| must_keep_yielding(winners, &local_log, local_voters, &reports));
         let is_outvoted = outvoted_by.is_some()
-            || is_outvoted(voters, has_leader, &rivals)
+            || is_outvoted_by_rivals(voters, has_leader, &rivals)
             || (was_outvoted && should_stay_outvoted(&local_log, voters, &reports));
 
         self.state.lock().outvoted_by = outvoted_by.unwrap_or_default();
@@ -301,12 +304,15 @@ fn is_ahead(
     is_in_grace: bool,
 ) -> bool {
     let Some(log) = &member.log else {
+        // The member is opening its log, which may turn out to be ahead.
         return is_in_grace;
     };
     if member.is_outvoted || log.conflicts_with(local_log) {
         return false;
     }
 
+    // Entries that are not known to be committed only count during the grace period, and not on a
+    // learner, which cannot be elected. A member that reports no voters yet may be a voter.
     let is_learner = !member.voters.is_empty() && !member.voters.contains(&member.member_id);
     candidate.lacks_committed_entry_of(log)
         || (is_in_grace
@@ -314,8 +320,8 @@ fn is_ahead(
             && log.last_term_and_index() > candidate.last_term_and_index())
 }
 
-/// The voters according to the longest log that continues `local_log`. An older copy of a
-/// disk does not know that its side has grown.
+/// The voters according to the longest log that continues `local_log`; `None` if no report has such
+/// a log. An older copy of a disk does not know that its side has grown.
 fn latest_voters<'a>(
     local_log: &LogSummary,
     reports: &'a [LogReport],
@@ -340,7 +346,11 @@ fn latest_voters<'a>(
 /// Whether a node is outvoted by the members that conflict with it: they leave its `voters` no
 /// quorum, or they have a leader and more voters. Both sides can have a quorum if one was restored
 /// to a time when the cluster was smaller.
-fn is_outvoted(voters: &BTreeSet<u64>, has_leader: bool, conflicting: &[LogReport]) -> bool {
+fn is_outvoted_by_rivals(
+    voters: &BTreeSet<u64>,
+    has_leader: bool,
+    conflicting: &[LogReport],
+) -> bool {
     let opposing_voters = voters
         .iter()
         .filter(|id| conflicting.iter().any(|report| report.member_id == **id))
@@ -351,6 +361,7 @@ fn is_outvoted(voters: &BTreeSet<u64>, has_leader: bool, conflicting: &[LogRepor
             .any(|rival| is_winning_rival(rival, voters, has_leader))
 }
 
+/// Whether some of the `voters` oppose, and the rest are no majority.
 fn leaves_no_quorum(opposing_voters: usize, voters: &BTreeSet<u64>) -> bool {
     opposing_voters > 0 && voters.len() - opposing_voters <= voters.len() / 2
 }
@@ -390,9 +401,9 @@ fn is_quorum_refuted(
 /// Whether a node must keep yielding to a side with the voters `winners`, even if none of them
 /// responds.
 ///
-/// Sides with the same voters need no verdict, because only one can have a quorum. Otherwise it
-/// takes a member with this node's history to overturn it, by showing that their side has grown or
-/// still serves.
+/// If both sides have the same voters, no verdict is stored, because only one can have a quorum.
+/// Otherwise, only a member with this node's history can overturn the verdict, by showing that
+/// their side has grown or still serves.
 fn must_keep_yielding(
     winners: &BTreeSet<u64>,
     local_log: &LogSummary,
@@ -442,14 +453,16 @@ mod tests {
     use super::*;
     use crate::format::types::log_summary::tests::summary;
 
-    /// The term and term ID of each entry. `summary` takes such entries and the commit index.
+    /// The term and term ID of each entry. `summary` takes such entries and the commit index. An
+    /// entry with another term ID at the same index belongs to a forked log.
     const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
 
-    fn report(member_id: u64, voters: u64, log: Option<LogSummary>) -> LogReport {
+    /// The report of a member whose voters have the IDs from 1 to `voter_count`.
+    fn report(member_id: u64, voter_count: u64, log: Option<LogSummary>) -> LogReport {
         LogReport {
             member_id,
             log,
-            voters: (1..=voters).collect(),
+            voters: (1..=voter_count).collect(),
             ..LogReport::default()
         }
     }
@@ -540,7 +553,7 @@ mod tests {
         ] {
             let voters = (1..=voters).collect();
             assert_eq!(
-                is_outvoted(&voters, has_leader, &conflicting),
+                is_outvoted_by_rivals(&voters, has_leader, &conflicting),
                 expected,
                 "{case}"
             );

@@ -8,24 +8,27 @@ use super::*;
 use crate::{cluster::membership::rules::Change, format::types::Member};
 
 const REAP_AFTER: Duration = Duration::from_secs(600);
+/// Too short for a removal, but long enough for a member that has returned with a new ID to replace
+/// its former self.
+const BRIEF_FAILURE: Duration = Duration::from_secs(6);
 
-/// Each word is a member, `kind[zone]`: `v` a voter, `V` a voter that a client added, `l` a learner
-/// that joined through `--join` and has caught up, `b` one that is behind, `w` a learner that will
-/// become a voter, `s` one that stays a learner, `p` a member that was never started. Suffixes: `!`
-/// silent for the whole of `--reap-after`, `?` silent for a few seconds, `#` and `~` stalled for as
-/// long, `=N` has the address of member N.
+/// Each word is a member, `kind[zone]`, whose ID is its position. Kinds: `v` a voter, `V` a voter
+/// that a client added, `l` a learner that joined through `--join` and has caught up, `b` one that
+/// is behind, `w` a learner that will become a voter, `s` one that stays a learner, `p` a member
+/// that was never started. Suffixes: `!` silent and `#` stalled for `REAP_AFTER`, `?` silent and
+/// `~` stalled for `BRIEF_FAILURE`, `=N` has the address of member N.
 fn parse_roster(words: &str) -> Roster {
     let peers = words.split_whitespace().enumerate().map(|(id, word)| {
         let kind = word.chars().next().unwrap();
         let (word, address) = word.split_once('=').unwrap_or((word, ""));
         let silent_for = match word.chars().last() {
             Some('!') => Some(REAP_AFTER),
-            Some('?') => Some(Duration::from_secs(6)),
+            Some('?') => Some(BRIEF_FAILURE),
             _ => None,
         };
         let stalled_for = match word.chars().last() {
             Some('#') => Some(REAP_AFTER),
-            Some('~') => Some(Duration::from_secs(6)),
+            Some('~') => Some(BRIEF_FAILURE),
             _ => None,
         };
 
@@ -297,6 +300,7 @@ proptest! {
     #[test]
     fn changes_are_safe_and_terminate(roster in any_roster()) {
         let mut roster = roster;
+        // There are at most nine members, and each can be promoted once and removed once.
         for _ in 0..20 {
             let before = roster.clone();
             let Some(action) = before.next_action() else { return Ok(()) };
