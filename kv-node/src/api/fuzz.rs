@@ -229,6 +229,8 @@ pub(super) fn check_named_message(name: &str, bytes: &[u8]) {
     assert!(check(bytes), "{name} cannot be read");
 }
 
+/// Asserts that a message survives encoding and decoding, and passes it to `process`. Returns
+/// `false` if the bytes are not such a message.
 fn check_round_trip<M: Message + Default + PartialEq + std::fmt::Debug>(
     bytes: &[u8],
     process: fn(M),
@@ -270,6 +272,7 @@ pub(super) fn plan_read(range: &kv_core::Range) {
 }
 
 fn check_txn(request: pb::TxnRequest) {
+    // Any result is fine, as long as the call does not panic.
     convert::is_serializable(&request);
     match convert::txn_from_proto(request) {
         Ok(txn) => check_proposal(&Command::Txn(txn)),
@@ -277,6 +280,7 @@ fn check_txn(request: pb::TxnRequest) {
     }
 }
 
+/// Checks that matching a key against the range of a watch does not panic.
 fn check_watch(request: pb::WatchRequest) {
     if let Some(pb::watch_request::RequestUnion::CreateRequest(create)) = request.request_union {
         KeyRange::new(&create.key, &create.range_end).contains(b"a");

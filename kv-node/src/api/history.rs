@@ -30,7 +30,8 @@ use crate::node::Node;
 
 /// Keys visited at a time, while the state is locked.
 const KEYS_PER_SLICE: usize = 1024;
-/// A page lists at most this many keys. It has fewer revisions if each may list many.
+/// A page lists at most this many keys, which lowers its limit on revisions if the client asks for
+/// many keys per revision.
 pub(super) const LISTED_KEYS_MAX: usize = 20_000;
 /// How much of a key is shown, and of a value.
 const KEY_BYTES_MAX: usize = 2 << 10;
@@ -54,13 +55,16 @@ pub(super) struct HistoryRequest {
     /// Maximum number of keys that are listed for each revision.
     pub(super) keys_per_revision: usize,
     pub(super) with_values: bool,
+    /// Whether to show the network addresses of authors.
     pub(super) with_addresses: bool,
 }
 
 /// The writes of one revision.
 #[derive(Default)]
 struct RevisionWrites {
+    /// The revision's entry in the page, so far with only its numbers of changed keys.
     counts: history::Revision,
+    /// The first `keys_per_revision` writes, each with the change that describes it.
     listed: Vec<(Change, KeyWrite)>,
 }
 
@@ -68,10 +72,11 @@ struct RevisionWrites {
 pub(super) fn read_page(node: &Node, request: &HistoryRequest) -> Result<History, StoreFault> {
     let store = node.store();
     let display_time = monotonic_time_fn(node)?;
-    let mut next_revision_ms = u64::MAX;
+    let mut newer_revision_ms = u64::MAX;
 
     let mut page = History::default();
     page.revision = store.revision();
+    // The store reports -1 before the first compaction, and the page reports 0.
     page.compacted = store.compacted().max(0);
 
     let limit = request
@@ -91,11 +96,12 @@ pub(super) fn read_page(node: &Node, request: &HistoryRequest) -> Result<History
         let mut entry = writes.counts;
         entry.revision = revision;
         let authorship = store.authors(revision..=revision, 1)?.pop();
-        // Concurrent requests can get their revisions in another order than their times.
+        // Concurrent requests can get their revisions in another order than their times. So that
+        // the page is consistent, no revision shows a later time than a newer one.
         entry.unix_ms = authorship
             .as_ref()
-            .map(|authorship| display_time(authorship).min(next_revision_ms));
-        next_revision_ms = entry.unix_ms.unwrap_or(next_revision_ms);
+            .map(|authorship| display_time(authorship).min(newer_revision_ms));
+        newer_revision_ms = entry.unix_ms.unwrap_or(newer_revision_ms);
         entry.time = entry.unix_ms.map(time::utc);
         (entry.author, entry.rewrite) = describe_author(authorship, request.with_addresses);
 
@@ -147,6 +153,7 @@ fn newest_revisions(
             .entry(write.at.main)
             .or_default()
             .add(key, write, request.keys_per_revision);
+        // Keep only the newest revisions. Once one is dropped, no write that old is needed.
         if found.len() > limit
             && let Some((dropped, _)) = found.pop_first()
         {
@@ -186,6 +193,8 @@ impl RevisionWrites {
     }
 }
 
+/// Reads the values before and after a write into `change`, and adds their size to `page_bytes`.
+/// If the page is full, it only marks the change as shortened.
 fn add_values(
     store: &Store,
     write: KeyWrite,
@@ -301,7 +310,7 @@ async fn revisions_around(session: &Session, when: When) -> Result<Around, Probl
     })
 }
 
-/// The revision that was the current one at a time. A revision stands for itself.
+/// The revision that was the current one at a time, or `when` itself if it is a revision.
 pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Problem> {
     if let When::Revision(revision) = when {
         return reject_timestamp_as_revision(session, revision).await;
@@ -323,8 +332,8 @@ pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Pr
     })
 }
 
-/// The first revision that is known to be later than a time, if there is one. A revision stands for
-/// itself.
+/// The first revision that is known to be later than a time, if there is one, or `when` itself if
+/// it is a revision.
 pub(super) async fn first_revision_since(
     session: &Session,
     when: When,
@@ -346,6 +355,8 @@ async fn reject_timestamp_as_revision(session: &Session, revision: i64) -> Resul
     let Some(reason) = time::mistaken_for_revision(revision) else {
         return Ok(revision);
     };
+    // A number that looks like a timestamp is valid if the cluster has reached that revision. This
+    // node may be behind, so it catches up before it rejects one.
     if revision <= session.node().store().revision() {
         return Ok(revision);
     }

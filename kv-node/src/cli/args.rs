@@ -352,8 +352,8 @@ pub enum ClusterState {
 }
 
 impl Args {
-    /// `--log-level` as a tracing filter. Accepts etcd's level names. With `info`, openraft only
-    /// logs errors, because it is verbose at that level.
+    /// `--log-level` as a tracing filter. Accepts etcd's level names. With `info` and no levels for
+    /// individual modules, openraft only logs errors, because it is verbose at that level.
     pub fn log_filter(&self) -> String {
         let mut ignore_warning = drop::<String>;
         let filter = log_level::normalize(&self.log_level, LevelFilter::INFO, &mut ignore_warning);
@@ -367,7 +367,7 @@ impl Args {
         }
     }
 
-    /// `--wal-dir`. As in etcd, an empty value is none.
+    /// `--wal-dir`. As in etcd, an empty value counts as not given.
     pub(crate) fn wal_dir(&self) -> Option<PathBuf> {
         self.wal_dir
             .clone()

@@ -17,7 +17,7 @@ pub(crate) struct AuditFlags {
 }
 
 impl AuditFlags {
-    /// An empty value is none, as for other paths.
+    /// The options of the audit log; `None` if `--audit-log` is missing or empty.
     pub(crate) fn options(&self) -> Option<AuditOptions> {
         let path = self.audit_log.as_ref().filter(|path| !path.is_empty())?;
         Some(AuditOptions {

@@ -21,7 +21,7 @@ pub(crate) struct CompatibilityFlags {
 }
 
 impl CompatibilityFlags {
-    /// The release, which may be written like its tag. An empty value is none.
+    /// The release, without the `v` of a Git tag; `None` if the flag is missing or empty.
     pub(crate) fn release(&self) -> Option<&str> {
         let text = self
             .compatible_with

@@ -95,7 +95,7 @@ fn invalid_flag(flag: &'static str) -> impl Fn(ArchiveError) -> ConfigError {
 }
 
 impl CopyFlags {
-    /// The first of these flags that is given. An empty value is none.
+    /// The first of `--archive`, `--encrypt-to` and `--standby-of` that has a non-empty value.
     pub(crate) fn first_given_flag(&self) -> Option<&'static str> {
         let has_value = |values: &[String]| values.iter().any(|value| !value.trim().is_empty());
         let flags = [
@@ -108,7 +108,7 @@ impl CopyFlags {
             .find_map(|(flag, is_given)| is_given.then_some(flag))
     }
 
-    /// Checks the flags and reads their files. Sends nothing.
+    /// Checks the flags and reads their files, without contacting the archive or another cluster.
     pub(crate) fn options(&self) -> Result<CopyOptions, ConfigError> {
         let is_none_keyword = |value: &String| value.trim().eq_ignore_ascii_case("none");
         let stops_encrypting = matches!(&self.encrypt_to[..], [only] if is_none_keyword(only));
@@ -148,6 +148,8 @@ impl CopyFlags {
         })
     }
 
+    /// The login for the cluster that is followed; `None` without `--standby-user`. That flag is
+    /// `NAME:PASSWORD`, or only the name if the password is in a file.
     fn standby_credentials(&self) -> Result<Option<Credentials>, ConfigError> {
         let user = self.standby_user.as_deref().filter(|user| !user.is_empty());
         let Some(file) = &self.standby_password_file else {
@@ -202,6 +204,7 @@ impl CopyFlags {
 
                 let endpoints = config.endpoints.clone();
                 let client = Client::new(config).map_err(|error| invalid(error.to_string()))?;
+                // The client reads the file again whenever its password is rejected.
                 set_password_file(
                     &client,
                     self.standby_password_file.as_deref().map(PasswordFile::new),

@@ -11,8 +11,8 @@ use std::{collections::BTreeSet, ffi::OsString, io, path::Path};
 use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
 
-/// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be
-/// repeated.
+/// Flags that etcd does not have. A configuration file does not replace them, and they have no
+/// `ETCD_…` variables.
 const QUORATE_ONLY_FLAGS: &[&str] = &[
     "archive",
     "archive-retention",
@@ -60,6 +60,7 @@ pub struct ConfigFileError {
 /// A flag with its value, or any other word.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Argument {
+    /// The name without dashes, and the value if one was given.
     Flag(String, Option<String>),
     Other(OsString),
 }
@@ -89,8 +90,8 @@ pub fn rewrite(
 }
 
 /// Rewrites the arguments of a node, without the name of the program. As in etcd, the last one of a
-/// repeated flag counts, an empty value is none, and a configuration file replaces all flags and
-/// variables that etcd has. `warn` is told what has no effect.
+/// repeated flag counts, a flag with an empty value is dropped, and a configuration file replaces
+/// all flags and variables that etcd has. `warn` is told what has no effect.
 ///
 /// # Errors
 /// When the configuration file cannot be read.
@@ -159,7 +160,8 @@ fn add_flags_from_env(
                 .find_map(|name| Some((env_var(&name)?, name)))
         };
         let value = match (quorate_value, config_file) {
-            // clap reads it, unless it needs a replacement.
+            // clap reads a `QUORATE_…` variable itself. It only becomes a flag if its value is out
+            // of range, so that `replace_out_of_range` can correct it.
             (Some(quorate_value), _) => Some(quorate_value)
                 .filter(|quorate_value| bounds::replacement_value(arg, quorate_value).is_some()),
             (None, None) => find_etcd_variable().map(|(value, _)| value),
@@ -234,7 +236,8 @@ impl Argument {
         matches!(self, Argument::Flag(name, _) if name == flag_name)
     }
 
-    /// The node cleans its name itself, because the default data directory is named after it.
+    /// Whether this is a flag whose value has only spaces and quotes. `--name` must be entirely
+    /// empty: the node needs the raw name to find a data directory that was named after it.
     fn is_blank(&self) -> bool {
         match self {
             Argument::Flag(name, Some(value)) if name == "name" => value.is_empty(),
@@ -257,6 +260,7 @@ impl Argument {
         self
     }
 
+    /// The word for clap. A boolean flag gets `true` or `false` instead of spellings such as `1`.
     fn into_os_string(self, command: &Command) -> OsString {
         match self {
             Argument::Flag(name, None) => format!("--{name}").into(),
@@ -313,6 +317,7 @@ fn parse_flag(command: &Command, text: &str) -> Option<ParsedFlag> {
     }
 
     let arg = find_flag(command, name)?;
+    // Boolean flags are the ones that require `=`, or that take no value at all.
     let takes_next =
         !arg.is_require_equals_set() && !matches!(arg.get_action(), ArgAction::SetTrue);
     Some(ParsedFlag {
@@ -339,6 +344,7 @@ fn parse_arguments(
                 takes_next: true,
             }) => match arguments.next().map(OsString::into_string) {
                 Some(Ok(value)) => Argument::Flag(name, Some(value)),
+                // A value that is not UTF-8, such as a path, goes to clap unchanged.
                 Some(Err(value)) => {
                     args.push(Argument::Other(format!("--{name}").into()));
                     Argument::Other(value)

@@ -18,6 +18,8 @@ use crate::{
 };
 
 impl Args {
+    /// `--data-dir`, or else the default directory in the working directory. Fails if the node
+    /// would start empty beside a directory of nearly the same name that has data.
     pub(super) fn resolve_data_dir(&self, flags: &LastStart) -> Result<PathBuf, ConfigError> {
         let dir = match &self.data_dir {
             Some(dir) => dir.clone(),
@@ -46,6 +48,7 @@ impl Args {
             })
         };
 
+        // With a static list, the default name is etcd's.
         let default_name = if self.initial_cluster.is_empty() {
             &host
         } else {

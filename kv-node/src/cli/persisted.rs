@@ -52,6 +52,7 @@ pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathB
         }
     }
 
+    // Do not start with an empty store beside the default data directory of an etcd member.
     let etcd_dirs = [name, DEFAULT_NAME].map(|name| parent.join(format!("{name}.etcd")));
     match etcd_dirs.into_iter().find(|dir| DataDir::is_etcd_dir(dir)) {
         Some(dir) => Err(DirError::Etcd(dir).into()),
@@ -59,8 +60,8 @@ pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathB
     }
 }
 
-/// The unused directories that are named after a default name, such as an earlier name of this
-/// host.
+/// The data directories that no running node has locked, and that are named after a default name,
+/// such as an earlier name of this host.
 fn find_default_named_dirs(parent: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(Path::new(".").join(parent))
         .into_iter()
@@ -82,6 +83,7 @@ fn find_default_named_dirs(parent: &Path) -> Vec<PathBuf> {
 fn has_default_name(dir: &Path) -> bool {
     match DataDir::peek_identity(dir).and_then(|identity| identity.last_start) {
         Some(last) => last.is_unnamed && dir.file_stem().is_some_and(|stem| *stem == *last.name),
+        // Without a record of the last start, only the fixed default name can be recognized.
         None => dir.file_stem().is_some_and(|stem| stem == DEFAULT_NAME),
     }
 }
@@ -95,14 +97,16 @@ pub(super) fn read_member_identity(dir: &Path) -> Option<Identity> {
 /// The member that `snapshot restore` has created in a data directory, until its node has loaded
 /// the backup.
 pub(super) fn read_restored_member(dir: &Path) -> Result<Option<Founder>, ConfigError> {
-    // The node locks only a subdirectory of a shared directory, so it would not notice this later.
-    // It does report other errors then.
+    // An unfinished restore is reported here, because the node locks only a subdirectory of a
+    // shared directory and would not notice it later. Other errors are reported when it locks.
     if let Err(unfinished @ DirError::Unfinished(_)) = DataDir::check_restore_finished(dir) {
         return Err(unfinished.into());
     }
 
     let restore_error = |error| ConfigError::Restored(Founder::file(dir), error);
     let restored = Founder::load(dir).map_err(restore_error)?;
+    // The backup stays in `RESTORE_FILE` until the node has loaded it. This `exists` is like
+    // `Path::exists`, but records an I/O error for later diagnosis.
     if kv_wal::internals::incidents::exists(&dir.join(RESTORE_FILE)) {
         return Ok(restored);
     }
@@ -120,6 +124,8 @@ pub(super) fn describe_restored_member(
     restored: &Founder,
     flags: LastStart,
 ) -> Result<LastStart, ConfigError> {
+    // Another name is ignored like the other flags, unless it is that of another restored member:
+    // then the data directories were mixed up.
     if !flags.is_unnamed
         && flags.name != restored.name
         && restored.members.contains_key(&flags.name)
@@ -177,6 +183,7 @@ pub(super) fn describe_restarted_member(
         is_updated: stored_member.is_some_and(|member| !member.advertised_peer_urls.is_empty()),
     };
 
+    // If the directory has no record of the last start, infer one from the stored membership.
     let inferred = stored_member
         .filter(|member| member.is_started())
         .map(|member| LastStart {
@@ -225,8 +232,8 @@ pub(super) fn describe_restarted_member(
     }
 }
 
-/// The address that a client has given a member, if it still holds and the node does not listen on
-/// exactly that.
+/// The peer URL that `member update` has set, if the node does not listen on exactly that URL. The
+/// update stays in effect as long as the node advertises the same URLs as before it.
 fn mismatched_peer_url<'a>(member: &'a Member, advertised: &AdvertisedUrls) -> Option<&'a String> {
     let is_still_valid = member.advertised_peer_urls == advertised.urls && !member.is_moving();
     member
@@ -246,8 +253,9 @@ mod tests {
         }
     }
 
-    /// Starts a node with the default data directory. It runs until the result is dropped.
-    fn start(parent: &Path, flags: LastStart) -> (String, DataDir) {
+    /// Opens the default data directory as a starting node would, and returns it with its name. It
+    /// stays locked until the result is dropped.
+    fn open_default_dir(parent: &Path, flags: LastStart) -> (String, DataDir) {
         let path = default_data_dir(parent, &flags).unwrap();
         let dir = DataDir::open(&path).unwrap();
         if dir.load().unwrap().is_none() {
@@ -261,7 +269,7 @@ mod tests {
     #[test]
     fn default_data_dir_is_reused_after_host_name_change() {
         let parent = tempfile::tempdir().unwrap();
-        let start = |name, is_unnamed| start(parent.path(), flags(name, is_unnamed));
+        let start = |name, is_unnamed| open_default_dir(parent.path(), flags(name, is_unnamed));
         assert_eq!(start("n1", false).0, "n1.quorate");
         assert_eq!(start("old", true).0, "old.quorate");
         assert_eq!(start("n2", false).0, "n2.quorate");

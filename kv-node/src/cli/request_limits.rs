@@ -45,12 +45,13 @@ pub(super) fn parse_txn_ops(text: &str) -> Result<u16, String> {
     parse_at_least(1, text).map(|ops| ops.try_into().unwrap_or(u16::MAX))
 }
 
-/// `--max-txn-ops` as it was given. It adds no flag of its own.
+/// `--max-txn-ops` as it was given, before it is capped to `u16`. It adds no flag of its own.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RawTxnOps(usize);
 
 impl RawTxnOps {
-    /// The limit. `field` is the public field, which a program may have changed.
+    /// The limit on operations. `field` is `Args::max_txn_ops`, which a program may have changed
+    /// after parsing. So the raw value counts only if the field has been capped at its maximum.
     pub(super) fn effective_limit(self, field: u16) -> usize {
         match field {
             u16::MAX => self.0.max(field.into()),

@@ -31,7 +31,7 @@ impl Args {
     /// The settings that these arguments describe. What they leave open about the member is taken
     /// from its data directory.
     pub(crate) fn into_settings(self) -> Result<Settings, ConfigError> {
-        // The archive and a standby are the copies of a cluster's data.
+        // `copies` has the flags for the archive and for standby replication.
         let copies = self.copies.options()?;
         let formats = self.compatibility.formats(&copies)?;
         self.etcd.check()?;
@@ -47,8 +47,8 @@ impl Args {
 
         let flags = self.describe_member(&listen_client, &listen_peer)?;
         let data_dir = self.resolve_data_dir(&flags)?;
-        // Replicas that share a directory have no identity: any of them continues as any member,
-        // under its own name.
+        // With a shared directory, the stored name and URLs do not apply: any node continues as any
+        // member, under its own name.
         let member = persisted::read_member_identity(&data_dir).filter(|_| !self.shared_data_dir);
         let restored_member = persisted::read_restored_member(&data_dir)?;
         let local = match (&restored_member, &member) {
@@ -71,6 +71,8 @@ impl Args {
 
         let bootstrap = self.bootstrap_method(&local.name, &peer_urls)?;
         let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
+        // A restored member creates its cluster with the members that `snapshot restore` has
+        // recorded, whatever the flags say.
         let bootstrap = match restored_member {
             Some(restored_member) => Bootstrap::Static {
                 members: restored_member.members,
@@ -192,6 +194,8 @@ impl Args {
         })
     }
 
+    /// `--quota-backend-bytes`. As in etcd, 0 is the default quota, and a negative number disables
+    /// the quota.
     fn quota_bytes(&self) -> u64 {
         match self.quota_backend_bytes {
             0 => DEFAULT_QUOTA_BYTES,
@@ -215,11 +219,13 @@ impl Args {
         }
     }
 
+    /// How much history automatic compaction keeps; `None` if it is disabled.
     fn retention(&self) -> Result<Option<Retention>, ConfigError> {
         let mode = &self.auto_compaction_mode;
         let retention = &self.auto_compaction_retention;
         Retention::parse(mode, retention).or_else(|error| {
-            // etcd takes the nanoseconds as the number of revisions, which no cluster reaches.
+            // Given a duration in this mode, etcd takes its nanoseconds as the number of revisions,
+            // which no cluster reaches.
             if mode == "revision" && kv_process::duration::parse(retention).is_some() {
                 tracing::warn!(
                     "--auto-compaction-retention {retention} is not a number of revisions, so nothing is compacted, as in etcd: use \

@@ -23,8 +23,8 @@ use crate::{
     telemetry::audit::AuditOptions,
 };
 
-/// The settings of a node. A new one is a field here, because most types of the existing fields are
-/// released.
+/// The settings of a node. Add a new setting directly to this struct: the types of most fields are
+/// part of the released API, and cannot change.
 #[derive(Clone)]
 pub struct Settings {
     /// The member's name.
@@ -89,7 +89,7 @@ pub struct Settings {
     pub browsers: Browsers,
     /// Where the log is, if not in the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// The audit log.
+    /// The audit log; `None` if there is none.
     pub audit: Option<AuditOptions>,
     /// Where changes are archived, and which cluster this one replicates, if any.
     pub copies: CopyOptions,
@@ -111,7 +111,8 @@ pub struct Settings {
     pub free_inodes: fn(&std::path::Path) -> Option<u64>,
     /// Whether the node probes its links to peers and logs problems. Off only in simulations.
     pub diagnoses: bool,
-    /// The flags to persist in the data directory.
+    /// The name, zone and URLs to save in the data directory for the next start. `None` if the
+    /// settings come from a `Config` rather than from flags.
     pub(crate) flags_to_persist: Option<LastStart>,
 }
 
@@ -126,7 +127,8 @@ impl Settings {
         env
     }
 
-    /// The shortest TTL of a lease in seconds. As in etcd, it is longer than an election.
+    /// The shortest TTL of a lease in seconds. As in etcd, it is 1.5 election timeouts, so that a
+    /// lease outlasts an election.
     pub(crate) fn lease_ttl_s_min(&self) -> i64 {
         i64::try_from((self.election_timeout_ms * 3 / 2).div_ceil(1000)).unwrap_or(i64::MAX)
     }

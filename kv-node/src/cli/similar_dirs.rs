@@ -37,7 +37,8 @@ pub(super) fn ensure_no_misplaced_data(dir: &Path) -> Result<(), ConfigError> {
         return Ok(());
     }
 
-    // `data/` followed by a stray character names a subdirectory.
+    // `data/` followed by a stray character names a subdirectory. Other similar paths matter only
+    // if `dir` is empty.
     let mut candidates = vec![dir.join("\r"), dir.join(" ")];
     if !has_contents(dir) {
         candidates.extend(similar_paths(dir));
@@ -77,8 +78,8 @@ fn similar_paths(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// The path with something in front of it, which makes it relative, and without a comment that an
-/// env file has left in it.
+/// Variants of the whole path: with quotes or a space around it, which makes it a relative path,
+/// without a comment that an env file has left in it, and without stray characters at its ends.
 fn alternative_spellings(dir: &Path) -> Vec<PathBuf> {
     let text = dir.to_string_lossy();
     let wrappers = [("\"", "\""), ("'", "'"), (" ", "")];

@@ -27,6 +27,7 @@ fn compatible_with_limits_the_formats() {
         settings.map(|settings| settings.formats.store)
     };
 
+    // Release 0.1.1 has store format 3.
     for release in ["0.1.1", "v0.1.1", " 0.1.1\r"] {
         assert_eq!(store_format(&[release]), Ok(3), "{release:?}");
     }
@@ -301,6 +302,7 @@ fn errors_for_invalid_values_name_the_flag() {
             "--discovery-srv example.com --initial-cluster a=http://a:1",
             "cannot be combined with --join or --initial-cluster",
         ),
+        // A `Config` cannot hold these three flags, so the error points to `kv_node::run`.
         ("--wal-dir w", "kv_node::run"),
         ("--compatible-with 0.1.2", "kv_node::run"),
         ("--leader-priority 0", "kv_node::run"),

@@ -54,7 +54,7 @@ use watch::WatchEndpoint;
 /// The path of the KV service.
 pub(super) const KV_PATH: &str = kv_proto::Service::Kv.prefix();
 
-/// The KV service.
+/// The KV service as tonic serves it, for the JSON gateway.
 pub(super) fn kv_service(api: &Api) -> SizeErrorMapper<KvServer<KvService>> {
     tonic_kv_server(Arc::new(KvService(api.clone())))
 }
@@ -68,7 +68,7 @@ fn tonic_kv_server(service: Arc<KvService>) -> SizeErrorMapper<KvServer<KvServic
     )
 }
 
-/// The KV service for gRPC clients.
+/// The KV service for gRPC clients, with a fast path that bypasses tonic for most requests.
 pub(super) fn kv_endpoint(api: &Api) -> KvEndpoint {
     KvEndpoint(Arc::new(KvService(api.clone())))
 }
@@ -130,11 +130,12 @@ where
     }
 }
 
-/// Replaces tonic's error. It is in the headers of a response without a body, so all other
-/// responses cost only one lookup.
+/// Replaces tonic's error for an oversized message. It is in the headers of a response without a
+/// body, so all other responses cost only one lookup.
 fn map_size_error(response: Response<Body>) -> Response<Body> {
     let headers = response.headers();
     let out_of_range = HeaderValue::from(Code::OutOfRange as i32);
+    // Errors about revisions have the same code. Only tonic's text begins with "Error,".
     if headers.get(Status::GRPC_STATUS) == Some(&out_of_range)
         && headers
             .get(Status::GRPC_MESSAGE)

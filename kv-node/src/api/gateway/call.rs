@@ -92,8 +92,8 @@ impl LocalServices {
 /// The responses to a call.
 pub(super) struct CallResponses {
     size_bytes: usize,
-    /// The memory that the service has reserved for a single response. It must be passed on to the
-    /// port.
+    /// The memory that the service has reserved for a single response. It must be added to the
+    /// HTTP response, so that the server holds it until the response is sent.
     pub(super) reservation: Option<Extension<Arc<Reservation>>>,
     messages: Streaming<DynamicMessage>,
     body_failure: BodyFailure,

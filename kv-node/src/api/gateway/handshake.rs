@@ -14,13 +14,14 @@ pub(super) fn is_websocket_upgrade(headers: &HeaderMap) -> bool {
     protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// The response that accepts it.
+/// The response that accepts a WebSocket.
 ///
 /// # Errors
 /// If the request is not a valid handshake.
 pub(super) fn accept(request: &Request<Body>) -> Result<Response, Status> {
     let mut response = create_response_with_body(request, Body::empty)
         .map_err(|error| Status::invalid_argument(format!("quorate: {error}")))?;
+    // A browser closes the socket unless the server selects one of the offered subprotocols.
     if subprotocols(request.headers()).next() == Some(BEARER) {
         let subprotocol = HeaderValue::from_static(BEARER);
         response
@@ -30,7 +31,8 @@ pub(super) fn accept(request: &Request<Body>) -> Result<Response, Status> {
     Ok(response)
 }
 
-/// The token in the cookie `token` or, as in etcd only without that, in the subprotocols.
+/// The token from the cookie `token`, or else from the subprotocol after `Bearer`. As in etcd, the
+/// cookie takes precedence.
 pub(super) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     let mut cookies = split_header_values(headers, header::COOKIE, ';');
     let cookie = cookies.find_map(|cookie| cookie.strip_prefix("token="));

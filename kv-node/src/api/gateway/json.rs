@@ -50,6 +50,8 @@ fn parse(descriptor: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, S
         return Ok(DynamicMessage::new(descriptor));
     }
 
+    // Ignoring a dry run like other unknown fields would execute a write that the client only
+    // wants to preview.
     let requests_dry_run = value.as_object().is_some_and(|fields| {
         fields
             .iter()
@@ -62,6 +64,7 @@ fn parse(descriptor: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, S
     }
 
     normalize_fields(&descriptor, &mut value);
+    // Unknown fields have just been removed, so this option only rejects unknown enum names.
     let options = DeserializeOptions::new().deny_unknown_fields(true);
     DynamicMessage::deserialize_with_options(descriptor, value, &options).map_err(invalid)
 }
@@ -119,9 +122,10 @@ pub(super) fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), 
 pub(super) struct ObjectSplitter {
     pending: Vec<u8>,
     /// Number of bytes of `pending` that have been returned. Removing each object at once would
-    /// take quadratic time if a large part has many.
+    /// take quadratic time if many objects are pushed together.
     returned_bytes: usize,
     scanned_bytes: usize,
+    /// Number of braces that are open.
     depth: usize,
     in_string: bool,
     escaped: bool,
@@ -139,7 +143,7 @@ impl ObjectSplitter {
     }
 
     /// The next object, or text that cannot be the beginning of one, for which [`read`] returns an
-    /// error.
+    /// error. `None` if more of the stream is needed.
     pub(super) fn next(&mut self) -> Option<Vec<u8>> {
         while let Some(&byte) = self.pending.get(self.scanned_bytes) {
             self.scanned_bytes += 1;

@@ -59,8 +59,8 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 struct Gateway {
     api: Api,
     services: LocalServices,
-    /// Size limit for a JSON object. Base64 turns three bytes into four, so anything larger would
-    /// also be too large for a message.
+    /// Size limit for a JSON object: twice that of a gRPC message. This leaves room for base64,
+    /// which turns three bytes into four.
     json_bytes_max: usize,
 }
 
@@ -180,7 +180,8 @@ impl Gateway {
     ) -> Result<Response, Status> {
         let limits = BodyLimits {
             json_bytes: self.json_bytes_max,
-            // The memory limit for clients counts only the message that is arriving.
+            // The memory limit for clients counts only the WebSocket message that is arriving, so
+            // earlier ones may leave only a small part of a JSON object in the buffer.
             incomplete_bytes: SMALL_MESSAGE_BYTES,
         };
         let (requests, body_failure) = if method.is_client_streaming() {

@@ -58,6 +58,7 @@ pub(super) fn parse_stream(
     let body_failure = async move {
         match error_receiver.await {
             Ok(status) => status,
+            // The sender was dropped, so the body has ended without an error.
             Err(_) => std::future::pending().await,
         }
     };
@@ -103,6 +104,7 @@ impl BodyReader {
         })
     }
 
+    /// The next message; `None` at the end of the body.
     async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
         loop {
             if let Some(text) = self.splitter.next() {
@@ -116,6 +118,7 @@ impl BodyReader {
                 Some(Ok(bytes)) => self.splitter.push(&bytes),
                 Some(Err(_)) => return Err(Status::cancelled("the request body is incomplete")),
                 None => {
+                    // Parse an unfinished object too, so that the client gets the parser's error.
                     let rest = std::mem::take(&mut self.splitter).into_remainder();
                     return rest
                         .map(|text| json::read(self.descriptor.clone(), &text))

@@ -69,7 +69,7 @@ fn json_error_response(status: StatusCode, code: Code, message: &str) -> Respons
         .into_response()
 }
 
-/// The response to a path that is not in the table.
+/// The response to a path that belongs to no gRPC method.
 pub(super) fn no_such_path(path: &str) -> Response {
     json_error_response(
         StatusCode::NOT_FOUND,
@@ -113,11 +113,12 @@ pub(super) async fn unary_response(
     Ok(([(header::CONTENT_TYPE, JSON)], responses.reservation, text).into_response())
 }
 
-/// The response of a method that returns a stream. As in etcd, it begins with the first message, so
-/// that a call that fails before has its own HTTP status.
+/// The response of a method that returns a stream. As in etcd, the headers wait for the first
+/// message, so that an error before that message can set the HTTP status.
 pub(super) async fn streaming_response(mut responses: CallResponses) -> Result<Response, Status> {
     let first = responses.next().await?;
 
+    // The state holds the first message until it is sent. A state of `None` ends the stream.
     let state = first.map(|message| (Some(message), responses));
     let lines = stream::unfold(state, |state| async {
         let (prefetched, mut responses) = state?;

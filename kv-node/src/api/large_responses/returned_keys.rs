@@ -20,6 +20,7 @@ fn key_count_max(range: &Range) -> usize {
     }
     match usize::try_from(range.limit) {
         Ok(limit @ 1..) => limit,
+        // As in etcd, a limit of 0 or less means no limit.
         _ => usize::MAX,
     }
 }
@@ -36,12 +37,13 @@ pub(in crate::api) fn memory_bytes(store: &Store, caller: &Caller, command: &Com
     })
 }
 
-/// Sums up the weights of the ranges that a command returns. Of two branches, the heavier one
-/// counts.
+/// Sums `weight`, a number of keys or of bytes, over the ranges that a command returns. Of the two
+/// branches of a transaction, the heavier one counts.
 fn weigh_command(command: &Command, weight: &dyn Fn(&Range) -> usize) -> usize {
     match command {
         Command::DeleteRange(delete) => weigh_delete(delete, weight),
         Command::Txn(txn) => weigh_txn(txn, weight),
+        // A put returns at most one key, so it never waits for memory.
         _ => 0,
     }
 }

@@ -105,6 +105,7 @@ impl NodeGauges {
         self.compact_revision.set(node.store().compacted() as f64);
         self.keys.set(node.store().keys() as f64);
 
+        // Only the leader knows the health of the cluster. Other nodes report NaN.
         let health = node.membership().cluster_health();
         let or_nan = |value: Option<f64>| value.unwrap_or(f64::NAN);
         self.autopilot_healthy

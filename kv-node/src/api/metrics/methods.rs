@@ -41,6 +41,7 @@ pub(in crate::api) fn code_name(code: Code) -> &'static str {
 /// The counters of all methods.
 pub(super) struct GrpcMetrics {
     counters: Vec<MethodCounters>,
+    /// Transactions that only read are timed separately from those that write.
     read_only_txns: RequestDurations,
 }
 
@@ -78,7 +79,9 @@ impl GrpcMetrics {
 struct MethodCounters {
     started: Counter,
     handled: [Counter; CODE_NAMES.len()],
+    /// The gRPC histogram of the method; `None` without `--metrics extensive`.
     durations: Option<Histogram>,
+    /// Its series of `etcd_server_request_duration_seconds`; `None` if etcd has none for it.
     request_durations: Option<RequestDurations>,
 }
 
@@ -204,6 +207,8 @@ struct StreamEndGuard {
 }
 
 impl StreamEndGuard {
+    /// A closure that calls this captures the whole guard. One that assigned the field would
+    /// capture only a copy of the field, and the guard would be dropped too early.
     fn set_last_code(&mut self, code: Code) {
         self.last_code = code;
     }

@@ -54,7 +54,7 @@ impl ProcessGauges {
             set_if_known(&self.cpu, cpu_seconds(&stat));
         }
 
-        // Reading the directory opens one itself.
+        // Do not count the file descriptor that is opened to read the directory.
         let open = fs::read_dir("/proc/self/fd").ok();
         let open = open.map(|fds| fds.count().saturating_sub(1) as f64);
         self.open_fds

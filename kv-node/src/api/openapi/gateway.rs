@@ -24,6 +24,7 @@ pub(super) fn add_paths(document: &mut Value, notes: &Value) {
 
         for (index, path) in method.gateway_paths().iter().enumerate() {
             let mut operation = build_operation(&descriptor, &notes["methods"][method.name()]);
+            // A method's further paths are older aliases. Each needs a unique operation ID.
             if index > 0 {
                 let primary_path = method.gateway_paths()[0];
                 operation["operationId"] = format!("{}{}", method.name(), index + 1).into();
@@ -81,10 +82,11 @@ fn schema_ref(message: &MessageDescriptor) -> Value {
     json!({"$ref": format!("#/components/schemas/{}", message.full_name())})
 }
 
-/// Adds the schema of a message, and those of all messages in it.
+/// Adds the schema of a message, and those of all messages in it. `notes` has the descriptions of
+/// fields, under `Message.field` or, for all messages, under `field`.
 fn add_schema(schemas: &mut Value, message: &MessageDescriptor, notes: &Value) {
     let name = message.full_name();
-    // Transactions contain themselves.
+    // This also ends the recursion, because a transaction can contain transactions.
     if schemas.get(name).is_some() {
         return;
     }

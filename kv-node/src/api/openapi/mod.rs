@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::runtime::blocking::block_in_place;
 
-/// Made when it is first requested, which most nodes never are.
+/// Built on the first request, because most nodes are never asked for it.
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| build_document().to_string());
 
 /// The route. It needs no token, because the document is the same on every node of a release.

@@ -31,7 +31,8 @@ pub(in crate::api) async fn authorize_call(
     next: Next,
 ) -> Response {
     let method = Method::of_path(request.uri().path());
-    // Tells the method how long the call may wait for a leader.
+    // Tells the method how long the call may wait for a leader. A call from the JSON gateway keeps
+    // the policy that it comes with.
     let policy = HoldPolicy::new(method, request.headers());
     request.extensions_mut().get_or_insert(policy);
 
@@ -70,6 +71,7 @@ pub(in crate::api) async fn authorize_call(
             Request::from_parts(head, Body::from(message)),
         )
     } else if matches!(method, Some(Method::MemberList | Method::Status)) {
+        // These calls also accept the token of a login without a leader, to diagnose an outage.
         (session.authorize_status_access(action).await, request)
     } else {
         (session.authorize_action(action, access).await, request)

@@ -21,6 +21,7 @@ pub(in crate::api) async fn read_torn_range(
     }
 
     let (_, first) = api.internal_range(caller, range).await?;
+    // Leave time for a write between the two reads.
     tokio::time::sleep(Duration::from_millis(20)).await;
     let (revision, mut second) = api.internal_range(caller, range).await?;
 
@@ -33,7 +34,8 @@ pub(in crate::api) async fn read_torn_range(
     Ok((revision, second))
 }
 
-/// Evaluates the compares of a transaction before it is proposed.
+/// Evaluates the compares of a transaction before it is proposed, and removes them if they hold. A
+/// write that commits in between then goes unnoticed.
 pub(in crate::api) async fn evaluate_compares_early(
     session: &Session,
     txn: Txn,

@@ -1,8 +1,8 @@
 //! Decides whether a token is valid, with the help of the other members if necessary.
 //!
-//! A node cannot judge two kinds of token alone. An `Idle` one has expired, unless a use on another
-//! member has extended it. A `TooNew` one was issued after a change of the users that this node has
-//! not applied yet.
+//! A node cannot judge two kinds of token alone. An `Idle` one has expired, unless a request to
+//! another member has extended its lifetime. A `TooNew` one was issued after a change of the users
+//! that this node has not applied yet.
 
 use kv_core::{AuthError, Caller};
 
@@ -17,10 +17,12 @@ impl Api {
     /// The caller that a token belongs to; `None` while authentication is disabled.
     ///
     /// # Errors
-    /// [`ReadBarrierError::NoLeader`] if only a quorum could tell. Some clients never recover from
-    /// [`AuthError::InvalidToken`].
+    /// [`AuthError::InvalidToken`] only if the token is known to be invalid, because some clients
+    /// never recover from that error. [`ReadBarrierError::NoLeader`] if the answer needs a quorum
+    /// and there is none.
     pub(super) async fn token_caller(&self, token: &[u8]) -> Result<Option<Caller>, ApiError> {
         // The waits are boxed, so that calls with a valid token have small futures.
+        // `use_token` checks the token against this node's state, and extends a valid one.
         let mut status = self.node().use_token(token);
         if !matches!(status, TokenStatus::Valid(..) | TokenStatus::Ignored) {
             status = Box::pin(self.recheck_token(token)).await?;
@@ -47,8 +49,10 @@ impl Api {
         let barrier = node.read_barrier(deadline).await;
 
         match (node.use_token(token), barrier) {
+            // `use_idle_token` asks the other members whether they have seen the token lately.
             (TokenStatus::Idle, Ok(())) => node.use_idle_token(token, deadline).await,
-            // After a timeout, the client could not know that its write was not executed.
+            // Report even a timeout as "no leader", which tells the client that its request was
+            // not executed.
             (TokenStatus::Idle | TokenStatus::TooNew, Err(_)) => Err(ReadBarrierError::NoLeader),
             (status, _) => Ok(status),
         }

@@ -13,7 +13,8 @@ const VERSION: u8 = 1;
 /// A position in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// The revision that all pages show, 1 or more.
+    /// The revision that all pages show. It is 1 or more in an encoded cursor. Before the first
+    /// page is read, it can be 0 for the current revision.
     pub(super) revision: i64,
     /// The prefix of the list.
     pub(super) prefix: Bytes,

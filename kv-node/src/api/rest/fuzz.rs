@@ -28,6 +28,7 @@ pub fn rest(input: &[u8]) {
         return;
     };
 
+    // Where a result is discarded, as here, the target only checks that the call does not panic.
     gateway::metadata_from_headers(&headers);
     if let Err(problem) = handle_request(&method, &uri, &headers, body) {
         assert!(problem.into_response().status().is_client_error());

@@ -73,6 +73,7 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
         .await?;
 
     let query = query.resolve_revision(session).await?;
+    // If no revision is later than `since`, the page is empty.
     let first_revision = match query.since {
         Some(since) => history::first_revision_since(session, since)
             .await?
@@ -87,6 +88,7 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
         limit: query.limit(),
         keys_per_revision: query.keys.unwrap_or(KEYS_DEFAULT),
         with_values: query.values,
+        // Only callers with the root role see the network addresses of authors.
         with_addresses: session.check_permission(AuthRequest::Admin).await.is_ok(),
     };
 

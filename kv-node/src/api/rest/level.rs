@@ -19,7 +19,7 @@ use crate::api::{
 struct LevelPage {
     /// The revision that the page shows.
     revision: i64,
-    /// Keys without the delimiter after the prefix.
+    /// The keys in which the delimiter does not occur after the prefix.
     items: Vec<KeyJson>,
     /// The common prefixes of all other keys.
     prefixes: Vec<KeyJson>,
@@ -45,6 +45,7 @@ pub(super) async fn get(
     };
     let (current_revision, level) = session.list_level(&request, consistency).await?;
 
+    // Revision 0 asks for the current one. Later pages must show that same revision.
     if position.revision == 0 {
         position.revision = current_revision;
     }

@@ -86,6 +86,7 @@ pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Pro
         .acquire_if_large(session.source(), contents.bytes)
         .await;
     let encode = || contents.into_response(position, query.keys_only);
+    // Only a large page needs a permit, and only its encoding takes long enough to block others.
     let mut response = if permit.is_some() {
         block_in_place(encode)
     } else {
@@ -100,6 +101,7 @@ pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Pro
 pub(super) fn page_start(query: &Query) -> Result<Cursor, Problem> {
     let Some(cursor) = &query.cursor else {
         let prefix = query.prefix.clone().unwrap_or_default();
+        // A key cannot be empty, so the smallest one is a zero byte.
         let start = if prefix.is_empty() {
             Bytes::from_static(&[0])
         } else {
@@ -151,7 +153,7 @@ async fn read_page(
 
     let mut pieces = session.range_pieces(claim, &range, consistency).await?;
     let mut contents = PageContents {
-        revision: pieces.header_revision(),
+        current_revision: pieces.header_revision(),
         ..PageContents::default()
     };
 
@@ -173,7 +175,7 @@ async fn read_page(
 #[derive(Default)]
 struct PageContents {
     /// The current revision of the store when the page was read.
-    revision: i64,
+    current_revision: i64,
     kvs: Vec<KeyValue>,
     /// Bytes of keys and values.
     bytes: usize,
@@ -183,8 +185,9 @@ struct PageContents {
 
 impl PageContents {
     fn into_response(self, mut position: Cursor, keys_only: bool) -> Response {
+        // Revision 0 asks for the current one. Later pages must show that same revision.
         if position.revision == 0 {
-            position.revision = self.revision;
+            position.revision = self.current_revision;
         }
         if let Some(last) = self.kvs.last() {
             position.start = successor_key(&last.key);
@@ -198,7 +201,8 @@ impl PageContents {
             remaining: self.remaining,
             cursor: more.then(|| position.encode()),
         };
-        ([(REVISION, HeaderValue::from(self.revision))], Json(page)).into_response()
+        let headers = [(REVISION, HeaderValue::from(self.current_revision))];
+        (headers, Json(page)).into_response()
     }
 }
 

@@ -28,15 +28,18 @@ pub(super) struct Query {
     pub(super) consistency: Option<Consistency>,
     /// `rev`, `at`, `until`, `revision` or `to`, if it is a revision: 1 or more.
     pub(super) rev: Option<i64>,
-    /// The parameter of `rev` if it is a time, until [`Query::resolve_revision`] has resolved it.
+    /// One of the same parameters if it is a time. [`Query::resolve_revision`] converts it to
+    /// `rev`.
     time: Option<When>,
-    /// `since`, `keys` and `values`, for the history.
+    /// `since`: the revision or time at which a history begins.
     pub(super) since: Option<When>,
+    /// `keys`: how many keys to list for each revision of a history, or in a report.
     pub(super) keys: Option<usize>,
+    /// `values`: include the values in a history.
     pub(super) values: bool,
     /// `prev`: return the previous value.
     pub(super) prev: bool,
-    /// `decode`: show an object of Kubernetes as lines.
+    /// `decode`: show a Kubernetes object as lines of text.
     pub(super) decode: bool,
     /// `prefix`: any bytes.
     pub(super) prefix: Option<Bytes>,
@@ -63,9 +66,9 @@ pub(super) struct RewriteQuery {
     /// The revision of a dry run. The request fails if a key to be written has changed since.
     pub(super) previewed: Option<i64>,
     pub(super) dry_run: bool,
-    /// Also undo keys that have changed since.
+    /// Also undo keys that have changed since the revision to undo.
     pub(super) force: bool,
-    /// Skip keys that have changed since.
+    /// Skip keys that have changed since the revision to undo.
     pub(super) keep_later: bool,
     /// Ignore conflicts on keys that are already restored.
     pub(super) resume: bool,
@@ -75,6 +78,7 @@ pub(super) struct RewriteQuery {
     pub(super) prune: bool,
     /// With `prune`, treat the prefix as a single key.
     pub(super) exact: bool,
+    /// Treat `*` in the key or prefix as a wildcard.
     pub(super) glob: bool,
     /// Replace the keys' leases with those in the import.
     pub(super) restore: bool,
@@ -177,7 +181,8 @@ impl Query {
         Ok(())
     }
 
-    /// The query with the revision that was current at its time, if it has one.
+    /// If the query has a time, sets `rev` to the revision that was current then. If it has a
+    /// revision, checks that the number is not a Unix timestamp given by mistake.
     pub(super) async fn resolve_revision(mut self, session: &Session) -> Result<Query, Problem> {
         if let Some(when) = self.time.take().or(self.rev.map(When::Revision)) {
             self.rev = Some(Box::pin(history::revision_at(session, when)).await?);
@@ -185,12 +190,14 @@ impl Query {
         Ok(self)
     }
 
-    /// The revision at which a watch begins: the given one, or the one after a time.
+    /// The revision at which a watch begins: the given one, or the one after a time. `None` if the
+    /// query has neither.
     pub(super) async fn first_revision(&self, session: &Session) -> Result<Option<i64>, Problem> {
         match self.time {
             Some(time) => Ok(Some(history::revision_at(session, time).await? + 1)),
             None => match self.rev {
                 Some(revision) => {
+                    // Returns the same revision, unless it is a Unix timestamp given by mistake.
                     history::first_revision_since(session, When::Revision(revision)).await
                 }
                 None => Ok(None),

@@ -147,7 +147,8 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
         .rev
         .ok_or_else(|| bad_query("the query needs revision"))?;
     // A conflict is a key that has changed since that revision. `Resume` rejects it unless the key
-    // already has the wanted value, which an earlier attempt may have written.
+    // already has the wanted value, which an earlier attempt may have written. A part always
+    // resumes, because the client may send it again.
     let on_conflict = match query.rewrite {
         RewriteQuery {
             force: true,
@@ -166,6 +167,7 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
     };
 
     let mut options = parse_options(&query)?;
+    // With `all_parts`, each request undoes one whole revision rather than a range of keys.
     match options.part.take_if(|_| query.rewrite.all_parts) {
         Some(Part { from, .. }) => {
             undo_next_part(session, revision, on_conflict, &from, &options).await
@@ -184,8 +186,8 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
     }
 }
 
-/// Undoes one part of the multi-part rewrite that a revision belongs to. Here, `from` is a
-/// revision.
+/// Undoes one part of the multi-part rewrite that a revision belongs to. Here, `from` is not a key
+/// but the revision of that part, in decimal. It is empty for the first part.
 async fn undo_next_part(
     session: &Session,
     revision: i64,
@@ -221,6 +223,7 @@ async fn undo_next_part(
     let mut report = run_with_permit(session, &undo_part, &options).await?;
 
     report.next = next.map(|next| Data(next.to_string().into()));
+    // The client goes on to undo the other parts, so the report must not warn that they remain.
     report.leaves_other_parts = false;
     Ok(report)
 }

@@ -22,7 +22,7 @@ pub(super) fn percent_decode(text: &str) -> Option<Vec<u8>> {
     Some(decoded)
 }
 
-/// A key in JSON. Bytes that are not UTF-8 are encoded as base64, in a field with another name.
+/// A key-value pair in JSON. A key or value that is not UTF-8 is in its `_base64` field instead.
 #[derive(Debug, Serialize)]
 pub(super) struct KeyValueJson {
     #[serde(skip_serializing_if = "Option::is_none")]

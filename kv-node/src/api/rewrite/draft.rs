@@ -14,12 +14,14 @@ use super::{error::RewriteError, select::Candidate};
 /// What must still be true of a key when the transaction is applied.
 #[derive(Debug)]
 pub(super) enum KeyGuard {
+    /// Nothing: any concurrent write to the key is acceptable.
     None,
     /// The key has not been written since the rewrite was planned.
     Revision,
     /// The key has this value and this lease.
     Value(KeyValue),
-    /// The key has a lease, as does any key that appears next to it.
+    /// All keys between the nearest keys without a lease have one, including this key and any new
+    /// ones. This is only checked within a guarded range.
     Leased,
 }
 
@@ -33,6 +35,7 @@ pub(super) struct TxnBuilder {
     bytes: usize,
     /// The revision at which the transaction was planned.
     revision: i64,
+    /// `None` if no range is guarded, so that new keys do not fail the transaction.
     remaining: Option<RemainingRange>,
     /// The latest write to a key with [`KeyGuard::Revision`].
     latest_write: Option<WrittenKey>,
@@ -51,7 +54,8 @@ struct RemainingRange {
 }
 
 impl TxnBuilder {
-    /// For keys as they are at `revision`. The transaction fails if a key appears in `range`.
+    /// Starts a transaction for keys as they are at `revision`. `range` is the guarded range, if
+    /// any: the transaction fails if a key is created in it.
     pub(super) fn new(range: Option<(Bytes, Bytes)>, revision: i64) -> TxnBuilder {
         // A single key is a range, too, so that it can be divided in the same way.
         let remaining = range.map(|(start, end)| RemainingRange {
@@ -81,8 +85,8 @@ impl TxnBuilder {
         guard: KeyGuard,
     ) -> Result<(), RewriteError> {
         let key = &candidate.key;
-        // Count the key even without a comparison: a record is larger than its put, and a standby
-        // must fit a revision's records into its log.
+        // Count the key even without a comparison. The stored record of a write is larger than its
+        // put, and a standby cluster must fit all records of a revision into its log.
         self.count_operation(key.len())?;
 
         match guard {
@@ -96,6 +100,7 @@ impl TxnBuilder {
                 let is_exempt = false;
                 self.advance_to(key, is_exempt)?;
 
+                // If the key does not exist, the range comparison detects its creation.
                 let is_covered_by_range = candidate.current.is_none() && self.remaining.is_some();
                 if !is_covered_by_range {
                     let mod_revision = candidate.current.map_or(0, |stored| stored.at.main);
@@ -104,6 +109,8 @@ impl TxnBuilder {
             }
             KeyGuard::Value(kv) => {
                 self.count_operation(key.len() + kv.value.len())?;
+                // The key may be written again with the same value, which would fail a range
+                // comparison of revisions.
                 let is_exempt = true;
                 self.advance_to(key, is_exempt)?;
                 self.require_equal(key, CompareTarget::Value(kv.value));
@@ -138,10 +145,11 @@ impl TxnBuilder {
         Ok(())
     }
 
-    /// Moves on to a key that has a guard of its own. With `is_exempt`, no range contains it.
+    /// Moves on to a key that has a guard of its own, which ends a range of leased keys. With
+    /// `is_exempt`, the key is left out of all range comparisons.
     fn advance_to(&mut self, key: &Bytes, is_exempt: bool) -> Result<(), RewriteError> {
-        // No key precedes the start of the range, and the smallest key would mean "unbounded" as a
-        // range end.
+        // There is nothing to close if the key is the start of the range. If it is also the
+        // smallest key, it would even mean "unbounded" as a range end.
         if self
             .remaining
             .as_ref()
@@ -216,7 +224,7 @@ impl TxnBuilder {
         }
     }
 
-    /// The transaction, and the key that was written last of those that must not be written again.
+    /// The transaction, and the latest write to a key with `KeyGuard::Revision`.
     pub(super) fn finish(mut self) -> Result<(Txn, Option<WrittenKey>), RewriteError> {
         if let Some(end) = self
             .remaining

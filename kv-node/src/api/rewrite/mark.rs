@@ -53,8 +53,8 @@ pub(in crate::api) fn split_address(stored: &str) -> (&str, Option<Mark>) {
     (address, mark)
 }
 
-/// The user and the mark of a part. Its addresses are left out, because a client can reach each
-/// node in another way.
+/// What all parts of one rewrite have in common: the user and the mark. `None` if the revision is
+/// not a part. The address is left out, because a client can reach each node in another way.
 fn multi_part_identity(authorship: &Authorship) -> Option<(&str, Mark)> {
     let Author::Client { user, address } = &authorship.author else {
         return None;
@@ -92,6 +92,7 @@ fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i6
     };
 
     let (_, mark) = &identity;
+    // `part_of` is a revision before the first part, so the search can begin after it.
     let first = from.max(mark.part_of.unwrap_or(0).saturating_add(1));
     let mut found = Vec::new();
     let mut next = first;

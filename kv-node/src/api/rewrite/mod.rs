@@ -4,8 +4,8 @@
 //! The node that is asked compares the keys with what they should be, and proposes the difference
 //! as one ordinary transaction, which is exempt from `--max-txn-ops`. The transaction compares
 //! every key that the result depends on, so it has no effect if any has changed meanwhile.
-//! Permissions, leases, the quota and watches need nothing new that way. The price is that all
-//! values go through the log, which limits their size.
+//! Permissions, leases, the quota and watches treat it like any other transaction. The price is
+//! that all values go through the log, which limits their size.
 //!
 //! Beyond that limit, the client asks for one *part* after another: the next keys in order, each in
 //! a revision of its own. No node remembers anything between two parts, and a part writes only keys
@@ -97,11 +97,13 @@ pub(super) async fn run(
                     report.revision = revision;
                     report.applied = true;
                 }
+                // A key has changed or a lease has ended since the plan was made, so plan again.
                 Ok((_, Response::Txn { .. })) | Err(ApiError::Refused(Error::LeaseNotFound))
                     if Instant::now() < deadline =>
                 {
                     continue;
                 }
+                // A key has changed, and no time is left for another attempt.
                 Ok((_, Response::Txn { .. })) => break,
                 Ok(_) => return Err(ApiError::UnexpectedResponse.into()),
                 Err(error) => return Err(error.into()),
@@ -118,7 +120,7 @@ pub(super) async fn run(
     Err(RewriteError::RetriesExhausted(conflicting_write.map(|(_, key)| key)).into())
 }
 
-/// Tells the audit log of a rewrite that has proposed nothing.
+/// Writes an audit log line for a rewrite that was rejected before it was proposed.
 fn log_rejection(session: &Session, purpose: TxnPurpose<'_>, problem: Problem) -> Problem {
     let api_error = None;
     session
@@ -131,8 +133,8 @@ fn log_rejection(session: &Session, purpose: TxnPurpose<'_>, problem: Problem) -
     problem
 }
 
-/// Finds out what has to change, and whether the caller may do that. `first_attempt_revision` is
-/// set on a retry.
+/// Finds out what has to change, and whether the caller may do that. On a retry,
+/// `first_attempt_revision` is the revision at which the first attempt was planned.
 async fn prepare(
     session: &Session,
     rewrite: &Rewrite,

@@ -51,6 +51,7 @@ pub(super) fn plan(
         options,
         first_attempt_revision: first_attempt_revision.unwrap_or(current_revision),
         builder: TxnBuilder::new(
+            // A rewrite in parts is not atomic, so it does not guard against new keys.
             guarded_range(rewrite).filter(|_| options.part.is_none()),
             current_revision,
         ),
@@ -65,8 +66,8 @@ pub(super) fn plan(
     })
 }
 
-/// The range in which a new key would have to be deleted, too. Between the keys of a pattern,
-/// others come and go all the time.
+/// The range in which a new key must fail the transaction, because the rewrite would have to delete
+/// it too. A glob pattern has none, because its range also contains unrelated keys.
 fn guarded_range(rewrite: &Rewrite) -> Option<(Bytes, Bytes)> {
     match rewrite {
         Rewrite::Revert { keys, .. }
@@ -116,10 +117,10 @@ impl Planner<'_> {
         }
 
         let candidates = &selection.candidates;
-        let oldest = finder.source_revision(self.rewrite);
+        let source_revision = finder.source_revision(self.rewrite);
         let reads = candidates.iter().map(values_to_read);
         let mut earlier_values =
-            self.read_values(reads.clone().map(|read| read.earlier), oldest)?;
+            self.read_values(reads.clone().map(|read| read.earlier), source_revision)?;
         let mut current_values =
             self.read_values(reads.map(|read| read.current), finder.current_revision)?;
 
@@ -154,6 +155,8 @@ impl Planner<'_> {
         })
     }
 
+    /// Reads the puts at the given positions, skipping each `None`. Fails if `revision`, at which
+    /// the positions were looked up, has been compacted.
     fn read_values<P: Iterator<Item = Option<Revision>>>(
         &self,
         positions: P,
@@ -174,6 +177,7 @@ impl Planner<'_> {
         let current_lease = current.map_or(0, |kv| kv.lease);
         let (value, lease) = match (candidate.source, earlier) {
             (ValueSource::Earlier(None), _) => return TargetState::Absent,
+            // The earlier value was not read, because it is still the current one.
             (ValueSource::Earlier(Some(_)), None) => return TargetState::Unchanged,
             (ValueSource::Earlier(_), Some(kv)) => (kv.value, kv.lease),
             (ValueSource::Imported(entry), _) => {
@@ -185,6 +189,8 @@ impl Planner<'_> {
 
         match (self.has_lease_ended(lease), candidate.source) {
             (false, _) => TargetState::Value { value, lease },
+            // An imported key whose lease has ended counts as missing from the file. So, as in
+            // pruning, the existing key stays if it has a lease.
             (true, ValueSource::Imported(_)) if current_lease != 0 => TargetState::KeptLeased,
             (true, _) => TargetState::Expired,
         }
@@ -256,7 +262,8 @@ impl Planner<'_> {
         })
     }
 
-    /// The conflict policy for a key, if it was written after the revision to undo.
+    /// The conflict policy for a key that was written after the revision to undo. `None` if the key
+    /// has no such conflict, or the rewrite is not an undo.
     fn conflict_policy(
         &self,
         candidate: &Candidate<'_>,
@@ -273,7 +280,7 @@ impl Planner<'_> {
         }
 
         // If the undone revision attached a lease to the key, a deletion by that lease does not
-        // count as a later change.
+        // count as a later change. `undone_put` is set only if the one write since is a deletion.
         let undone_put = self.store.with_state(|state| {
             let key_writes = KeyWrites::new(state, &candidate.key);
             let writes =
@@ -292,6 +299,8 @@ impl Planner<'_> {
         Ok(Some(on_conflict))
     }
 
+    /// Fails if the key has changed since the revision to undo and `on_conflict` forbids that, or
+    /// if it would be written although it has changed since the preview.
     fn check_conflict(
         &self,
         candidate: &Candidate<'_>,
@@ -312,6 +321,7 @@ impl Planner<'_> {
 
         let key = candidate.key.clone();
         let at = candidate.last_write;
+        // If the change is an earlier run of this same undo, the error says so.
         Err(match (self.rewrite, mark::read(self.store, at)?) {
             (Rewrite::Undo { revision, .. }, Some(mark))
                 if is_at_target && mark.action == "undo" && mark.revision == Some(*revision) =>
@@ -338,6 +348,7 @@ impl Planner<'_> {
         current: Option<KeyValue>,
         target: &TargetState,
     ) -> KeyGuard {
+        // A rewrite in parts is not atomic, and an undo with `Keep` accepts later changes.
         let may_change = self.options.part.is_some()
             || matches!(
                 self.rewrite,
@@ -371,6 +382,7 @@ fn values_to_read(candidate: &Candidate<'_>) -> ValuesToRead {
         ValueSource::Earlier(Some(earlier)) if Some(earlier.at) != current => {
             (Some(earlier.at), current)
         }
+        // The key did not exist earlier, or still has the same put, so no value is compared.
         ValueSource::Earlier(_) => (None, None),
         ValueSource::Imported(_) | ValueSource::Pruned => (None, current),
     };

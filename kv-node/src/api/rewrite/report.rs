@@ -34,12 +34,13 @@ pub(super) struct KeyChange {
     pub(super) key: Bytes,
     /// The revision of the current value, which is read only if the report lists the key.
     pub(super) before: Option<Revision>,
+    /// The new value; `None` if the key is deleted or not written.
     pub(super) after: Option<Bytes>,
-    /// The revision of a change since the revision to undo.
+    /// The revision of the key's last write, if that conflicts with the revision to undo.
     pub(super) conflict_revision: Option<i64>,
 }
 
-/// Counts all keys, and lists the first.
+/// Counts all affected keys, and lists a limited number of them.
 #[derive(Debug)]
 pub(super) struct ReportBuilder {
     report: Report,
@@ -143,8 +144,8 @@ impl Action {
     }
 }
 
-/// Adds the values before and after a change: up to `bytes_max` of each, and the difference of all
-/// of them.
+/// Adds the values before and after a change, cut to `bytes_max` each. With `with_diff`, it also
+/// adds a diff of the complete values. A value is `None` if the key does not exist.
 pub(in crate::api) fn describe_values(
     change: &mut Change,
     values: [Option<&[u8]>; 2],
@@ -171,6 +172,7 @@ fn is_short_text(value: &[u8]) -> bool {
 /// A copy of the beginning of some bytes. Text is not cut within a character.
 pub(in crate::api) fn excerpt(bytes: &[u8], bytes_max: usize) -> Data {
     let mut end = bytes.len().min(bytes_max);
+    // A UTF-8 error without a length means that the input ends within a character.
     if let Err(error) = str::from_utf8(&bytes[..end])
         && end < bytes.len()
         && error.error_len().is_none()

@@ -22,6 +22,7 @@ pub(in crate::api) enum Rewrite {
     Import {
         /// Ordered by key, and without duplicates.
         entries: Vec<ImportEntry>,
+        /// `None` if no keys are deleted.
         pruned: Option<KeySelector>,
         /// Whether the entries come from a backup or an archive.
         is_restore: bool,
@@ -31,16 +32,20 @@ pub(in crate::api) enum Rewrite {
 /// What an undo does with a key that has been written since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) enum ConflictPolicy {
+    /// The whole undo fails.
     Reject,
     /// Like `Reject`, unless the key already is what it should be: an earlier attempt may have
     /// written it.
     Resume,
+    /// The key keeps the later change.
     Keep,
+    /// The key is restored, and the later change is overwritten.
     Overwrite,
 }
 
 impl Rewrite {
-    /// The name of the operation in the audit log and the history.
+    /// The name of the operation in the audit log and the history. An import from a backup or an
+    /// archive counts as a revert.
     pub(super) fn action(&self) -> &'static str {
         match self {
             Rewrite::Undo { .. } => "undo",
@@ -82,7 +87,8 @@ pub(in crate::api) struct Options {
     pub(in crate::api) listed_keys_max: usize,
     /// Identifies the rewrite that this part belongs to, see [`kv_proto::history::Mark::part_of`].
     pub(in crate::api) part_of: Option<i64>,
-    /// The revision to name in the mark when all parts of a multi-part rewrite are undone.
+    /// When all parts of a multi-part rewrite are undone: the revision that the client asked to
+    /// undo. The mark names it instead of the revision of each part.
     pub(in crate::api) undone_revision: Option<i64>,
     /// Restricts the rewrite to one part of the keys.
     pub(in crate::api) part: Option<Part>,

@@ -51,9 +51,10 @@ pub(super) enum ValueSource<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Selection<'a> {
     pub(super) candidates: Vec<Candidate<'a>>,
-    /// Where the next part begins.
+    /// Where the next part begins; `None` if no candidates are left.
     pub(super) next: Option<Bytes>,
     bytes: usize,
+    /// Whether a candidate did not fit. That ends a part, and is an error in an atomic rewrite.
     is_full: bool,
 }
 
@@ -63,6 +64,7 @@ pub(super) struct CandidateFinder<'a> {
     pub(super) caller: &'a Caller,
     /// The revision that counts as the current one.
     pub(super) current_revision: i64,
+    /// The part to select; `None` for an atomic rewrite.
     pub(super) part: Option<&'a Part>,
 }
 
@@ -111,6 +113,7 @@ impl CandidateFinder<'_> {
         revision: i64,
         selection: &mut Selection<'_>,
     ) -> Result<(), RewriteError> {
+        // The revision must exist, and the one before it, which has the values, must be readable.
         self.check_revision(revision)
             .and(self.check_revision(revision - 1))?;
 
@@ -134,8 +137,8 @@ impl CandidateFinder<'_> {
             return Ok(());
         }
 
-        // The records of a revision are not ordered by key, and reading them all for each part
-        // would take quadratic time.
+        // A part scans the index instead. The records of a revision are not ordered by key, and
+        // reading them all for each part would take quadratic time.
         let pick_written = |key: &[u8], writes: KeyWrites<'_>| {
             (writes.last_write_through(revision) == revision).then(|| undo_candidate(key, writes))
         };
@@ -147,7 +150,7 @@ impl CandidateFinder<'_> {
     }
 
     fn keys_written_at(&self, revision: i64) -> Result<BTreeSet<Bytes>, RewriteError> {
-        // One revision can delete all keys of the store.
+        // One revision can delete all keys of the store, so stop collecting keys at the size limit.
         let bytes = Cell::new(0);
         let count_and_check_size = |key: &[u8]| {
             bytes.set(bytes.get() + key.len() + OPERATION_BYTES);
@@ -266,6 +269,7 @@ impl CandidateFinder<'_> {
         };
         selection.bytes += bytes;
 
+        // The first candidate is accepted whatever its size, so that every part makes progress.
         match selection.candidates.last() {
             Some(last) if selection.bytes > bytes_max => {
                 selection.next = Some(shortest_separator(&last.key, &candidate.key));
@@ -314,6 +318,7 @@ impl CandidateFinder<'_> {
         Ok(())
     }
 
+    /// The `key` and `range_end` of a selector. Fails if the caller may not read that range.
     fn readable_range(&self, keys: &KeySelector) -> Result<(Bytes, Bytes), RewriteError> {
         let (key, range_end) = keys.range();
         let range = Range {

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::format::types::Proposal;
 
+/// Applies a command as the next log entry; `None` if the store refuses it.
 fn apply(store: &Store, command: Command) -> Option<Response> {
     let index = store.applied().map_or(1, |point| point.index + 1);
     let mut applied = store
@@ -30,6 +31,7 @@ fn apply(store: &Store, command: Command) -> Option<Response> {
     applied.outcomes.pop().unwrap().result.ok()
 }
 
+/// A store that has applied these commands. It begins at revision 1, so the first write is at 2.
 fn store_after(commands: impl IntoIterator<Item = Command>) -> Store {
     let store = Store::in_memory(Options::default()).unwrap();
     for command in commands {
@@ -276,6 +278,7 @@ fn import_tolerates_concurrent_writes_to_unchanged_and_leased_keys() {
         put("a3/lock", "1", 1),
         put("a4", "surplus", 0),
     ]);
+    // Planning this as a retry of an attempt at revision 1 guards unchanged keys by their value.
     let txn =
         into_txn(plan_rewrite(&store, &pruning_import(), &Default::default(), Some(1)).unwrap());
 
@@ -341,6 +344,7 @@ fn undo_conflicts_with_a_key_that_was_recreated_and_deleted() {
 #[test]
 fn the_largest_rewrite_fits_into_the_log() {
     let put = |number: usize| {
+        // Just under 1 MiB, which leaves room for the key and the overhead of its operations.
         let value = Bytes::from(vec![0; (1 << 20) - 100]);
         Command::Put(Put {
             key: format!("a{number}").into(),

@@ -22,9 +22,13 @@ use crate::api::{errors::ApiError, web::problem::Problem};
 /// What the query says about the body.
 pub(in crate::api) struct ImportOptions<'a> {
     pub(in crate::api) prune: bool,
+    /// With `prune`, whether the dump's `prefix` is a prefix rather than a single key.
     pub(in crate::api) is_prefix: bool,
+    /// With `prune`, whether `*` in the dump's `prefix` is a wildcard.
     pub(in crate::api) is_glob: bool,
+    /// Whether the dump comes from a backup or an archive, and so decides the leases of its keys.
     pub(in crate::api) is_restore: bool,
+    /// The key range of this request; `None` if the import is not split.
     pub(in crate::api) part: Option<&'a Part>,
 }
 
@@ -40,6 +44,7 @@ pub(in crate::api) fn parse(
     body: &[u8],
     entry_bytes_max: usize,
 ) -> Result<Dump, Problem> {
+    // Tools on Windows write a byte order mark, or UTF-16, which `kv_input::decode` converts.
     let text = match str::from_utf8(body) {
         Ok(text) => Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text)),
         Err(_) => Cow::Owned(kv_input::decode(body).map_err(bad_import)?),
@@ -148,6 +153,7 @@ struct ImportValidator<'a> {
     key_count: usize,
     /// A lower bound on the size of the transaction.
     bytes: usize,
+    /// Why an entry was rejected. It is kept here, because a serde error can only carry text.
     rejection: Option<Problem>,
 }
 
@@ -167,6 +173,8 @@ impl ImportValidator<'_> {
         }
 
         self.key_count += 1;
+        // Every key counts once for its comparison. Only a new key is certain to need a put too,
+        // because an existing one may already have the value.
         self.bytes += key.len() + OPERATION_BYTES;
         if is_new {
             self.bytes += key.len() + value.len() + OPERATION_BYTES;
@@ -204,6 +212,7 @@ impl<'de> Visitor<'de> for &mut ImportValidator<'_> {
             }
         }
 
+        // The limit on the keys thereby also limits the number of leases that are parsed later.
         if leases > self.key_count {
             Err(de::Error::custom("there are more leases than keys"))
         } else {

@@ -47,9 +47,9 @@ pub(crate) fn read_limit_bytes() -> usize {
 pub(crate) struct Reservation {
     /// A share of the memory pool. If the pool is full, shares that make no progress are evicted.
     allocation: Place,
-    /// Keeps others waiting until the response is built.
+    /// Held by a very large response until it is built, so that only one is built at a time.
     exclusive_permit: Option<OwnedSemaphorePermit>,
-    /// Dropped after the allocation.
+    /// Must be declared after `allocation`, so that the memory is free when a waiter wakes up.
     on_free: NotifyOnDrop,
 }
 

@@ -39,6 +39,7 @@ pub struct RequestBody {
     body: Incoming,
     is_http2: bool,
     message: PartialMessage,
+    /// Counts the received bytes for the metrics; `None` if this request is not counted.
     traffic: Option<&'static TrafficCounters>,
 }
 
@@ -46,10 +47,12 @@ pub struct RequestBody {
 struct PartialMessage {
     framing: Framing,
     client: IpAddr,
-    /// The pool of bytes that all clients share. `place` reserves a part of it.
+    /// The pool of bytes that all clients share. `Room::place` reserves a part of it.
     memory: Room,
-    /// This message's part of `memory`. It is lost if the pool evicts it for another client.
+    /// This message's part of `memory`; `None` while the message is too small to count. It is lost
+    /// if the pool evicts it for another client.
     reservation: Option<Place>,
+    /// Whether the request is exempt from `PAUSE_MAX`, as those of the JSON gateway are.
     may_pause: bool,
     pause_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -122,8 +125,8 @@ impl PartialMessage {
         }
     }
 
-    /// Called when no data is available. Ready with an error once the rest of the message is no
-    /// longer awaited.
+    /// Called when no data is available. Ready with an error if an incomplete message has lost its
+    /// memory, or its client has paused for too long.
     fn poll_abort(&mut self, context: &mut Context<'_>) -> Poll<Status> {
         if self.framing.pending_bytes() == 0 {
             return Poll::Pending;

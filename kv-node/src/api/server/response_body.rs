@@ -58,15 +58,19 @@ pub(super) struct ResponseBody {
     is_grpc: bool,
     /// The maximum size of a piece.
     piece_bytes: usize,
-    /// The unsent rest of the last message, and the memory reserved for it.
+    /// The rest of the last frame of `body`, which is sent piece by piece.
     unsent: Bytes,
+    /// The memory for the large message that is being sent.
     allocation: Option<Place>,
+    /// `None` if each frame of `body` counts as a whole message.
     next_message: Option<NextMessageSize>,
     /// How much of the last message the body has yet to return.
     pending_bytes: usize,
-    /// Memory for each message in turn, instead of `allocation`.
+    /// Memory that the service has reserved in advance. It is used for each message in turn,
+    /// instead of `allocation`.
     reservation: Option<Reservation>,
     is_aborted: bool,
+    /// Counts the sent bytes for the metrics; `None` if this response is not counted.
     traffic: Option<&'static TrafficCounters>,
 }
 
@@ -108,6 +112,7 @@ impl ResponseBody {
         })
     }
 
+    /// The next piece of `unsent`. Frees the memory of a message once all of it has been sent.
     fn next_piece(&mut self) -> Option<Bytes> {
         if self.unsent.is_empty() {
             if self.pending_bytes == 0 {
@@ -126,7 +131,7 @@ impl ResponseBody {
         )
     }
 
-    /// The next frame of the service. The time that the service takes is no stall of the client.
+    /// The next frame of the service. The client does not count as stalled while the service works.
     fn poll_body(
         &mut self,
         context: &mut Context<'_>,
@@ -161,8 +166,8 @@ impl ResponseBody {
     }
 
     /// Ends the response, because there is no memory for the next message. The request may have
-    /// been executed, so this must not be the error of a rejected one. With this code, etcd's
-    /// client libraries also resume a watch.
+    /// been executed, so this must not be the error of a rejected one. The gRPC code of
+    /// `RESPONSE_NOT_SENT` also makes etcd's client libraries resume a watch.
     fn abort(&mut self) -> Result<Frame<Bytes>, BoxError> {
         self.is_aborted = true;
         if !self.is_grpc {
@@ -209,6 +214,7 @@ impl http_body::Body for ResponseBody {
             }
         };
 
+        // A new message begins. If it is large, memory is reserved for all of its frames at once.
         if this.pending_bytes == 0 {
             let announced = this.next_message.as_ref().map_or(0, NextMessageSize::take);
             let bytes = announced.max(data.len());
@@ -268,6 +274,7 @@ mod tests {
 
     #[tokio::test]
     async fn multi_frame_message_reserves_its_full_size() {
+        // The pool has room for two of these responses, but not for three.
         let memory = Room::new(7 * SMALL_MESSAGE_BYTES, Duration::from_secs(3600));
         let [mut first, mut second, mut third] = [(); 3].map(|()| three_frame_body(&memory));
 

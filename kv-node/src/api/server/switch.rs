@@ -123,7 +123,7 @@ where
     }
 }
 
-/// Answers only probes, on a port for programs without a certificate.
+/// Answers only health probes and requests for metrics, on the ports of `--listen-metrics-urls`.
 #[derive(Clone)]
 pub(crate) struct ProbesOnly<S>(pub(crate) S);
 

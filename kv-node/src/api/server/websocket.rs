@@ -46,7 +46,7 @@ use super::{SMALL_MESSAGE_BYTES, memory::Reservation};
 
 /// How much is read at a time. Every socket has a buffer of this size.
 const READ_BYTES: usize = 4 << 10;
-/// Size of the head of a client's ping or pong.
+/// Size of the frame header of a client's ping or pong: two bytes, and a mask of four.
 const CONTROL_HEAD_BYTES: usize = 6;
 /// How long a client may take to accept the message that closes the socket.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +60,8 @@ pub(crate) struct WebSocketCall {
     pub handler: Arc<dyn Fn(Body) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
-/// If the response accepts a WebSocket, has the port serve it afterwards.
+/// If the response accepts a WebSocket, tells the server to run the call on the connection once the
+/// response is sent.
 pub(super) fn register_upgrade(response: &mut Response, client: IpAddr, memory: &Room) {
     if let Some(call) = response.extensions_mut().remove::<WebSocketCall>() {
         let memory = memory.clone();
@@ -126,12 +127,14 @@ async fn receive(
                 let _ = messages.send(message.into_data()).await;
             }
             Some(Ok(Message::Close(_))) | None => return CloseCode::Normal,
-            // The library answers pings. They can come in the middle of a message.
+            // The library answers pings. They can come in the middle of a message, so subtract
+            // their bytes instead of resetting the count.
             Some(Ok(control)) => {
                 let incomplete = &mut receive_memory.lock().incomplete_bytes;
                 *incomplete = incomplete.saturating_sub(CONTROL_HEAD_BYTES + control.len());
             }
             Some(Err(Error::Capacity(_))) => return CloseCode::Size,
+            // `CountingStream` reports a lack of memory as an I/O error.
             Some(Err(Error::Io(_))) => return CloseCode::Again,
             Some(Err(_)) => return CloseCode::Protocol,
         }
@@ -145,10 +148,12 @@ async fn send(
     client: IpAddr,
     memory: &Room,
 ) -> CloseCode {
-    // Only responses with a single message have a reservation.
+    // A response with a single message can come with memory that the service has reserved. Other
+    // large messages get an allocation here.
     let reservation = Reservation::take_from(response.extensions_mut());
     let mut lines = response.into_body().into_data_stream();
     while let Some(Ok(mut unsent)) = lines.next().await {
+        // The newline that separates the messages of an HTTP stream is not needed here.
         unsent.truncate(unsent.trim_ascii_end().len());
         if let Some(reservation) = &reservation {
             reservation.resize(unsent.len());
@@ -159,7 +164,7 @@ async fn send(
             let Some(allocation) = memory.place(client, unsent.len()) else {
                 return CloseCode::Again;
             };
-            // Aborts the response if the reservation is evicted.
+            // Aborts the response if the allocation is evicted.
             ends_with(&allocation);
             message_allocation = Some(allocation);
         }
@@ -176,7 +181,7 @@ async fn send(
                 return CloseCode::Error;
             }
             if let Some(allocation) = allocation {
-                // Records progress, so that the reservation does not count as stalled.
+                // Records progress, so that the allocation does not count as stalled.
                 allocation.moved();
             }
             kind = Data::Continue;

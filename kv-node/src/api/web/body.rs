@@ -38,6 +38,8 @@ pub(in crate::api) async fn read_to_end(
     let mut bytes = 0;
     loop {
         let extension = Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
+        // Until `deadline`, the client may be silent. After it, the body must both keep up the
+        // minimum rate and never stall for longer than `STALL_TIMEOUT`.
         let frame_deadline =
             (deadline + extension).min(deadline.max(Instant::now() + STALL_TIMEOUT));
         let piece = match tokio::time::timeout_at(frame_deadline, body.frame()).await {

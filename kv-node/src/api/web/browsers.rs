@@ -139,6 +139,8 @@ impl Browsers {
         let headers = request.headers();
         let origin = headers.get(header::ORIGIN);
         let allowed_origin = origin.and_then(|origin| self.allow_origin_header(origin));
+        // The default host check is only against DNS rebinding, by which a page of an allowed
+        // origin gains nothing. `--host-whitelist` applies to every origin.
         let skips_host_check = allowed_origin.is_some() && self.hosts.is_empty();
 
         if !skips_host_check && !self.is_host_allowed(request) {
@@ -215,6 +217,7 @@ impl Browsers {
             return true;
         }
 
+        // A request without a valid host name cannot match a whitelist, and passes without one.
         let Some(host) = request_host(uri, headers) else {
             return self.hosts.is_empty();
         };

@@ -18,8 +18,8 @@ pub(in crate::api) fn is_requested(request: &Request) -> bool {
     request.method() == Method::GET && accepted.is_some_and(|accepted| accepted == MEDIA_TYPE)
 }
 
-/// Turns a transient error into a stream without events. The error's line of JSON becomes a
-/// comment.
+/// Turns a transient error into a stream without events, which tells the client to reconnect after
+/// a second. The error's line of JSON becomes a comment in that stream.
 pub(in crate::api) fn prompt_reconnect(response: Response) -> Response {
     let transient_statuses = [
         StatusCode::TOO_MANY_REQUESTS,

@@ -68,6 +68,7 @@ fn find_unsupported_option(request: &Request) -> Option<String> {
         return Some(format!("the header {name}"));
     }
 
+    // These routes either support a dry run or reject the parameter themselves.
     if STRICT_ROUTES.iter().any(|route| path.starts_with(route)) {
         return None;
     }

@@ -27,7 +27,7 @@ pub(super) fn replacement_value(arg: &Arg, value: &str) -> Option<String> {
             Some(0),
         ) => default()?,
         ("bcrypt-cost", Some(0..4 | 32..)) => DEFAULT_BCRYPT_COST,
-        // Raise these two to the minimum of their flags.
+        // Raise these two to the minimum of their flags. etcd rejects still lower values too.
         ("heartbeat-interval", Some(1..5)) => "5",
         ("election-timeout", Some(5..20)) => "20",
         ("watch-progress-notify-interval", _) => {

@@ -177,6 +177,7 @@ impl Entry<'_> {
             Value::Text(_) => "other text",
             Value::List(items) if items.iter().any(is_nested) => "a list of maps or lists",
             Value::List(_) => "a list",
+            // YAML reads `{{ dir }}` as a map whose key is a map.
             Value::Map(entries) if entries.iter().any(|(key, _)| is_nested(key)) => {
                 "a placeholder in {{ }} that no template has filled in"
             }
@@ -196,6 +197,7 @@ fn is_nested(node: &Node) -> bool {
     matches!(node.value, Value::List(_) | Value::Map(_))
 }
 
+/// Whether a key is short and plain enough to be the name of a setting, or the merge key `<<`.
 fn is_valid_key(key: &str) -> bool {
     key.len() <= 64
         && key
@@ -255,7 +257,7 @@ struct ConfigReader<'a> {
 }
 
 impl ConfigReader<'_> {
-    /// Reads the whole file, or the section whose flags have this prefix.
+    /// Reads the section whose flags have this prefix, or with `None` the top level of the file.
     fn read_map(&mut self, map: &[(Node, Node)], prefix: Option<&str>) -> Result<(), FileError> {
         let mut entries = Vec::new();
         let is_merged = false;
@@ -311,8 +313,8 @@ impl ConfigReader<'_> {
         Ok(())
     }
 
-    /// Fails if the node would start empty, because an earlier release has used a default directory
-    /// with the same file.
+    /// Fails if the node would start empty although its data may be in a default directory. That
+    /// happens if an earlier release ignored the `data-dir` or `name` that now selects a directory.
     fn check_data_dir(&self) -> Result<(), FileError> {
         let chosen = ["data-dir", "name"].into_iter().find_map(|key| {
             self.flags.iter().find_map(|flag| match flag {
@@ -379,6 +381,7 @@ impl ConfigReader<'_> {
                     items.iter().map(|item| self.scalar_text(item)).collect();
                 items.map(|items| items.join(","))
             }
+            // The flag has no effect, so a placeholder can stand for a value of any shape.
             (SettingType::Text, Value::List(_) | Value::Map(_)) if etcd_flags::is_ignored(name) => {
                 Some("…".to_owned())
             }
@@ -403,8 +406,9 @@ impl ConfigReader<'_> {
         }
     }
 
-    /// etcd rejects `name: 01`. Earlier releases read it as `1`, so with either reading a node
-    /// might miss its data.
+    /// The text of a setting that decides which data a node opens. Fails for an unquoted number
+    /// such as `name: 01`, which etcd rejects too: earlier releases read it as `1`, so with either
+    /// reading a node might miss its data. They read a number with `_` as text, so that is safe.
     fn identity_value(&self, entry: &Entry<'_>) -> Result<Option<String>, FileError> {
         let source_text = self.scalar_text(entry.value);
         match (&entry.value.value, &source_text) {

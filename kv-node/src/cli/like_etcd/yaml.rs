@@ -63,7 +63,7 @@ pub(super) fn parse_documents(text: &str) -> Result<Vec<Node>, YamlError> {
         .map_err(|error| convert_error(&error))
 }
 
-/// A value without quotes, as it is in `text`.
+/// The spelling of an unquoted value in `text`, such as `007` for the number 7.
 pub(super) fn source_text<'a>(node: &Node, text: &'a str) -> Option<&'a str> {
     let span = node.defined.span();
     let start = usize::try_from(span.byte_offset()?).ok()?;

@@ -17,8 +17,9 @@
 //! 3. A member of a cluster does not agree to any further ballots.
 //!
 //! Progress, once all nodes can reach each other: the highest ballot that a node agrees to is
-//! either founded, or dropped because a founder has a lower floor, or gains the agreement of a free
-//! founder. Without ballots, the node with the lowest ID writes one, and no floor prevents that.
+//! either founded, or dropped because a founder has a lower floor, or gains the agreement of a
+//! founder that has no ballot. Without ballots, the node with the lowest ID writes one, and no
+//! floor prevents that.
 //!
 //! If a founder never comes back, its ballot is never founded: the other nodes wait, and report for
 //! whom. This is the price of never creating two clusters.
@@ -341,7 +342,8 @@ mod tests {
             }
 
             let everyone: Vec<u64> = nodes.keys().copied().collect();
-            for _ in 0..20 {
+            let rounds_to_converge = 20;
+            for _ in 0..rounds_to_converge {
                 for id in &everyone {
                     run_step(&mut nodes, *id, &everyone, 3, &mut next_cluster);
                 }

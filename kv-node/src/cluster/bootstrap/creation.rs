@@ -67,8 +67,8 @@ pub(crate) async fn create_static_cluster(
     let majority = ids.members.len() / 2 + 1;
 
     // A restored node has data, and is meant to replace the cluster that may still call it.
-    let is_empty = local.lock().identity().restored.is_none();
-    if is_empty {
+    let starts_empty = local.lock().identity().restored.is_none();
+    if starts_empty {
         callers.listen().await;
     }
 
@@ -90,9 +90,7 @@ pub(crate) async fn create_static_cluster(
         check_same_backup(&responses, &ids, backup)?;
         check_id_not_reused(&responses, &ids)?;
 
-        // If a node of the list belongs to a cluster already, the others must not create a second
-        // one, unless that is what they have done before. Its ID may differ from that in the list:
-        // a single node that is to be extended often had the URL of localhost.
+        // The majority consists of this node and the responders whose IDs are in the list.
         let listed_responses = || {
             responses
                 .iter()
@@ -108,8 +106,10 @@ pub(crate) async fn create_static_cluster(
             caller.cluster_id == ids.cluster_id && !ids.members.contains_key(&caller.member_id)
         });
         caller = later_member.or(callers.active_caller());
+        // Wait while a cluster calls this node. Calls are expected if a listed member has already
+        // created this cluster, and another cluster at a listed URL is reported further down.
         if let Some(caller) = caller
-            && is_empty
+            && starts_empty
             && !cluster_exists
             && other_cluster_url.is_none()
         {
@@ -118,6 +118,10 @@ pub(crate) async fn create_static_cluster(
             continue;
         }
 
+        // If the node at a listed URL belongs to another cluster, the others must not create a
+        // second one, unless they have already done so or are meant to replace it. That node's ID
+        // need not be in the list: a single node that is to be extended often had the URL of
+        // localhost, from which its ID was derived.
         if found_count >= majority
             && (other_cluster_url.is_none() || cluster_exists || replaces_cluster)
         {
@@ -165,7 +169,7 @@ fn describe_wait(
 }
 
 /// Removes the answers of founders that lack this node's backup, if the others can still form a
-/// majority. Returns the URL of one.
+/// majority. Returns the URL of one such founder; `None` if nothing was removed.
 ///
 /// A node without a backup excludes nobody: it would help to create an empty cluster beside the
 /// data.
@@ -190,7 +194,8 @@ fn exclude_other_backups(
     Some(url)
 }
 
-/// Founders with different backups would create different clusters, each with a part of the list.
+/// Fails if a responder starts from another backup than this node. Founders with different backups
+/// would create different clusters, each with a part of the list.
 fn check_same_backup(
     responses: &HelloResponses,
     ids: &StaticIds,
@@ -204,8 +209,10 @@ fn check_same_backup(
         return Ok(());
     };
 
-    // If the cluster runs already, this node may be a member that has lost its data, and the backup
-    // with them. Only a majority is certain to know that it has started.
+    // If the cluster runs already, this node may be a member that has lost its data, including the
+    // backup. That has a more specific error. Every responder is checked, because only a majority
+    // is certain to know that the member has started. It is looked up by name, because its ID
+    // depends on the backup.
     for (_, hello) in mismatches.filter(|(_, hello)| hello.seen.cluster_id.is_some()) {
         let name = &ids.members[&ids.node_id].name;
         let former = hello
@@ -242,7 +249,8 @@ fn check_id_not_reused(responses: &HelloResponses, ids: &StaticIds) -> Result<()
     Ok(())
 }
 
-/// `member` is what a running cluster knows about this node, which was one of its founders.
+/// Fails if this node has run as a member before. `member` is what a running cluster knows about
+/// this node, which was one of its founders; `None` means that the cluster has removed it.
 fn check_never_started(
     name: &str,
     node_id: u64,
@@ -250,6 +258,7 @@ fn check_never_started(
 ) -> Result<(), BootstrapError> {
     let name = name.to_owned();
     match member {
+        // A member gets its client URLs when it first starts and announces itself.
         Some(member) if member.client_urls.is_empty() => Ok(()),
         Some(_) => Err(BootstrapError::AlreadyBootstrapped { name, node_id }),
         None => Err(BootstrapError::RemovedBefore { name, node_id }),
@@ -278,7 +287,8 @@ pub(crate) async fn wait_for_srv_urls(
     }
 }
 
-/// Creates a cluster with the discovered nodes, or joins an existing one.
+/// Creates a cluster with the discovered nodes, or joins an existing one. `founder_count` is
+/// `--bootstrap-expect`; with `None`, the node only joins.
 ///
 /// # Errors
 /// See [`BootstrapError`].
@@ -439,6 +449,7 @@ fn write_ballot(
         let author = local.identity().node_id;
         let ballot = Ballot {
             author,
+            // An ID of 0 means "none" in etcd's protocol.
             cluster_id: rand::random::<u64>().max(1),
             founders,
         };
@@ -447,6 +458,8 @@ fn write_ballot(
     Ok(())
 }
 
+/// Asks these founders to agree to the ballot. Their answers show in the next round of hello
+/// requests.
 async fn request_agreement(
     client: &ControlClient,
     ballot: &Option<Ballot>,

@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::consensus::peer::network::{CLUSTER_HEADER, caller_id};
 
-/// Longer election timeouts do not delay a first start any further.
+/// Caps the election timeout from which the listening time is derived, so that a long timeout does
+/// not delay a first start.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// How often members call a member that does not respond. A listening node waits for longer than
@@ -50,7 +51,8 @@ impl PeerCaller {
     }
 }
 
-/// The latest call that the peer port has received for a member. Clones share it.
+/// Remembers the latest call from a cluster that expects a member at this peer port. Clones share
+/// it.
 #[derive(Clone)]
 pub(crate) struct CallerTracker {
     opened_at: Instant,
@@ -80,8 +82,8 @@ impl CallerTracker {
         sleep_until(self.opened_at + self.listen_duration).await;
     }
 
-    /// The latest caller, unless its cluster has stopped calling. After a first call, a few may get
-    /// lost.
+    /// The latest caller, unless its cluster has stopped calling. A caller counts for several call
+    /// intervals after its last call, because a few calls may get lost.
     pub(super) fn active_caller(&self) -> Option<PeerCaller> {
         test_only_bug!("empty-founder-serves" => return None);
         let (caller, called_at) = (*self.latest_call.lock())?;

@@ -21,11 +21,13 @@ pub(super) fn find_reserved_id(
     identity: &Identity,
     member: &Member,
 ) -> Option<u64> {
+    // A node with a log already has its final ID.
     if identity.log_created {
         return None;
     }
 
     for (id, listed) in members {
+        // Until a node adopts a member ID, its `node_id` is the random number of its claim.
         let is_reserved_for_this_node = if listed.is_started() {
             listed.claim == identity.node_id
         } else {
@@ -38,10 +40,10 @@ pub(super) fn find_reserved_id(
     None
 }
 
-/// Claims a member ID; `false` if there is no leader, or the ID is gone.
+/// Claims a member ID; `false` if no leader can be reached, or the member has been removed.
 ///
 /// # Errors
-/// When another node has it.
+/// When the cluster refuses the claim, for example because another node has the ID.
 pub(super) async fn claim_id(
     client: &ControlClient,
     cluster_id: u64,
@@ -88,7 +90,7 @@ pub(super) async fn claim_id(
     Ok(false)
 }
 
-/// Adopts a claimed member ID.
+/// Adopts a claimed member ID. The node's random ID is kept as the proof of its claim.
 pub(super) fn adopt_id(identity: &mut Identity, id: u64) {
     identity.claim = identity.node_id;
     identity.node_id = id;

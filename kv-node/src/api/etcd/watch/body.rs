@@ -3,7 +3,7 @@
 //! tonic would copy each response into a buffer of the stream, and h2 would queue hundreds of
 //! kilobytes more. Here, a frame is only made when the connection has written the earlier ones, and
 //! large frames are slices of shared bytes. So a client that does not read holds little, and events
-//! wait in the inbox, from where they leave in fewer and larger responses.
+//! wait in the stream's queue, from where they leave in fewer and larger responses.
 
 use std::{
     collections::VecDeque,
@@ -56,7 +56,7 @@ pub(super) struct WatchBody {
     /// Encoded events that are in no frame yet.
     pending_slice: Bytes,
     encoder: EventEncoder,
-    /// Tracks whether watches lag behind the writes.
+    /// Records each frame of a lagging watch, so that new writes yield to such watches.
     priority: Arc<WatchPriority>,
     /// Tells the server the size of each response, for its memory limit.
     next_message: NextMessageSize,
@@ -154,14 +154,16 @@ impl WatchBody {
         Poll::Ready(self.next_data().map(|data| self.unwritten.track(data)))
     }
 
-    /// A large slice of shared bytes, or a copy of all that comes before the next one.
+    /// The data of the next frame: either a large slice of shared bytes, or a buffer into which
+    /// the response heads and small slices before the next large slice are copied.
     fn next_data(&mut self) -> Result<Bytes, Status> {
         let mut buffer = Vec::new();
         while buffer.len() < COALESCED_FRAME_BYTES
             && let Some(response) = self.batch.responses.front()
         {
             match self.encoded_events {
-                // The port can refuse a large response, so it begins a frame.
+                // The server can refuse a large response for lack of memory, so such a response
+                // must begin a frame.
                 None if response.encoded_bytes > SMALL_MESSAGE_BYTES && !buffer.is_empty() => break,
                 None => {
                     encode_response_head(response, &mut buffer)?;
@@ -179,6 +181,7 @@ impl WatchBody {
                 Some(_) if self.pending_slice.len() < SLICE_BYTES_MIN => {
                     buffer.extend_from_slice(&std::mem::take(&mut self.pending_slice));
                 }
+                // A large slice gets frames of its own, after the bytes that were copied so far.
                 Some(_) if !buffer.is_empty() => break,
                 Some(_) => {
                     let data = self
@@ -208,6 +211,7 @@ impl WatchBody {
 fn encode_response_head(response: &PendingResponse, data: &mut Vec<u8>) -> Result<(), Status> {
     let length =
         u32::try_from(response.encoded_bytes).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
+    // The events of a small response are copied into the same buffer, so reserve space for them.
     let copied_bytes = if response.encoded_bytes < SLICE_BYTES_MIN {
         response.encoded_bytes
     } else {

@@ -35,6 +35,7 @@ const RUN_OVERHEAD_BYTES: usize = 256;
 /// What the watches that can share runs have in common.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WatchView {
+    /// Whether events include the previous value of their key (`prev_kv`).
     with_previous: bool,
     /// A hash of the keys and filters. A collision only makes it less likely that a run fits.
     selection_hash: u64,
@@ -119,7 +120,8 @@ impl EncodedRun {
         EncodedRun { bytes, event_ends }
     }
 
-    /// The bytes of the first events, and their number; `None` if this run has too few of them.
+    /// The bytes of as many leading `events` as this run contains, and their number. `None` if
+    /// those are neither all of `events` nor the end of a long run.
     fn slice(&self, view: WatchView, events: &[Arc<Event>]) -> Option<(Bytes, usize)> {
         let first_index = self
             .event_ends
@@ -278,6 +280,7 @@ pub(super) mod tests {
         for main in 1..20 {
             encoder.encode(VIEW, &[put_event(main, 0, RUNS_BYTES_MAX / 4)]);
         }
+        // With their overhead, only three of these runs fit.
         assert_eq!(encoder.0.lock().by_start.len(), 3);
     }
 
@@ -285,7 +288,7 @@ pub(super) mod tests {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
         /// The watches have the same view, but differ in their events, and even in the size of an
-        /// event.
+        /// event. A size of 0 means that the watch has no event at that revision.
         #[test]
         fn each_watch_gets_its_own_events(
             watches in prop::collection::vec(prop::collection::vec(prop_oneof![1 => Just(0), 1 => Just(9_000), 12 => Just(3_000_usize)], 1..30), 1..8),

@@ -184,8 +184,10 @@ mod tests {
 
         #[test]
         fn responses_deliver_each_event_once_and_keep_revisions_whole(events in arbitrary_events(), fragment_bytes in prop::option::of(1_000..2_000_000_usize)) {
+            let through_revision = 100;
             let splitter = ResponseSplitter { view: WatchView::default(), fragment_bytes };
-            let responses: Vec<_> = splitter.split_events(events.clone(), 100, empty_response).iter().map(PendingResponse::to_proto).collect();
+            let responses = splitter.split_events(events.clone(), through_revision, empty_response);
+            let responses: Vec<_> = responses.iter().map(PendingResponse::to_proto).collect();
 
             let delivered: Vec<_> = responses.iter().flat_map(|response| response.events.clone()).collect();
             let expected: Vec<_> = events.iter().map(|event| splitter.view.event_to_proto(event)).collect();
@@ -214,7 +216,7 @@ mod tests {
             }
 
             let last = responses.last().unwrap();
-            prop_assert_eq!((last.watch_id, last.fragment), (100, false));
+            prop_assert_eq!((last.watch_id, last.fragment), (through_revision, false));
         }
     }
 }
