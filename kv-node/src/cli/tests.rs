@@ -211,6 +211,9 @@ fn reaping_is_on_by_default_only_with_join_and_zero_disables_it() {
         (policy.reap_after, policy.min_voters, policy.max_voters),
         (None, 1, 7)
     );
+
+    let zero_with_unit = parse_config("--reap-after 0s").unwrap();
+    assert_eq!(zero_with_unit.autopilot.reap_after, None);
 }
 
 #[test]

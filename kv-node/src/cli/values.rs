@@ -25,14 +25,10 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(total)
 }
 
-/// A duration of at least `REAP_AFTER_MIN`, or `0`.
+/// A duration of at least `REAP_AFTER_MIN`, or `0` with or without a unit.
 pub(super) fn parse_reap_after(text: &str) -> Result<Duration, String> {
-    if text == "0" {
-        return Ok(Duration::ZERO);
-    }
-
-    let duration = parse_duration(text)?;
-    if duration < REAP_AFTER_MIN {
+    let duration = parse_duration_or_zero(text)?;
+    if !duration.is_zero() && duration < REAP_AFTER_MIN {
         return Err(format!(
             "{text} is too short: a restarting member would be considered dead; use at least 5s, or 0 for never"
         ));
