@@ -22,7 +22,8 @@ impl Node {
             return None;
         }
 
-        // Nothing else reports that a follower has gone back to an earlier release.
+        // Poll the releases of the members again soon. A follower that has gone back to an earlier
+        // release ignores the salt, and nothing else reports that.
         self.inner.releases.recheck();
         Some(
             self.shared_token_salt()
@@ -41,6 +42,7 @@ impl Node {
     async fn try_ensure_token_salt(&self) -> Result<(), ConfigChangeError> {
         let lacks_salt = || self.needs_token_salt() && self.shared_token_salt().is_none();
         if lacks_salt() {
+            // Make sure that the release of every member is known before relying on the salt.
             self.inner.releases.ensure_polled().await;
         }
 

@@ -1,5 +1,6 @@
-//! Keeps events in the timeline when the node that noted them is gone. All members notice a change
-//! of the members, but only one notes a backup, and only the leader its election and outages.
+//! Shares timeline events among the members, so that they outlive the node that recorded them. All
+//! members notice a change of the membership, but only one records a backup, and only the leader
+//! records its election and outages.
 //!
 //! The timeline is kept only in memory, so a restarted node gets it from the other members.
 //!
@@ -18,8 +19,8 @@ use crate::consensus::raft::roles::RoleWatcher;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Overview {
-    /// Exchanges such events with the other members when this node has started, and whenever it has
-    /// noted one.
+    /// Exchanges events with the other members when this node has started, and whenever it has
+    /// recorded one that they cannot notice themselves.
     pub(crate) async fn share_events(self) {
         let node = &self.0.node;
         // Before its first report, Raft does not know the members.

@@ -46,6 +46,7 @@ impl Overview {
     }
 
     async fn publish_findings(&self) {
+        // Export every code as inactive, so that its metric exists before the first finding.
         for code in Code::ALL {
             let no_culprit = "";
             let is_active = false;
@@ -93,7 +94,8 @@ impl Overview {
         local_state
     }
 
-    /// Whether there would be a finding if the other members still said what they did last.
+    /// Whether this node lacks a leader or has an unhealthy link, or its state would cause a
+    /// finding together with the last responses of the other members.
     fn has_symptoms(&self, poll_state: &PollState, local_state: StateResponse) -> bool {
         let mut links = local_state
             .evidence
@@ -104,6 +106,7 @@ impl Overview {
         }
 
         let mut results = self.poll_results(poll_state);
+        // Treat the last responses as current. Otherwise their age would count as silence.
         for member in &mut results.members {
             member.age = Duration::ZERO;
         }

@@ -24,7 +24,7 @@ use crate::{
 
 /// Interval of comparisons. Changes of the leader and the members are noticed at once.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A leader that is missing for less time has only been replaced.
+/// A shorter time without a leader is an ordinary election, and is not recorded.
 const LEADERLESS_MIN: Duration = Duration::from_secs(1);
 /// A node that has just found the leader still receives the changes that it missed, and must not
 /// note them as new.
@@ -86,6 +86,7 @@ pub(crate) async fn record_events(node: Node, name: String) {
         } else if leader_known_since.is_none() {
             leader_known_since = Some(Instant::now());
         }
+        // Only the leader knows `responsiveness`, and it has missed no changes.
         let is_caught_up = after.responsiveness.is_some()
             || leader_known_since.is_some_and(|since| since.elapsed() >= CATCH_UP_PERIOD);
 
@@ -112,7 +113,8 @@ pub(crate) async fn record_events(node: Node, name: String) {
     }
 }
 
-/// Records the current revision with the time. Returns the commit index to pass to the next call.
+/// Records the current revision with the time. `committed` is the result of the previous call: the
+/// commit index at that time, or `None` if the node was not ready.
 fn sample_revision_age(node: &Node, committed: Option<u64>) -> Option<u64> {
     // A node that is behind gets revisions late, which would make them look newer. So it must
     // have applied what the cluster had committed at the previous sample.
@@ -127,8 +129,8 @@ fn sample_revision_age(node: &Node, committed: Option<u64>) -> Option<u64> {
 }
 
 /// If this node has won an election since the term in `won_term`, waits until a quorum has answered
-/// it. Only then does it count as the leader, but that changes none of the metrics that wake the
-/// callers.
+/// it, and updates `won_term`. Only then does the node count as the leader, but no change of the
+/// metrics signals that to the callers.
 pub(super) async fn await_quorum(node: &Node, won_term: &mut Option<u64>) {
     let term = node.inner.leadership.leading_term();
     if std::mem::replace(won_term, term) != term && term.is_some() {
@@ -137,7 +139,8 @@ pub(super) async fn await_quorum(node: &Node, won_term: &mut Option<u64>) {
 }
 
 impl Observation {
-    /// Keeps the last leader.
+    /// Remembers the last leader while there is none, so that its return is not taken for an
+    /// election.
     fn carry_over_last_leader(&mut self, before: &Observation) {
         if self.leader.is_none() {
             self.last_leader = before.leader.clone().or_else(|| before.last_leader.clone());
@@ -244,6 +247,7 @@ fn describe_changes(
         _ => {}
     }
 
+    // The members that a node learns of at its start have not just joined.
     if !before.members.is_empty() {
         changes.extend(
             membership_changes(before, after).map(|text| (TimelineEventKind::Member, text)),

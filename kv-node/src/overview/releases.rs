@@ -2,8 +2,9 @@
 
 use super::messages::StateResponse;
 
-/// Releases 0.1.1 and 0.1.2 call themselves 0.1.0, which itself does not report its state. Only
-/// 0.1.2 reports `copies`, the status of the archive and the standby.
+/// Corrects the version of releases 0.1.1 and 0.1.2, which both call themselves 0.1.0. The real
+/// 0.1.0 does not report its state at all. Of the two, only 0.1.2 reports `copies`, the status of
+/// the archive and the standby.
 pub(super) fn correct_version(state: &mut StateResponse) {
     if state.node.version == "0.1.0" {
         state.node.version = if state.copies.is_some() {

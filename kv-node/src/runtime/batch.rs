@@ -6,7 +6,7 @@
 //! would then run before the other requests have been read from their connections. This module lets
 //! those tasks run first.
 //!
-//! Each turn polls the network, which is a system call. [`OverlapDetector`] saves them while
+//! Each yield polls the network, which is a system call. [`OverlapDetector`] avoids that cost while
 //! requests come one at a time.
 
 use tokio::sync::mpsc;

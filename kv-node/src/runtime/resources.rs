@@ -81,6 +81,7 @@ pub(crate) fn sample_process() -> Resources {
         .cpu_stats
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok());
+    // Of the nested cgroups, use the one that was throttled most often.
     let (throttled_periods, cpu_periods) = stats
         .filter_map(|stat| parse_throttling(&stat))
         .max()
@@ -117,6 +118,7 @@ fn cgroup_dirs(mount: &Path, proc_cgroup: &str) -> Vec<PathBuf> {
             continue;
         };
 
+        // With cgroups v2, the list of controllers is empty.
         if controllers
             .split(',')
             .any(|name| matches!(name, "" | "cpu" | "memory"))
@@ -138,7 +140,8 @@ fn parse_throttling(stat: &str) -> Option<(u64, u64)> {
     field("nr_throttled ").zip(field("nr_periods "))
 }
 
-/// Each protocol has a line of names, and one of values.
+/// Reads a TCP counter from the text of `/proc/self/net/snmp`, in which each protocol has a line of
+/// names, and one of values.
 fn tcp_counter(snmp: &str, name: &str) -> Option<u64> {
     let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp: "));
     let names = lines.next()?.split(' ');

@@ -58,6 +58,7 @@ pub(crate) enum RecoveryAction {
 }
 
 impl RecoveryAction {
+    /// `has_donor` means that another member may be able to send a snapshot.
     pub(crate) fn choose(has_whole_log: bool, has_donor: bool) -> RecoveryAction {
         match (has_whole_log, has_donor) {
             (true, _) => RecoveryAction::ReplayLog,
@@ -106,6 +107,7 @@ impl RepairRound {
                 }
             }
 
+            // Keep the keys and donors of the first batch that remains incomplete.
             if round.missing_keys.is_empty() {
                 round.missing_keys = progress.missing_keys;
                 round.donors = donors;
@@ -122,6 +124,7 @@ impl RepairRound {
         Ok(round)
     }
 
+    /// Repairs a limited number of blocks, starting at revision `from`, as far as `copies` allows.
     async fn repair_batch(
         &mut self,
         store: &Store,
@@ -176,6 +179,8 @@ impl Repairer {
         let store = self.node.store();
         loop {
             metrics::set_damaged_pieces(repair::damaged_piece_count(store));
+            // Also report disk errors that need no repair, because they can indicate a failing
+            // disk.
             let file_error = self.node.inner.last_error.take_file_error();
             if let Some(error) = repair::take_recovered_error(store).or(file_error) {
                 self.node.record_disk_error(error);
@@ -236,6 +241,7 @@ impl Repairer {
                 reported_keys = round.missing_keys;
                 tracing::error!(keys = ?reported_keys, "no other member has supplied damaged values of these keys. {SALVAGE_HINT}");
             }
+            // Back off in proportion to the time without progress.
             self.wait_before_retry((last_progress_at.elapsed() / 4).min(RETRY_INTERVAL_MAX))
                 .await;
         }

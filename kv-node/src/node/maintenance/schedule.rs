@@ -5,8 +5,9 @@
 //! leader may save one earlier.
 //!
 //! Only backups of the cluster's own history count, and are ever deleted. [`files`] keeps lineages
-//! apart. A cluster whose disks were put back keeps its lineage, so every member also compares the
-//! backups with its store, and preserves those whose writes it lacks.
+//! apart. A cluster whose disks were rolled back keeps its lineage, so every member also compares
+//! the backups with its store. A backup has *diverged* if it contains writes that the store lacks,
+//! and is then never deleted.
 //!
 //! The directory can be on another machine. A hung one must not block the node, so no file in it is
 //! accessed on a worker thread.
@@ -67,11 +68,11 @@ const FAILURES_METRIC: &str = "quorate_backup_failures_total";
 /// When backups are saved, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
-    /// The directory.
+    /// The directory in which backups are saved.
     pub dir: PathBuf,
     /// Time between backups.
     pub interval: Duration,
-    /// How many are kept.
+    /// How many backups are kept.
     pub kept: usize,
     /// A shell command that runs after each backup, with its path in `QUORATE_BACKUP`.
     pub command: Option<String>,
@@ -172,8 +173,8 @@ impl BackupScheduler {
             return self.back_up_if_due().await;
         }
 
-        // A follower may have a directory of its own. By the time it leads, a compaction may have
-        // erased the evidence.
+        // A follower may have a directory of its own. It compares the backups now, because by the
+        // time it leads, a compaction may have erased the revisions that show a divergence.
         if let Some(backups) = self.backup_dir()
             && self.node.has_passed_startup_barrier()
             && let Err(error) = self.preserve_diverged(&backups).await
@@ -183,6 +184,7 @@ impl BackupScheduler {
         Ok(())
     }
 
+    /// Returns `None` until the cluster has a lineage ID.
     fn backup_dir(&self) -> Option<BackupDir> {
         let ids = self.node.identity();
         Some(BackupDir {
@@ -214,6 +216,7 @@ impl BackupScheduler {
         }
 
         let mut latest = self.rotate(backups).await?;
+        // A backup whose time is in the future has no age, so it does not postpone the next one.
         let is_due = !latest.as_ref().is_some_and(|latest| {
             let age = latest.saved_at.elapsed();
             age.is_ok_and(|age| age < self.schedule.interval)
@@ -263,6 +266,7 @@ impl BackupScheduler {
             return Ok(true);
         }
 
+        // This member may only be behind, so catch up and compare these backups again.
         if self.node.read_barrier(self.deadline()).await.is_err() {
             return Ok(false);
         }
@@ -288,7 +292,7 @@ impl BackupScheduler {
 
     /// The backups whose revision the store has not reached, or has reached with other writes.
     fn find_diverged(&self, entries: Vec<IndexEntry>) -> Result<Vec<IndexEntry>, StoreFault> {
-        let terms = self.terms();
+        let terms = self.log_terms();
         let mut diverged = Vec::new();
         for entry in entries {
             let BackupPoint {
@@ -312,17 +316,18 @@ impl BackupScheduler {
         Ok(diverged)
     }
 
+    /// Describes a backup taken at `position`, so that `find_diverged` can check it later.
     fn backup_point(&self, position: Position) -> Result<BackupPoint, StoreFault> {
         Ok(BackupPoint {
             revision: position.revision,
             unix_ms: self.revision_unix_ms(position.revision)?,
             log_end: self
-                .terms()
+                .log_terms()
                 .and_then(|terms| terms.truncate_to(position.index)?.end()),
         })
     }
 
-    fn terms(&self) -> Option<LogTerms> {
+    fn log_terms(&self) -> Option<LogTerms> {
         backup::log_terms(self.node.inner.peer_logs.history())
     }
 
@@ -422,7 +427,7 @@ impl BackupScheduler {
             let chunk = chunks.next().await.ok_or(ScheduleError::Interrupted)??;
             if is_first {
                 is_first = false;
-                // The first piece reveals the size of the backup. With small values, it is several
+                // The first chunk reveals the size of the backup. With small values, it is several
                 // times the size of the data.
                 let dir = self.schedule.dir.clone();
                 let bytes = chunk.remaining_bytes;
@@ -455,7 +460,7 @@ impl BackupScheduler {
         point.ok_or(ScheduleError::Interrupted)
     }
 
-    /// Runs the command for a backup.
+    /// Runs `--backup-command` for the backup in `file`, and waits until it exits.
     async fn run_backup_command(&self, command: &str, file: &Path) -> Result<(), ScheduleError> {
         let child = Command::new("/bin/sh")
             .args(["-c", command])

@@ -44,10 +44,11 @@ pub(super) fn pause_after_slice(slice_duration: Duration) -> Duration {
     (slice_duration * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// Returns whether there may be more to do. If not, and the store's files are nearly as large as
-/// the quota although much less is in use, the rest is freed. Otherwise its size would suggest that
-/// writes will soon be rejected.
+/// Performs one slice, and returns whether there may be more to do. If there is not, it shrinks
+/// files that are nearly as large as the quota although much less is in use. Their size would
+/// otherwise suggest that writes will soon be rejected.
 fn sweep_slice(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
+    // Unlike `Store::sweep_step`, this keeps compacted revisions that are not archived yet.
     if store.save_index_step()? || retained::sweep_step(store)? == SweepStep::Removed {
         return Ok(true);
     }

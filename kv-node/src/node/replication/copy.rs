@@ -102,6 +102,7 @@ impl StandbyLeader<'_> {
         // Apply the metadata first: after an interruption, the source does not resend anything
         // before the standby's revision.
         if copied.leases.is_some() || copied.auth.is_some() {
+            // The zeros leave the revision and the compacted revision unchanged.
             let metadata = Copied {
                 revision: 0,
                 compacted: 0,
@@ -142,6 +143,7 @@ impl StandbyLeader<'_> {
             }
         }
 
+        // `copied` has no records left. It advances the revision and the compacted revision.
         self.apply_change(StandbyChange::Copy(copied)).await
     }
 
@@ -151,6 +153,8 @@ impl StandbyLeader<'_> {
         estimated_bytes(records) - RECORD_OVERHEAD_BYTES * records.len() > 2 * self.entry_bytes_max
     }
 
+    /// Applies one revision that exceeds `entry_bytes_max`, in a more compact encoding.
+    /// `is_compacted` means that the source has compacted it.
     async fn apply_large_revision(
         self,
         records: &Records,

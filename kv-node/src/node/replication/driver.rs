@@ -88,17 +88,20 @@ struct FailoverDriver<'a> {
 
 #[derive(Clone, Default)]
 struct ReplicationStatus {
+    /// The source's latest revision; `None` until the source has reported one.
     source_revision: Option<i64>,
     /// When the standby was last fully caught up, by the monotonic clock and in Unix milliseconds.
     caught_up_at: Option<(Instant, u64)>,
+    /// Why the last promotion was abandoned, if it was.
     promotion_error: Option<String>,
+    /// Why a forced promotion proceeded without the primary, if it did.
     forced_because: Option<String>,
 }
 
 impl FailoverDriver<'_> {
     fn cluster_view(&self) -> ClusterView {
         let node = self.leader.node;
-        let (source, revision, compacted, is_unused) = node.store().with_state(|state| {
+        let (source, revision, compacted, is_empty) = node.store().with_state(|state| {
             (
                 state.source().copied(),
                 state.revision(),
@@ -117,11 +120,14 @@ impl FailoverDriver<'_> {
             role: Role::from_source(source, revision),
             promotion: Promotion::from_source(source),
             revision,
-            is_unused,
+            is_empty,
             source: source_kind,
+            // The target of `migrate` has a source too, but has never followed it with
+            // `--standby-of`, and is not a fenced primary.
             is_migrating: self.upstream.is_none()
                 && !cluster_config.has_followed
                 && source.is_some_and(|source| !source.is_fenced()),
+            // A fallback that has been compacted can no longer be read.
             has_fallback: cluster_config
                 .fallback
                 .is_some_and(|fallback| fallback >= compacted),
@@ -183,8 +189,8 @@ impl FailoverDriver<'_> {
         }
     }
 
-    /// The warning that this standby may have the only copy. It stays while the source is
-    /// unreachable.
+    /// The warning that this standby has writes that its source lacks. It comes from the replicated
+    /// configuration, so it stays while the source is unreachable.
     fn divergence_warning(&self, view: &ClusterView) -> Option<String> {
         let cluster_config = self.leader.node.cluster_config();
         // `disputed` names a history in which this standby and its source have different writes.
@@ -233,6 +239,8 @@ impl FailoverDriver<'_> {
         }
     }
 
+    /// Returns the event for `Failover`, or `None` if the action produces none. `replicator` is
+    /// `None` without `--standby-of`.
     async fn execute_action(
         &self,
         action: &Action,
@@ -280,6 +288,7 @@ impl FailoverDriver<'_> {
                     .map(|()| Some(Event::Withdrawn));
             }
             (Action::Promote, _) => leader.promote().await?,
+            // Reverting to the fallback writes new revisions, which needs space.
             (Action::Force(_), _)
                 if view.has_fallback
                     && leader.node.is_seeding()
@@ -304,6 +313,7 @@ impl FailoverDriver<'_> {
         Ok(None)
     }
 
+    /// Copies the next changes, and updates the status.
     async fn follow(
         &self,
         replicator: &mut Replicator<'_>,
@@ -429,7 +439,7 @@ fn assert_action_allowed(action: &Action, view: &ClusterView) {
             view.promotion.is_some(),
             "a promotion is requested through the log"
         );
-        assert!(!view.is_unused, "an empty standby is never promoted");
+        assert!(!view.is_empty, "an empty standby is never promoted");
     }
     if matches!(action, Action::Force(_)) {
         assert_eq!(
@@ -448,9 +458,10 @@ fn standby_state(view: &ClusterView, has_caught_up: bool) -> Option<StandbyState
         Role::Diverged { .. } => StandbyState::Diverged,
         _ if view.promotion.is_some() && view.source.is_some() => StandbyState::Promoting,
         Role::Fenced { .. } => StandbyState::Fenced,
+        // Without `--standby-of`, a former primary cannot follow its successor.
         Role::Succeeded { .. } if view.source.is_none() => StandbyState::Fenced,
         Role::Seeding { .. } => StandbyState::Seeding,
-        _ if view.is_unused && !has_caught_up => StandbyState::Seeding,
+        _ if view.is_empty && !has_caught_up => StandbyState::Seeding,
         _ => StandbyState::Following,
     })
 }

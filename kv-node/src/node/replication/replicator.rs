@@ -81,11 +81,13 @@ impl<'a> Replicator<'a> {
         self.leader.node.identity().cluster_id
     }
 
-    fn is_unused(&self) -> bool {
+    /// Whether no key, lease or user was ever written to this cluster.
+    fn is_empty(&self) -> bool {
         self.leader.node.store().with_state(State::is_unused)
     }
 
-    /// Copies the next changes.
+    /// Copies the next changes. With `recheck_timeline`, first checks whether the source has begun
+    /// a new timeline.
     pub(super) async fn replicate_next(
         &mut self,
         recheck_timeline: bool,
@@ -110,11 +112,12 @@ impl<'a> Replicator<'a> {
             cursor.invalidate_timeline();
         }
 
+        // An empty standby can follow any lineage.
         let local_lineage = node
             .cluster_config()
             .history
             .clone()
-            .filter(|_| !self.is_unused());
+            .filter(|_| !self.is_empty());
         let expected = ExpectedSource {
             cluster_id,
             lineage: local_lineage.as_ref(),
@@ -298,8 +301,8 @@ impl<'a> Replicator<'a> {
         remote.is_some_and(|remote| self.leader.node.cluster_config().disputed == Some(remote.id))
     }
 
-    /// Remembers that a source contradicts this cluster under the same ID, and fails until the
-    /// source proves the opposite.
+    /// Stores a dispute if the source contradicts this cluster under the same lineage ID, and
+    /// clears it if the source confirms this cluster. Fails while the lineage is disputed.
     async fn record_dispute(
         &self,
         evidence: Evidence,
@@ -352,7 +355,7 @@ impl<'a> Replicator<'a> {
         if changes.from.revision != self.leader.node.store().revision() {
             return Err(ReplicationError::SourceBehind(changes.newest));
         }
-        if is_from_standby_of(changes, self.local_id()) && self.is_unused() {
+        if is_from_standby_of(changes, self.local_id()) && self.is_empty() {
             Err(ReplicationError::BothEmpty)
         } else {
             Ok(())
@@ -379,6 +382,8 @@ impl<'a> Replicator<'a> {
             cluster_config.history = newer_lineage.cloned().or(cluster_config.history.take());
         };
 
+        // `has_followed` distinguishes a standby from the target of `migrate`, so it is stored even
+        // if the lineage is unchanged.
         if let Role::Fenced { by, .. } = role {
             node.change_role(term, StandbyChange::redirect(Source::succeeded(by)), adopt)
                 .await?;
@@ -429,7 +434,7 @@ impl<'a> Replicator<'a> {
         let has_data =
             !copied.records.is_empty() || copied.leases.is_some() || copied.auth.is_some();
         if has_data
-            || (self.leader.node.cluster_config().copied_position.is_none() && !self.is_unused())
+            || (self.leader.node.cluster_config().copied_position.is_none() && !self.is_empty())
         {
             self.leader.store_position(source).await?;
         }
@@ -439,6 +444,7 @@ impl<'a> Replicator<'a> {
             .await
     }
 
+    /// Downloads a full backup, unless interrupted seeding has left one, and applies it.
     async fn seed_from_backup(
         &mut self,
         expected: ExpectedSource<'_>,
@@ -452,7 +458,8 @@ impl<'a> Replicator<'a> {
             return Err(ReplicationError::OtherHistory);
         }
 
-        // Back off after a failure, unless a promotion has been requested.
+        // Back off after a failure, unless a promotion has been requested. `cutover` is the ID of
+        // that promotion, or 0.
         while Instant::now() < self.next_seed_at
             && node
                 .store()
@@ -472,7 +479,7 @@ impl<'a> Replicator<'a> {
             );
         }
 
-        let result = self.copy_backup(expected).await;
+        let result = self.apply_pending_backup(expected).await;
         // Keep the download only if this cluster could not apply it.
         if !matches!(result, Err(ReplicationError::NotApplied(_))) {
             self.pending_backup = None;
@@ -483,7 +490,11 @@ impl<'a> Replicator<'a> {
         result
     }
 
-    async fn copy_backup(&self, expected: ExpectedSource<'_>) -> Result<(), ReplicationError> {
+    /// Checks that the downloaded backup continues the history of this cluster, and applies it.
+    async fn apply_pending_backup(
+        &self,
+        expected: ExpectedSource<'_>,
+    ) -> Result<(), ReplicationError> {
         let node = self.leader.node;
         let DownloadedBackup {
             database,
@@ -512,7 +523,8 @@ impl<'a> Replicator<'a> {
             && is_same_history(expected.lineage, lineage.as_ref(), evidence);
         test_only_bug!("compacted-counts-as-same-history" => let has_same_history = true);
 
-        // An older backup than the one that was partly copied may differ only in what is compacted.
+        // Only a backup beyond `target_revision` can start a dispute. One that is older than a
+        // partly copied backup may differ only in what is compacted.
         if evidence == Evidence::Contradicts && summary.revision > target_revision {
             self.record_dispute(evidence, lineage.as_ref()).await?;
         }
@@ -569,6 +581,7 @@ impl<'a> Replicator<'a> {
                 rivals::resolve_split_brain(self.leader, self.upstream, client).await
             }
             Upstream::Archive(_) if self.has_marked_takeover => Ok(()),
+            // Mark the timelines that a forced promotion of this cluster has replaced.
             Upstream::Archive(archive) => {
                 let node = self.leader.node;
                 let cluster_config = node.cluster_config();
@@ -597,9 +610,11 @@ fn are_lineages_different(local: Option<&Lineage>, remote: Option<&Lineage>) -> 
 fn is_same_history(local: Option<&Lineage>, remote: Option<&Lineage>, evidence: Evidence) -> bool {
     match (local, remote, evidence) {
         (_, _, Evidence::Contradicts) => false,
-        // A cluster whose disks were put back to before its configuration records the same ID
-        // again, at another revision.
+        // A cluster whose disks were rolled back to before it had a configuration records the same
+        // ID again, but at another revision (`since`).
         (Some(local), Some(remote), _) if local.id == remote.id => local.since == remote.since,
+        // Different IDs mean different histories, unless the source got its ID when it already had
+        // data from elsewhere.
         (Some(_), Some(remote), _) if !remote.may_have_another_id() => false,
         (None, None, _) => true,
         _ => evidence == Evidence::Confirms,

@@ -72,6 +72,8 @@ pub(super) async fn resolve_split_brain(
     }
 }
 
+/// Describes the cluster at `--standby-of`; `None` if it is a standby, is empty, or cannot be
+/// reached. `copied_position` is the last log entry that this cluster copied from it.
 async fn fetch_remote_primary(
     upstream: &Upstream,
     client: &Client,

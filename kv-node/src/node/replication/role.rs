@@ -59,6 +59,8 @@ impl Node {
             .await;
     }
 
+    /// `is_retired` for a given source. A former primary cannot follow before its successor has
+    /// taken over, or after it has diverged.
     fn is_retired_with(&self, source: Option<Source>) -> bool {
         let cannot_follow =
             source.is_some_and(|source| source.awaits_successor() || source.has_diverged());
@@ -68,7 +70,7 @@ impl Node {
     /// Resolves once the cluster's replication source satisfies `condition`.
     pub(super) async fn wait_for_source(&self, condition: impl Fn(Option<Source>) -> bool) {
         let mut source = self.inner.source.clone();
-        // Raft has stopped, so nothing will change.
+        // An error means that Raft has stopped, so the source will never change.
         if source.wait_for(|source| condition(*source)).await.is_err() {
             std::future::pending().await
         }

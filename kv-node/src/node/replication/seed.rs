@@ -42,8 +42,8 @@ pub(super) fn token_secret_or_random(state: &State) -> Secret {
         .unwrap_or_else(|| Secret(rand::random()))
 }
 
-/// Compares the standby with what a backup still has of the same revisions. The copy skips those,
-/// so each must be right.
+/// Compares the standby with the backup's records up to the standby's revision. `copy_backup` skips
+/// those records, so the standby must already agree with them.
 pub(super) fn compare_with_backup(
     node: &Node,
     backup: &Database<File>,
@@ -74,6 +74,8 @@ pub(super) fn compare_with_backup(
         }
     }
 
+    // If the source has compacted revisions that the standby lacks, they may have deleted keys
+    // without leaving a record. Keys that are missing from the backup then prove nothing.
     let has_lost_deletions = local_revision + 1 < summary.compacted;
     let differs = !differing.is_empty()
         || (!has_lost_deletions
@@ -134,6 +136,7 @@ async fn begin_seeding(
         .to_source()
         .expect("it is a standby"),
     );
+    // Change the configuration only if there is a fallback to store or to clear.
     match fallback {
         None if node.cluster_config().fallback.is_none() => leader.apply_change(seeding).await?,
         _ => {
@@ -180,6 +183,7 @@ pub(super) async fn copy_backup(
             .await?;
     }
 
+    // Find the keys whose deletions the source has compacted since the last copied revision.
     let stale_keys = if local_revision + 1 < compacted {
         block_in_place(|| keys_missing_from_backup(node, backup, compacted))?
     } else {
@@ -203,6 +207,7 @@ pub(super) async fn copy_backup(
                 .take(RECORDS_PER_BATCH)
                 .collect::<Result<_, _>>()
         })?;
+        // Count each batch as progress, so that a long copy does not time out.
         transfer.record_progress(1);
         if batch.is_empty() {
             break;
@@ -216,6 +221,7 @@ pub(super) async fn copy_backup(
             let part = Copied {
                 records,
                 revision: record_revision.main - 1,
+                // A compaction would discard the fallback, and 0 compacts nothing.
                 compacted: if has_fallback {
                     0
                 } else {
@@ -256,6 +262,7 @@ fn take_authors(
         .collect()
 }
 
+/// A short hash that stands for a key, so that sets of keys need little memory.
 fn digest(key: &[u8]) -> [u8; 16] {
     *blake3::hash(key)
         .as_bytes()
@@ -295,8 +302,8 @@ fn keys_missing_from_backup(
     Ok(stale_keys)
 }
 
-/// The records, with deletions of these keys spread over these revisions. A single one could not
-/// hold many.
+/// Merges deletions of `keys` into the records. The deletions are spread evenly over `revisions`,
+/// because a single revision with all of them could be too large.
 fn interleave_deletions(
     records: impl Iterator<Item = Result<(Revision, Record), BackupError>>,
     keys: Vec<Bytes>,

@@ -28,6 +28,7 @@ use crate::{format::types::CopiedPosition, node::Node};
 pub(crate) struct SourceHistory {
     #[serde(flatten)]
     pub(super) lineage: Lineage,
+    /// `None` if the source describes no log, for example because it is a standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     log: Option<SourceLog>,
 }
@@ -88,7 +89,7 @@ impl SourceHistory {
         parsed.map_err(|_| ReplicationError::Unreadable)
     }
 
-    /// The source's last applied entry.
+    /// The source's last applied entry; `None` if the source describes no log.
     pub(super) fn position(&self) -> Option<CopiedPosition> {
         let log = self.log.as_ref()?;
         Some(CopiedPosition {
@@ -150,8 +151,9 @@ impl StandbyLeader<'_> {
                     is_lost,
                     ..position
                 });
-                // Only the last revision ends the dispute: an earlier release may have copied more
-                // without storing its position.
+                // The dispute remains even if the entry is back, because an earlier release may
+                // have copied more without storing its position. It ends only when the source shows
+                // the last revision of the standby.
                 cluster_config.disputed = Some(local_lineage.id);
             });
             self.node

@@ -117,6 +117,7 @@ impl StandbyLeader<'_> {
                 "reverting to the last complete state, because a full backup was copied only in part"
             );
             self.revert_to_revision(fallback).await?;
+            // Compact the history, which contains the partly copied backup.
             let revision = store.revision();
             self.apply_change(StandbyChange::Copy(Copied {
                 revision,
@@ -135,7 +136,8 @@ impl StandbyLeader<'_> {
 
     /// Makes every key what it was at a revision, in new revisions.
     async fn revert_to_revision(self, revision: i64) -> Result<(), ReplicationError> {
-        // The keys that exist now, and then those that existed then.
+        // Visit the keys that exist now, and then those that existed at `revision`, which may have
+        // been deleted since.
         for list_revision in [CURRENT_REVISION, revision] {
             let mut from = Bytes::from_static(&[0]);
             loop {
@@ -166,8 +168,8 @@ impl StandbyLeader<'_> {
         Ok(())
     }
 
-    /// The records that make a page of keys what they were at `target_revision`, one to a revision,
-    /// and the key of the next page.
+    /// Lists a page of the keys that exist at `list_revision`, and returns the records that revert
+    /// them to `target_revision`. Each record has a revision of its own.
     fn plan_revert_page(
         self,
         from: Bytes,

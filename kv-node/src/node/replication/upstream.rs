@@ -66,7 +66,8 @@ pub(super) enum FetchOutcome {
 }
 
 impl FetchOutcome {
-    /// Puts changes that were held back in front.
+    /// Prepends changes that an earlier step has deferred. They contain only metadata: changes of
+    /// leases, users and roles.
     pub(super) fn prepend_deferred(self, deferred: Option<Box<Changes>>) -> FetchOutcome {
         match (self, deferred) {
             (FetchOutcome::Changes(mut changes), Some(mut deferred)) => {
@@ -197,9 +198,8 @@ impl Upstream {
                 .map_or(0, |header| header.cluster_id)),
             Upstream::Archive(archive) => {
                 let timelines = archive.timelines().await?;
-                // An upcoming timeline becomes the default as soon as it has a full backup.
-                // Prefer an upcoming timeline: a standby that followed its predecessor would be
-                // left behind.
+                // Prefer an upcoming timeline, which replaces its predecessor as soon as it has a
+                // full backup. A standby that followed the predecessor would be left behind.
                 let timeline = upcoming_timeline(&timelines).or(timelines.last());
                 let timeline = timeline.ok_or(ReplicationError::NoTimeline)?;
                 // Only an operator can choose between competing timelines.
@@ -350,6 +350,7 @@ async fn fetch_from_cluster(
 
     cursor.lineage = source.as_ref().map(|source| source.lineage.clone());
     cursor.source = source;
+    // The source sends an empty body if it has compacted some of the requested changes.
     if encoded.is_empty() {
         return Ok(FetchOutcome::NeedsBackup);
     }
@@ -393,6 +394,7 @@ async fn fetch_from_archive(
 
         match segment {
             None => return Ok(FetchOutcome::UpToDate),
+            // The standby already has all of this segment.
             Some(segment) if segment.header.to.revision < revision => {}
             Some(segment) if segment.header.from.revision > revision => {
                 return Ok(FetchOutcome::NeedsBackup);
@@ -464,12 +466,14 @@ async fn refresh_timeline(
     Ok(())
 }
 
+/// Opens a reader of the timeline that starts at or before `revision`.
 async fn open_log(
     archive: &Archive,
     timeline: &Timeline,
     revision: i64,
 ) -> Result<LogReader, ArchiveError> {
-    // A backup contains all earlier changes, so damage before it does not matter.
+    // In a damaged timeline, start at the last backup that the standby has reached. It contains all
+    // earlier changes, so damage before it does not matter.
     let covered_backup = timeline
         .backups
         .iter()
@@ -505,6 +509,7 @@ fn newest_backup(timeline: &Timeline, after_revision: i64) -> Option<&kv_archive
         .rfind(|backup| backup.is_present() && backup.position.revision > after_revision)
 }
 
+/// Stores a fence in the source's timeline, or withdraws it if `fence` is `None`.
 async fn set_fence(
     archive: &Archive,
     expected_source: ExpectedSource<'_>,
@@ -517,7 +522,8 @@ async fn set_fence(
     Ok(archive.set_fence(timeline.number, fence).await?)
 }
 
-/// Fences another cluster, if it is still in this primary term.
+/// Fences another cluster, if it is still in this primary term. Without a `primary_term`, the fence
+/// is unconditional.
 pub(super) async fn fence_cluster(
     client: &Client,
     source: Source,

@@ -41,6 +41,7 @@ struct ExchangeRequest {
 
 #[derive(Serialize, Deserialize)]
 struct ExchangeResponse {
+    /// The version of the responder's table that `changes` reaches.
     position: TableVersion,
     changes: String,
 }
@@ -58,8 +59,10 @@ struct TableVersion {
 struct PeerState {
     /// The last round that was completed with the member.
     round: u64,
-    /// A member that loses these entries in a restart fetches them itself.
+    /// The version of the local table that the member has been sent. If it loses those entries in a
+    /// restart, it fetches them itself.
     sent_version: u64,
+    /// The version of the member's table that this node has.
     received: TableVersion,
 }
 
@@ -186,7 +189,8 @@ async fn sync_member(
     (id, peer_state)
 }
 
-/// `None` if the member does not respond.
+/// Exchanges changes with one member, and returns the new state. Returns `None` if the member sends
+/// no valid response.
 async fn exchange(
     node: &Node,
     client: &ControlClient,
@@ -216,7 +220,8 @@ async fn exchange(
                 merge_changes(node, &response.changes).ok()?;
                 response.position
             }
-            // An earlier release will never say more, so nothing must wait for it.
+            // An earlier release does not have this call. The round counts as completed, so that
+            // nothing waits for that member.
             Err(ControlError::Unsupported { .. }) => TableVersion::default(),
             Err(error) => {
                 tracing::debug!(%error, "cannot tell a member which tokens are in use");

@@ -1,7 +1,8 @@
 //! Keeps a simple token valid on all members while any of them sees it in use, without the log.
 //!
-//! Each member has a table of extended tokens. In a *round*, it exchanges the changes of that
-//! table with every other member. It begins a round:
+//! A request with a token *extends* it: it postpones the expiry. Each member has a table of
+//! extended tokens. In a *round*, it exchanges the changes of that table with every other member.
+//! It begins a round:
 //!
 //! - when it has extended a token. If less than half of the lifetime was left, the call waits until
 //!   a majority knows, so that the client's next call does not depend on this member;
@@ -68,7 +69,8 @@ impl TokenSharing {
 }
 
 impl Node {
-    /// Checks a token against this node's own state. If it is valid, this counts as a use.
+    /// Checks a token against this node's own state. If that extends the token, the other members
+    /// are told, and the table is saved.
     pub(crate) fn use_token(&self, token: &[u8]) -> TokenStatus {
         let status =
             self.authenticator()
@@ -82,7 +84,7 @@ impl Node {
         status
     }
 
-    /// Counts a use of a token that need not be checked.
+    /// Extends a simple token, for a caller that does not need to know whether it is valid.
     pub(crate) fn extend_token(&self, token: &[u8]) {
         if self.authenticator().extends_tokens() {
             self.use_token(token);
@@ -91,6 +93,7 @@ impl Node {
 
     /// Waits briefly until a majority knows of the tokens that this node has extended.
     pub(crate) async fn wait_until_tokens_shared(&self) {
+        // Without a leader, a majority is probably unreachable.
         if self.leader().is_none() {
             return;
         }
@@ -104,7 +107,7 @@ impl Node {
         let _ = timeout(BEST_EFFORT_TIMEOUT, shared).await;
     }
 
-    /// Like [`Node::use_token`], after asking the other members for the uses that they have seen.
+    /// Like [`Node::use_token`], after asking the other members whether they have extended it.
     ///
     /// # Errors
     /// [`ReadBarrierError::NoLeader`] if too few members respond to call the token expired.
@@ -116,7 +119,7 @@ impl Node {
         let sharing = &self.inner.tokens;
         let round = sharing.begin_round();
 
-        // A member that was cut off until now may be the only one that has seen a use.
+        // A member that was cut off until now may be the only one that has extended the token.
         let members = self.members();
         let all_peers_polled = sharing.wait_for_peers(|peers| {
             let mut others = members

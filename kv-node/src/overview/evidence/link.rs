@@ -16,7 +16,7 @@ pub(in crate::overview) struct LinkReport {
     /// The ID of the other member.
     pub to: String,
     pub url: String,
-    /// Whether the member has never started, or is called at another of its URLs.
+    /// Whether the other member has never started, or is called at a URL other than `url`.
     pub is_unused: bool,
     pub state: LinkState,
     /// The error of the latest probe.
@@ -26,9 +26,9 @@ pub(in crate::overview) struct LinkReport {
     pub is_blocked: bool,
     /// How long ago the probes began to fail, or ceased to. `None` if none has failed.
     pub changed_ms_ago: Option<u64>,
-    /// When the latest probe that has ended began.
+    /// When the latest completed probe began; 0 if none has completed.
     pub probed_ms_ago: u64,
-    /// When a probe of the other member last arrived here.
+    /// When a probe from the other member last arrived here; `None` if none has.
     pub called_ms_ago: Option<u64>,
     pub round_trip_us: Option<u64>,
     /// By how much the other member's clock is ahead at least; negative if it is behind.

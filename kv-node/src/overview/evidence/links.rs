@@ -106,7 +106,7 @@ impl LinkMonitor {
         })
     }
 
-    /// Repeats the probes that are not recent, because somebody waits for them.
+    /// Repeats the probes that are not recent, because a poll of the members needs current results.
     pub(in crate::overview) fn request_refresh(&self) {
         self.0.refresh_requested.notify_one();
     }
@@ -158,6 +158,7 @@ impl LinkMonitor {
                 biased;
                 Some((result, target, started_at)) = probes.next() => {
                     let mut peers = self.0.peers.lock();
+                    // Discard the result if `claim_due_targets` has reset the link meanwhile.
                     if let Some(peer) = peers.get_mut(&(target.id, target.url))
                         && peer.is_used == target.is_used
                     {
@@ -175,6 +176,7 @@ impl LinkMonitor {
     fn claim_due_targets(&self, now: Instant, is_refresh_requested: bool) -> Vec<ProbeTarget> {
         let addresses = self.addresses();
         let mut peers = self.0.peers.lock();
+        // Forget removed addresses, and reset a link whose address became used or unused.
         peers.retain(|key, peer| {
             addresses
                 .get(key)

@@ -28,7 +28,7 @@ pub(super) use trend::{BUCKET_DURATION, GrowthRates, RequestRates, Trend, TrendS
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Evidence {
-    /// Another node may have the address of the member that was asked.
+    /// The ID of the responder. Another node may have the address of the member that was asked.
     pub(super) member_id: String,
     pub(super) unix_ms: u64,
     pub(super) links: Vec<LinkReport>,
@@ -54,7 +54,7 @@ pub(super) struct Evidence {
     /// The flags that must be the same on all members.
     pub(super) settings: BTreeMap<String, String>,
     pub(super) growth: GrowthRates,
-    /// The revisions of history, if nothing compacts them.
+    /// The number of revisions in the history if nothing compacts them, and otherwise 0.
     pub(super) uncompacted_revisions: u64,
     /// `None` before release 0.1.4.
     pub(super) log: Option<LogReport>,

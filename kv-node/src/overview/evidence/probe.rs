@@ -67,6 +67,7 @@ pub(super) struct ProbeTarget {
     pub url: String,
     /// Whether this is the one of the member's URLs at which it is called.
     pub is_used: bool,
+    /// The shortest round trip since the link last carried a large probe; `None` if there is none.
     pub usual_round_trip: Option<Duration>,
     /// Whether to count TCP retransmissions during the probe.
     pub may_lose_packets: bool,
@@ -149,6 +150,7 @@ impl LinkProber {
             return Err((ProbeFault::DropsLarge, reason));
         };
 
+        // A slow echo may indicate a low bandwidth. Only then is the large probe worth its cost.
         if echo_round_trip > 2 * usual_round_trip + limits::BANDWIDTH_DELAY {
             self.probe_bandwidth(target, transport, round_trip).await?;
             result.carries_large_values = true;
@@ -221,6 +223,7 @@ impl LinkProber {
                     remote_ms.map(|ms| min_clock_offset_ms(ms, sent_ms, self.node.unix_ms()))
                 );
             }
+            // A status without a source error came from the other end, not from the transport.
             Ok(Err(status)) if status.source().is_none() => {
                 return self.classify_rejection(target, &status).await;
             }
@@ -232,7 +235,8 @@ impl LinkProber {
         Err(self.refine_failure(target, failure).await)
     }
 
-    /// Finds out who has refused the call.
+    /// Finds out who has refused the ping. Returns `Ok(None)`, an unknown clock offset, if it is a
+    /// member whose release does not have the call.
     async fn classify_rejection(
         &self,
         target: &ProbeTarget,
@@ -296,7 +300,8 @@ impl LinkProber {
     }
 
     /// Repeats the steps of TLS one by one. In a call, a handshake that hangs looks like a machine
-    /// that is down, and a rejected certificate like a broken connection.
+    /// that is down, and a rejected certificate like a broken connection. Returns `None` if it
+    /// finds no fault of TLS.
     async fn diagnose_tls_handshake(&self, url: &Uri) -> Option<ProbeFailure> {
         let tls = self.network.tls()?;
         let time_limit = self.network.timeouts().connect();
@@ -320,6 +325,7 @@ impl LinkProber {
                 }
             };
 
+        // In TLS 1.3, the client learns that its certificate was rejected only when it reads.
         let error = timeout(time_limit / 2, stream.read_u8())
             .await
             .ok()?
@@ -328,7 +334,8 @@ impl LinkProber {
     }
 }
 
-/// `None` if the share is as small as without a fault.
+/// The percentage of TCP segments that were retransmitted between two samples. `None` if it is too
+/// small to indicate a fault.
 fn resent_percent(before: &Resources, after: &Resources) -> Option<u64> {
     let resent = after.resent_segments.checked_sub(before.resent_segments)?;
     let sent = after.sent_segments.checked_sub(before.sent_segments)?;
@@ -337,6 +344,8 @@ fn resent_percent(before: &Resources, after: &Resources) -> Option<u64> {
         .filter(|percent| *percent >= limits::RESENT_PERCENT_MIN)
 }
 
+/// Classifies a transport error. If the request may have been sent, a quick failure points to
+/// another program at that port, and a late one to a member that hangs.
 fn classify_connection_error(status: &Status, failed_quickly: bool) -> ProbeFailure {
     let reason = innermost_cause(status);
     if !was_never_accepted(status) {

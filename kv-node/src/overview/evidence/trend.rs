@@ -53,6 +53,7 @@ pub(in crate::overview) struct Trend(VecDeque<TrendSample>);
 impl Trend {
     pub(in crate::overview) fn record(&mut self, now: TrendSample) {
         self.0.push_back(now);
+        // Keep one sample that is at least `SAMPLE_RETENTION` old, for `is_uncompacted`.
         while self
             .0
             .get(1)
@@ -70,6 +71,8 @@ impl Trend {
             .find(|sample| now.at - sample.at >= min_age)
     }
 
+    /// The lower of the growth rates over all samples and over `RECENT_GROWTH_WINDOW`, so that only
+    /// sustained growth counts. The rates are 0 until that window has passed.
     pub(in crate::overview) fn growth(&self, now: &TrendSample) -> GrowthRates {
         let (Some(oldest), Some(recent)) = (
             self.0.front(),
@@ -208,6 +211,7 @@ mod tests {
 
         let (long, now) = build_trend(9000, |second| 3 * second);
         assert_eq!(long.rates(&now), [Some((3.0, 0.0)); 120]);
+        // An hour has 720 intervals of 5 s, and the trend also keeps a sample from before it.
         assert!(long.is_uncompacted(&now) && long.0.len() <= 722);
     }
 }

@@ -171,7 +171,7 @@ fn stalled_member_is_reported_and_leader_is_still_shown() {
 
 #[test]
 fn summary_states_the_failure_tolerance() {
-    // `-` does not respond, `~` is catching up, `l` is a learner.
+    // `+` is healthy, `-` does not respond, `~` is catching up, `l` is a learner.
     for (members, expected) in [
         ("+", "1 voter: without it, nothing works"),
         ("++", "2 voters: cannot lose a node"),
@@ -314,8 +314,8 @@ fn leader_without_quorum_is_not_shown() {
     assert_eq!(merge(&results).leader, None);
 }
 
-/// Three voters and a learner, each with the leader that it names, or `None` if it does not
-/// respond. The last one reports.
+/// Three voters and a learner, which is the member that reports. Each item is `None` if the member
+/// does not respond, `Some(None)` if it knows no leader, and otherwise the leader that it names.
 fn with_reported_leaders(leaders: [Option<Option<&str>>; 4]) -> PollResults {
     let members = (1..).zip(leaders).map(|(id, reported_leader)| {
         let mut member = polled_member(id, 100);
@@ -425,7 +425,7 @@ fn members_of_an_older_release_are_not_silent() {
         (&*merged.members[0].health, merged.leader.as_deref()),
         ("healthy", Some("2"))
     );
-    // Without the leader's word, no member is called lost.
+    // Without a report from the leader, no member is reported as lost.
     assert!(merged.problems.is_empty(), "{:?}", merged.problems);
 }
 

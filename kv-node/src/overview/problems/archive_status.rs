@@ -110,6 +110,7 @@ fn check_archive(archive: &Archive) -> Option<TextAndFix> {
         (None, _) if archive.lag_ms >= limits::REPLICATION_LAG_WARNING_MS => {
             Some((format!("The archive is slow: it has a lag of {lag}"), fix))
         }
+        // A gap needs no finding once the archive has a full backup after it.
         (None, Some((first, last))) if archive.backup_unix_ms.is_none() => Some((
             format!(
                 "The archive lacks revisions {first} to {last}, which were compacted before they were uploaded"
@@ -126,6 +127,7 @@ fn check_standby(standby: &Standby) -> Option<TextAndFix> {
             "Another cluster has replaced this one by force, so it rejects writes. It may have writes that the other cluster is missing.".to_owned(),
             "Save a backup if you need these writes. To make it the standby, stop all members, move their data directories aside, and start them with --standby-of.",
         )),
+        // A fenced cluster has stopped its writes for a successor. `of` is its `--standby-of`.
         (StandbyState::Fenced, error) if standby.of.is_some() => Some((
             format!(
                 "This cluster has handed over, and has not seen the other one take over. Neither may be accepting writes.{}",

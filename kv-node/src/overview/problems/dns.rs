@@ -57,8 +57,9 @@ pub(super) fn check_address_mismatch(
     Some(finding)
 }
 
-/// The name of a member that is down may be gone with it, as in Docker and Kubernetes, which says
-/// nothing about the name servers.
+/// A finding if members cannot look up the names of others. It ignores targets that are down: in
+/// Docker and Kubernetes, the name disappears with the member, which says nothing about the name
+/// servers.
 pub(super) fn check_lookup_failures(
     input: &DiagnosisInput<'_>,
     edges: &[LinkEdge<'_>],

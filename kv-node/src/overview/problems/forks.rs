@@ -141,7 +141,8 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Option<Finding> {
 }
 
 fn check_conflicting_logs(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    // The side that serves comes first, or else the largest one.
+    // Start with a member of the side that serves clients, or else of the largest side, which has
+    // the fewest conflicts. A member without conflicts has no rank.
     let rank = |reporter: &ReportingMember<'_>| {
         let is_serving = reporter
             .evidence
@@ -222,7 +223,7 @@ fn check_outvoted(input: &DiagnosisInput<'_>) -> Option<Finding> {
         .find(|reporter| reporter.id == input.cluster.reported_by)?;
 
     // Wait for all members, because one that has not responded yet may reveal the whole fork. A
-    // stored verdict needs no response.
+    // member that has yielded stays outvoted, so it need not wait.
     let have_all_responded = input.reporters().count() == input.cluster.members.len();
     let report = local.evidence.log.as_ref()?;
     let is_confirmed = report.has_yielded || (report.is_outvoted && have_all_responded);
@@ -354,7 +355,8 @@ fn key_copy_steps(common_revision: Option<i64>) -> String {
     )
 }
 
-/// Starting members wait for one that has more entries than they have, and that is not elected.
+/// Reports starting members that withhold their votes for a member that has more entries, although
+/// that member is not elected.
 fn check_withheld_votes(input: &DiagnosisInput<'_>) -> Option<Finding> {
     if input.cluster.leader.is_some() {
         return None;

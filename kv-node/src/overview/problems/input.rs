@@ -96,7 +96,8 @@ impl<'a> DiagnosisInput<'a> {
         })
     }
 
-    /// The links of all reporters.
+    /// The links of all reporters to current members. Omits unhealthy links to a member that has
+    /// just started, because those reports describe its previous process.
     pub(super) fn edges(&self) -> Vec<LinkEdge<'a>> {
         let edges = self.reporters().flat_map(|reporter| {
             reporter.evidence.links.iter().map(move |link| LinkEdge {

@@ -23,11 +23,14 @@ pub(in crate::overview) const DAMAGE_CHECK: &str = "damage";
 /// The check name under which a member reports a store or log error from which it has recovered.
 pub(in crate::overview) const DISK_CHECK: &str = "disk";
 
+/// The finding for a cluster without a leader. `existing` has the findings so far, which may name a
+/// fork as the cause.
 pub(super) fn check_leader(input: &DiagnosisInput<'_>, existing: &[Finding]) -> Option<Finding> {
     let cluster = input.cluster;
     if cluster.leader.is_some() {
         return None;
     }
+    // A node without data knows no members until a leader has admitted it.
     if cluster.voters == 0 {
         return Some(Finding::error(
             Code::NotAMember,
@@ -131,6 +134,8 @@ pub(super) fn check_unexplained_failures(
         .collect()
 }
 
+/// Whether the member is involved in a finding that hinders replication, or is at one end of a
+/// faulty link.
 fn is_failure_explained(id: &str, findings: &[Finding]) -> bool {
     findings
         .iter()
@@ -259,7 +264,7 @@ fn failed_check_finding(name: &str, check: &str, reason: &str, faults: StorageFa
             not_ready("The disk of its store may be full or stuck. See its log messages for details.")
         }
         "caught_up" => not_ready("It catches up automatically. To see its progress:").with_command("quorate top"),
-        // The member cannot apply a compaction, which would have to go through its log.
+        // A compaction is not suggested: it would have to go through the log, which is full.
         "log" if faults.is_log_full => Finding {
             code: Code::DiskFull,
             ..not_ready("Free space on its disk, or use a larger one; it then continues automatically.")
@@ -272,6 +277,7 @@ fn failed_check_finding(name: &str, check: &str, reason: &str, faults: StorageFa
 }
 
 pub(super) fn check_corruption_alarms(input: &DiagnosisInput<'_>) -> Vec<Finding> {
+    // The only kind of alarm other than `NOSPACE` is `CORRUPT`.
     let corrupt = input
         .cluster
         .alarms

@@ -31,6 +31,7 @@ struct FaultGroup<'a, 'c> {
 pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
     let edges = input.edges();
     let healthy: Vec<LinkEdge<'_>> = edges.iter().copied().filter(LinkEdge::is_healthy).collect();
+    // `dns::check_lookup_failures` reports the links that have no address.
     let faulty: Vec<LinkEdge<'_>> = edges
         .iter()
         .copied()
@@ -52,6 +53,8 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
             continue;
         }
 
+        // If the target's machine answers and no member gets through, the fault lies with the
+        // target, so blaming it needs no majority.
         let is_confirmed_by_host =
             has_host_responded(&edge) && !healthy.iter().any(|other| other.to == edge.to);
         // Packet loss is random, so another link may only appear healthy so far.
@@ -114,6 +117,7 @@ fn is_inconclusive(edge: &LinkEdge<'_>, edges: &[LinkEdge<'_>]) -> bool {
         {
             true
         }
+        // The other link may look healthy only because its last probe began before this fault.
         LinkState::Healthy => failing_ms < limits::LINK_PENDING_MS.min(link.probed_ms_ago),
         LinkState::Unsure => failing_ms < limits::LINK_PENDING_MS,
         LinkState::Faulty(_) => false,
@@ -122,7 +126,8 @@ fn is_inconclusive(edge: &LinkEdge<'_>, edges: &[LinkEdge<'_>]) -> bool {
 
 /// Whether there is a sign of life from a member since this link to it began to fail.
 fn is_target_alive(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>) -> bool {
-    let since_ms = limits::PROBE_RECEIVED_MS.min(
+    // Only a probe that is recent, and that certainly arrived after the fault began, counts.
+    let ping_age_max_ms = limits::PROBE_RECEIVED_MS.min(
         edge.link
             .changed_ms_ago
             .unwrap_or(0)
@@ -140,9 +145,10 @@ fn is_target_alive(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>) -> bool {
         input.member(edge.to).is_some_and(is_responding) && !input.leader_view.is_empty();
     responds_to_leader
         || input.evidence.contains_key(edge.to)
-        || ping_ages_ms.any(|ms| ms < since_ms)
+        || ping_ages_ms.any(|ms| ms < ping_age_max_ms)
 }
 
+/// The code of the finding for a faulty link. `culprit` is the end that is to blame, if known.
 fn classify_fault(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>, culprit: Option<&str>) -> Code {
     let fault = edge.link.fault().unwrap_or(ProbeFault::Other);
     match fault {
@@ -158,8 +164,8 @@ fn classify_fault(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>, culprit: Opti
         _ if culprit.is_none() => Code::LinkBroken,
         _ if culprit == Some(edge.from) => Code::CannotConnect,
         ProbeFault::Unanswered if !is_target_alive(input, edge) => Code::MemberHangs,
-        // A ping fits into one packet, so the only large packet before its response is the one with
-        // a certificate.
+        // The target is alive, so the link is at fault. A ping fits into one packet, so with TLS
+        // the only large packet before its response is the one with a certificate.
         ProbeFault::Unanswered if edge.link.url.starts_with("https:") => {
             Code::LinkDropsLargePackets
         }
@@ -249,7 +255,8 @@ impl FaultGroup<'_, '_> {
             .collect()
     }
 
-    /// The text and the remedy, for a fault that lies in a member or at its address.
+    /// The text and the remedy for a fault that lies in a member or at its address; `None` for a
+    /// fault in the network.
     fn describe_member_fault(&self, code: Code) -> Option<(String, String)> {
         let name = self.input.format_names(self.targets());
         let silence_text =

@@ -13,7 +13,7 @@ use super::{
     input::DiagnosisInput,
 };
 
-/// `compatible_with` has the names of the members for each value of `--compatible-with`.
+/// `compatible_with` has the IDs of the members for each value of `--compatible-with`.
 pub(super) fn diagnose(
     input: &DiagnosisInput<'_>,
     compatible_with: &BTreeMap<&str, Vec<&str>>,

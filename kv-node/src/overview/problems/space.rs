@@ -62,12 +62,14 @@ pub(super) fn adapt_advice_for_standby(findings: &mut [Finding]) {
             Code::DiskFull => FREE_DISK_ADVICE,
             _ => continue,
         };
+        // Only the remedies with a command suggest a compaction.
         if finding.problem.command.take().is_some() {
             finding.problem.fix = fix.to_owned();
         }
     }
 }
 
+/// The finding for a member's `NOSPACE` alarm, which means either a full disk or a full quota.
 fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
     let name = input.member_name(id);
     let node = input.member(id).and_then(|member| member.node.as_ref());
@@ -115,7 +117,8 @@ fn full_disk_finding(id: &str, name: &str, node: &Node, effect: &str) -> Finding
         .with_culprits([id])
         .with_evidence([describe_disk_usage(node)]);
 
-    // History that is discarded is gone for good.
+    // A compaction cannot be undone, so suggest it only if the store is large enough to free the
+    // missing space.
     if node.db_bytes >= FREE_BYTES_MIN.saturating_sub(node.free_bytes.unwrap_or(0)) {
         finding.problem.fix += " If the store fills it, discard old revisions, after which watches and undos that need them fail:";
         finding = finding.with_command(format!(
@@ -134,7 +137,8 @@ fn describe_disk_usage(node: &Node) -> String {
     )
 }
 
-/// A sentence that says when the space runs out, if that is within the horizon of the forecast.
+/// A sentence that says when the space runs out; `None` if that is further away than
+/// `FORECAST_FACTOR` allows.
 fn describe_forecast(
     reporter: ReportingMember<'_>,
     remaining_bytes: u64,
@@ -218,6 +222,7 @@ fn check_free_space(reporter: ReportingMember<'_>) -> Option<Finding> {
     })
 }
 
+/// A finding if no member compacts the history, and it has become large.
 fn check_compaction(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let most_compacted = input
         .reporters()
@@ -226,6 +231,8 @@ fn check_compaction(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let revisions = most_compacted.evidence.uncompacted_revisions;
 
     let is_large = revisions >= limits::REVISIONS_MAX || node.db_used_bytes >= node.quota_bytes / 2;
+    // A compaction keeps the latest revision of each key, so it helps only if there are many more
+    // revisions than keys.
     (is_large && revisions > node.keys.saturating_mul(2)).then(|| {
         Finding::warning(
             Code::NeverCompacted,

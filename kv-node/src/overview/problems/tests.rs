@@ -110,7 +110,7 @@ impl TestCluster {
         self
     }
 
-    /// Neither the reporting member nor the leader hears from it.
+    /// Makes a member silent: neither the reporting member nor the leader hears from it.
     fn with_silent_member(mut self, id: usize) -> TestCluster {
         self.evidence[id] = None;
         self.cluster.members[id].health = "silent".to_owned();
@@ -279,12 +279,14 @@ fn network_faults_are_attributed_to_their_culprits() {
 #[test]
 fn link_finding_is_delayed_while_related_probes_are_pending() {
     let mut fixture = TestCluster::new(3).with_faulty_links(&[(0, 2)], ProbeFault::Unreachable);
+    // The fault began 6 s ago, after the last probe of the other link to n2.
     fixture.link_mut(1, 2).probed_ms_ago = 7_000;
     assert_eq!(fixture.diagnosis(), "");
 
     fixture.link_mut(1, 2).state = LinkState::Unsure;
     assert_eq!(fixture.diagnosis(), "");
 
+    // The fault has now lasted longer than `limits::LINK_PENDING_MS`.
     fixture.link_mut(0, 2).changed_ms_ago = Some(10_000);
     assert_eq!(fixture.diagnosis(), "link-broken ?02");
 }
@@ -648,6 +650,7 @@ fn three_way_fork_is_reported_with_three_sides() {
     assert!(text.contains("There are 3 histories."), "{text}");
 
     let lines = fixture.findings().remove(0).evidence;
+    // The first three lines describe the sides, and the next three say how to keep each.
     for (line, kept) in lines[3..6].iter().zip(["n0", "n2", "n1"]) {
         let advice = format!("To keep the data of {kept}: stop all members");
         assert!(line.starts_with(&advice), "{line}");
@@ -727,7 +730,8 @@ fn a_member_from_before_the_fork_can_give_either_side_its_majority() {
 }
 
 proptest! {
-    /// Whatever happens on the links of a minority, and whoever can be asked.
+    /// The members with IDs below `voters / 2` are a minority. Whichever of their links fail, and
+    /// whichever members are silent, only they may be blamed.
     #[test]
     fn no_member_of_a_connected_majority_is_blamed(
         voters in prop::sample::select(vec![3_usize, 5, 7]),

@@ -26,6 +26,7 @@ pub(in crate::overview) fn failure_tolerance(
         .collect();
 
     let mut broken = input.edges();
+    // Ignore addresses at which no member is called, and faults that only slow a link down.
     broken.retain(|edge| !edge.link.is_unused);
     broken.retain(|edge| {
         edge.link

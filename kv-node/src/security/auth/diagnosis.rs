@@ -16,7 +16,7 @@ use kv_core::Secret;
 
 use super::{Bearer, simple};
 
-/// The console recognizes these tokens by it.
+/// The web console recognizes these tokens by this prefix.
 const PREFIX: &str = "diagnosis.";
 
 /// Whether a token has this form. It may still be invalid.

@@ -1,7 +1,7 @@
 //! The expiry times of simple tokens that have been extended by their use.
 //!
 //! Two tables are merged by taking the later time for each token, so members can exchange entries
-//! in any order and any number of times. Only a use creates a later time.
+//! in any order and any number of times. Only a request with the token creates a later time.
 //!
 //! An encoded entry is the token's ID, followed by its expiry in milliseconds since 1970 (8 bytes,
 //! big endian).
@@ -15,8 +15,9 @@ use crate::runtime::wall_clock::{UnixClock, now_ms};
 
 /// Maximum number of extended tokens. All of them fit into one call between members.
 const EXTENDED_TOKENS_MAX: usize = 65_536;
-/// A token is extended at most this often per TTL. To make up for the uses in between, it is
-/// accepted for one such step after its expiry.
+/// A token is extended at most this often per TTL. A *step* is the shortest time between two
+/// extensions. To make up for the requests within a step, a token is accepted for one step after
+/// its expiry.
 const STEPS_PER_TTL: u64 = 16;
 const ENTRY_BYTES: usize = size_of::<TokenId>() + size_of::<u64>();
 /// The size of a full table in its encoded form.
@@ -27,7 +28,8 @@ pub(crate) const EXTENSIONS_BYTES_MAX: usize = EXTENDED_TOKENS_MAX * ENTRY_BYTES
 pub(crate) enum LifetimeChange {
     Unchanged,
     Extended,
-    /// Less than half of it was left, so the client's next call may depend on this extension.
+    /// Less than half of the lifetime was left, so the client's next call may depend on this
+    /// extension.
     ExtendedLate,
 }
 
@@ -75,6 +77,7 @@ impl TokenExtensions {
         let expiry_ms = milliseconds(token.expiry).max(extended_ms.unwrap_or(0));
         match self.remaining_ms(expiry_ms, now_ms) {
             0 => return None,
+            // The token was issued or extended less than one step ago.
             remaining_ms if remaining_ms > self.ttl_ms => return Some(LifetimeChange::Unchanged),
             _ => {}
         }
@@ -219,6 +222,7 @@ mod tests {
     #[test]
     fn tokens_expire_unless_they_are_used() {
         let mut extensions = TokenExtensions::new(TTL, clock(0));
+        // A step is 10 s, so a token is accepted for 170 s after it was issued or extended.
         for (now_s, expected) in [
             (9, Some(LifetimeChange::Unchanged)),
             (169, Some(LifetimeChange::ExtendedLate)),
@@ -249,6 +253,7 @@ mod tests {
     #[test]
     fn an_expiry_in_the_distant_future_is_limited() {
         let mut extensions = TokenExtensions::new(TTL, clock(100));
+        // Token 0 with the largest expiry, followed by three bytes of an incomplete entry.
         assert!(extensions.merge(&[&[0; 16][..], &[0xff; 11]].concat()));
         assert_eq!(use_token_at(&mut extensions, 0, 280), None);
     }

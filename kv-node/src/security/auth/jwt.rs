@@ -89,6 +89,7 @@ impl Jwt {
         ttl: Duration,
     ) -> Result<Jwt, JwtError> {
         let algorithm = match method.to_ascii_uppercase().as_str() {
+            // This is the only name that jsonwebtoken does not spell in upper case.
             "EDDSA" => Algorithm::EdDSA,
             other => other.parse().map_err(|_| JwtError::Method)?,
         };
@@ -279,6 +280,7 @@ mod tests {
         let forged = forger.issue(&root, unix_time(100)).unwrap();
         assert_eq!(jwt.verify(forged.as_bytes(), unix_time(100)), None);
 
+        // The algorithm is `none`, and the claims are those of an unexpired token for root.
         let unsigned = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6MSwiZXhwIjo5OTk5OTk5OTk5fQ.";
         assert_eq!(jwt.verify(unsigned.as_bytes(), unix_time(100)), None);
     }

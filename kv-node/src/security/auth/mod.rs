@@ -9,7 +9,7 @@
 //! - Plain passwords are never written to the log or to disk.
 //!
 //! A `Bearer` is the content of a token: a user name, and the auth revision at the login.
-//! `TokenExtensions` tracks how far use has extended the lifetimes of tokens.
+//! `TokenExtensions` tracks the lifetimes of tokens that requests have extended.
 
 mod bearer;
 mod diagnosis;
@@ -121,7 +121,7 @@ pub(crate) struct Authenticator {
     extensions: Arc<TokenExtensions>,
     diagnosis_ttl: Duration,
     passwords: PasswordService,
-    /// Held while the hash of a user from etcd is replaced.
+    /// Held while a bcrypt password hash from etcd is replaced with a new one.
     pub(crate) rehash_lock: Arc<tokio::sync::Mutex<()>>,
     accepts_certificates: bool,
     local_salt: Arc<OnceLock<Secret>>,
@@ -157,6 +157,7 @@ impl Authenticator {
         if !self.accepts_certificates {
             return Caller::Anonymous;
         }
+        // The highest auth revision is later than any change of the password.
         Caller::User {
             name: common_name.to_owned(),
             revision: u64::MAX,
@@ -211,6 +212,7 @@ impl Authenticator {
         salt: Option<Secret>,
     ) -> Result<(), AuthError> {
         let Some(secret) = store.auth(|auth| signing_key(auth, salt)) else {
+            // Authentication is disabled.
             return Ok(());
         };
 
@@ -239,7 +241,8 @@ impl Authenticator {
         let secret = secret.ok_or(AuthError::NotEnabled)?;
 
         if !self.passwords.verify(from, &name, password, hashed).await? {
-            // With a separate password, clients send all of `--user NAME:PASSWORD` as the name.
+            // If the password is given separately, clients send all of `--user NAME:PASSWORD` as
+            // the name, so log nothing after a colon.
             let without_password = name.split_inclusive(':').next().unwrap_or_default();
             let user: String = without_password
                 .chars()
@@ -262,8 +265,8 @@ impl Authenticator {
         })
     }
 
-    /// The user's hash, if it should be replaced once the user has logged in with this password. It
-    /// may come from etcd.
+    /// The user's hash, if it should be replaced once the user has logged in with this password.
+    /// That applies to bcrypt hashes, such as those from etcd, on a node that uses Argon2id.
     pub(crate) fn outdated_hash(
         &self,
         store: &Store,

@@ -10,6 +10,8 @@
 //!   proxy are delayed briefly, because the claimed address can be false.
 //! - The newest attempt of a host comes first. A legitimate user who shares an address with an
 //!   attacker therefore waits for one pause, and not for all queued guesses.
+//!
+//! The *peer* of an attempt is the other end of its connection: the proxy, or else the host itself.
 
 use std::{
     collections::HashMap,
@@ -61,7 +63,8 @@ fn hash_user_name(user: &str) -> u64 {
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// A waiting attempt, with the last turns of its peer and of its host. The lowest comes first.
+/// A waiting attempt, with the turns in which its peer and its host were last served. The attempt
+/// with the lowest turns is served first.
 #[derive(Debug)]
 struct QueuedAttempt<J> {
     attempt: PasswordAttempt,
@@ -88,7 +91,7 @@ pub(super) enum NextAction<J> {
     Idle,
 }
 
-/// The queue.
+/// The waiting attempts, each with a job `J`, and the recent failures that delay them.
 #[derive(Debug)]
 pub(super) struct PasswordQueue<J> {
     /// In order of arrival.
@@ -152,6 +155,7 @@ impl<J> PasswordQueue<J> {
             *host_counts.entry(attempt.host).or_insert(0) += 1;
         }
 
+        // `max_by_key` returns the last of equal items, which in reverse is the oldest.
         let entries = self.waiting.iter().enumerate().rev();
         let busiest = entries.max_by_key(|(_, QueuedAttempt { attempt, .. })| {
             (peer_counts[&attempt.host.peer], host_counts[&attempt.host])

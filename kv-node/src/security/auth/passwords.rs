@@ -64,7 +64,9 @@ struct WorkerQueue {
 /// A password to hash or check, and the channel for the result.
 #[derive(Debug)]
 enum PasswordJob {
+    /// The result is `None` if hashing fails.
     Hash(String, oneshot::Sender<Option<PasswordHash>>),
+    /// The hash is `None` if the user does not exist or has no password.
     Verify(String, Option<PasswordHash>, oneshot::Sender<bool>),
 }
 
@@ -208,7 +210,8 @@ fn random_password_hash(bcrypt_cost: Option<u32>) -> PasswordHash {
     hash(&password, bcrypt_cost).unwrap_or(PasswordHash(String::new()))
 }
 
-/// A hash of bcrypt in base64, as clients of etcd give it. Anything else would lock its user out.
+/// Decodes a bcrypt hash in base64, as clients of etcd send it. Returns `None` for anything else,
+/// because storing that would lock the user out.
 pub(crate) fn decode_bcrypt_hash(encoded: &str) -> Option<PasswordHash> {
     use base64::{Engine, engine::general_purpose::STANDARD};
     let hash = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
@@ -222,7 +225,8 @@ fn is_bcrypt_safe(password: &str) -> bool {
     password.len() < BCRYPT_PASSWORD_BYTES && !password.contains('\0')
 }
 
-/// Passwords that bcrypt would confuse with others are always hashed with Argon2id.
+/// Hashes with bcrypt at `bcrypt_cost`, or else with Argon2id; `None` if hashing fails. Passwords
+/// that bcrypt would confuse with others are always hashed with Argon2id.
 fn hash(password: &str, bcrypt_cost: Option<u32>) -> Option<PasswordHash> {
     let salt: [u8; 16] = rand::random();
     if let Some(cost) = bcrypt_cost.filter(|_| is_bcrypt_safe(password)) {

@@ -193,9 +193,9 @@ pub(crate) struct TlsArgs {
 /// The TLS files of a node.
 #[derive(Debug, Clone, Default)]
 pub struct Tls {
-    /// For connections from clients.
+    /// For connections from clients. `None` without TLS, or if the certificate is in `own`.
     pub client: Option<ServerFiles>,
-    /// For connections from members.
+    /// For connections from members. `None` without TLS, or if the certificate is in `own`.
     pub peer: Option<ServerFiles>,
     /// For connections to members.
     pub dial: Option<ClientFiles>,
@@ -459,7 +459,8 @@ fn revocation_file(flag: &'static str, path: Option<&PathBuf>) -> Option<Revocat
     Some(RevocationFile { flag, path })
 }
 
-/// Accepts only these certificates.
+/// Makes a port accept only the `allowed` client certificates. Fails if there is a restriction, but
+/// the port has no CA.
 fn restrict_certificates(
     files: &mut Option<ServerFiles>,
     allowed: Allowed,

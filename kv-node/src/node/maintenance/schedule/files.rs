@@ -20,15 +20,15 @@ use kv_backup::{Hash, internals::LogEnd};
 use kv_process::private;
 use serde::{Deserialize, Serialize};
 
-/// The revision of a backup.
+/// The point in the cluster's history at which a backup was taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BackupPoint {
     pub revision: i64,
-    /// When that revision was written, if known. A cluster whose disks were put back can reach the
-    /// same revision again, at another time.
+    /// When that revision was written, if known. A cluster whose disks were rolled back can reach
+    /// the same revision again, at another time.
     pub unix_ms: Option<u64>,
-    /// Shows a rollback even after the revision has been compacted. Release 0.1.4 does not have
-    /// this field.
+    /// The last log entry that the backup contains, which shows a rollback even after the revision
+    /// has been compacted. `None` if it is unknown, or if release 0.1.4 saved the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_end: Option<LogEnd>,
 }
@@ -88,6 +88,7 @@ impl BackupDir {
     /// The backups in the index whose files are unchanged. Never creates the directory: if it is
     /// missing, its file system is probably not mounted.
     pub(super) fn indexed_backups(&self) -> io::Result<Vec<IndexEntry>> {
+        // Fail if the directory is unreadable. The reads below would treat it as empty.
         fs::read_dir(&self.dir)?;
         let json = none_if_unavailable(fs::read(self.index_path()))?;
         let listed = json.map_or(Ok(Vec::new()), |json| parse_index(&json));
@@ -138,6 +139,7 @@ impl BackupDir {
     }
 
     /// Deletes all backups in the index but the `keep_count` latest ones, and returns the latest.
+    /// Returns `None` if there is no backup, or if all have a time in the future.
     pub(super) fn rotate(&self, keep_count: usize) -> io::Result<Option<SavedBackup>> {
         let now = SystemTime::now();
         let mut saved = Vec::new();
@@ -150,7 +152,8 @@ impl BackupDir {
         saved.sort_by_key(|(saved_at, entry)| (*saved_at, entry.point.revision));
 
         for (_, old) in &saved[..saved.len().saturating_sub(keep_count)] {
-            // The node may have stopped before the name of the newest one was durable.
+            // Sync the directory before deleting: the node may have stopped before the name of the
+            // newest backup was durable.
             File::open(&self.dir)?.sync_all()?;
             fs::remove_file(self.dir.join(&old.name))?;
         }
@@ -184,7 +187,7 @@ impl BackupDir {
 
     /// Adds a complete backup to the index, and gives it its name.
     pub(super) fn commit_partial(&self, point: BackupPoint) -> io::Result<()> {
-        // The clock of a file server can differ from ours.
+        // Set the file's time from this node's clock, because that of a file server can differ.
         let partial = File::options().write(true).open(self.partial_path())?;
         let now = SystemTime::now();
         let set_time_result = partial.set_modified(now);
@@ -211,8 +214,8 @@ impl BackupDir {
         File::open(&self.dir)?.sync_all()
     }
 
-    /// A name that is free, or that of an own backup of the same revision: nothing was written
-    /// since that one.
+    /// Returns a file name for the revision that is free, or that belongs to a backup in the index.
+    /// Such a backup may be replaced, because nothing was written since it was saved.
     fn choose_name(&self, point: BackupPoint) -> io::Result<String> {
         let entries = self.indexed_backups()?;
         let extension = if self.is_encrypted { "db.age" } else { "db" };
@@ -270,7 +273,8 @@ mod tests {
         }
     }
 
-    /// Saves a backup with this text, and keeps one.
+    /// Saves a backup with this text, and deletes the older ones in the index. The text is padded,
+    /// because a fingerprint needs 32 bytes.
     fn save(backup_dir: &BackupDir, revision: i64, text: &str) {
         write!(backup_dir.create_partial().unwrap(), "{text:>40}").unwrap();
         backup_dir

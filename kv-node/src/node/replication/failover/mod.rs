@@ -57,8 +57,9 @@ pub(super) struct ClusterView {
     pub role: Role,
     pub promotion: Option<Promotion>,
     pub revision: i64,
-    /// Whether nothing was ever written.
-    pub is_unused: bool,
+    /// Whether no key, lease or user was ever written.
+    pub is_empty: bool,
+    /// `None` if this leader was started without `--standby-of`.
     pub source: Option<SourceKind>,
     /// Whether `migrate` fills and promotes this cluster.
     pub is_migrating: bool,
@@ -99,7 +100,7 @@ pub(super) enum Action {
 /// The state of the source, as a replication step has observed it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct SourceStatus {
-    /// The source's latest revision.
+    /// The source's latest revision; `None` if the step did not learn it.
     pub revision: Option<i64>,
     /// Whether the standby has caught up with the source.
     pub is_caught_up: bool,
@@ -131,18 +132,20 @@ pub(super) enum Event {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum PromotionStage {
     Starting,
-    /// Copying up to `target`, the source's revision when the attempt began.
+    /// Copying up to `target`, the source's revision when the attempt began. It is `None` until the
+    /// source has reported a revision.
     CatchingUp {
         target: Option<i64>,
     },
     Fencing,
     /// Copying until the stream shows the fence, which must come soon after `target`, the source's
-    /// revision after fencing.
+    /// revision after fencing. It is `None` until the source has reported a revision.
     Draining {
         target: Option<i64>,
     },
     /// Withdrawing the fence. An error says why the primary has not handed over.
     Withdrawing(Result<(), String>),
+    /// Only the final action remains. An error says why the primary has not handed over.
     Decided(Result<(), String>),
 }
 
@@ -150,8 +153,10 @@ enum PromotionStage {
 #[derive(Debug)]
 struct PromotionAttempt {
     promotion: Promotion,
+    /// Identifies the fence of this attempt.
     token: u32,
     stage: PromotionStage,
+    /// The revision of this cluster after the last action.
     revision: i64,
     last_progress_at: Duration,
     /// The number of failed steps since `last_progress_at`. `last_failure` is the cause of the last
@@ -179,7 +184,7 @@ impl Failover {
         let may_follow = view.source.is_some() && !matches!(view.role, Role::Diverged { .. });
         match (view.role, promotion) {
             (Role::Primary, _) if view.source.is_none() => Action::Wait,
-            (Role::Primary, _) if view.is_unused => Action::BecomeStandby,
+            (Role::Primary, _) if view.is_empty => Action::BecomeStandby,
             (Role::Primary, _) => Action::Guard,
             _ if view.is_forcing => Action::FinishForcing,
             (_, None) if may_follow => Action::Follow {
@@ -242,7 +247,7 @@ fn promotion_timeout(
 fn final_action(view: &ClusterView, promotion: Promotion, handover: Result<(), String>) -> Action {
     let is_seeding = matches!(view.role, Role::Seeding { .. });
     match (handover, promotion) {
-        _ if view.is_unused || (is_seeding && !view.has_fallback) => {
+        _ if view.is_empty || (is_seeding && !view.has_fallback) => {
             Action::Abandon("it has no complete copy yet".to_owned())
         }
         (Ok(()), _) => Action::Promote,
@@ -294,7 +299,8 @@ impl PromotionAttempt {
 
     fn observe(&mut self, view: &ClusterView, now: Duration, event: Event) {
         let previous_revision = std::mem::replace(&mut self.revision, view.revision);
-        // A primary that never sees the fence keeps writing.
+        // A primary that never sees the fence keeps writing, so revisions beyond the target do not
+        // count as progress.
         let is_overdue = matches!(self.stage, PromotionStage::Draining { target: Some(target) } if target <= previous_revision);
         if view.revision > previous_revision && !is_overdue {
             self.record_progress(now);
@@ -362,7 +368,9 @@ impl PromotionAttempt {
                     target <= view.revision && Some(target) < source.revision
                 });
                 if source.is_caught_up || has_passed_target {
-                    let stage = if view.is_unused {
+                    // An empty standby cannot take over, so it must not stop the primary.
+                    // `final_action` abandons the promotion.
+                    let stage = if view.is_empty {
                         PromotionStage::Decided(Ok(()))
                     } else {
                         PromotionStage::Fencing
@@ -372,6 +380,7 @@ impl PromotionAttempt {
             }
             PromotionStage::Draining { target } => {
                 *target = target.or(source.revision);
+                // The fence should have appeared by now, so this step counts as failed.
                 if source.is_caught_up || target.is_some_and(|target| target < view.revision) {
                     self.record_failure(None);
                 }
@@ -391,6 +400,8 @@ impl PromotionAttempt {
         self.record_progress(now);
     }
 
+    /// Counts a failed step. Without a `reason`, a timeout reports that the primary has not
+    /// answered.
     fn record_failure(&mut self, reason: Option<String>) {
         self.failures += 1;
         self.last_failure = reason;
@@ -402,6 +413,8 @@ impl PromotionAttempt {
         }
     }
 
+    /// Gives up the current stage. If a fence may have been sent, it is withdrawn before the
+    /// attempt ends.
     fn handle_timeout(&mut self, now: Duration, timeout: Duration) {
         let reason = self.last_failure.take().unwrap_or_else(|| {
             format!(

@@ -37,7 +37,7 @@ impl TestLeader {
             role: FOLLOWING,
             promotion: None,
             revision: 10,
-            is_unused: false,
+            is_empty: false,
             source: Some(SourceKind::Cluster),
             is_migrating: false,
             has_fallback: false,
@@ -82,7 +82,7 @@ impl TestLeader {
             "archive" => view.source = Some(SourceKind::Archive),
             "no-source" => view.source = None,
             // Nothing was ever written to the cluster.
-            "unused" => view.is_unused = true,
+            "unused" => view.is_empty = true,
             "migrating" => view.is_migrating = true,
             // A seeding standby still has its earlier state.
             "fallback" => view.has_fallback = true,
@@ -106,6 +106,7 @@ impl goldenscript::Runner for TestLeader {
         let words: Vec<&str> = std::iter::from_fn(|| args.next_pos()).collect();
         let mut numeric_arg = |key: &str| args.take_key(key).map(str::parse::<u32>).transpose();
         self.now += Duration::from_secs(numeric_arg("after")?.unwrap_or(0).into());
+        // `own` is the revision of this cluster.
         self.view.revision = numeric_arg("own")?.map_or(self.view.revision, i64::from);
 
         match &*command.name {
@@ -114,6 +115,8 @@ impl goldenscript::Runner for TestLeader {
                 words.iter().try_for_each(|word| self.update_view(word))?;
             }
             "view" => words.iter().try_for_each(|word| self.update_view(word))?,
+            // A replication step has succeeded. `source` is the source's revision, and `fence` is
+            // the token of the fence that it shows.
             "heard" => {
                 let revision = numeric_arg("source")?.map(i64::from);
                 let role = numeric_arg("fence")?.map(|token| Role::Fenced {

@@ -55,7 +55,7 @@ pub(super) fn read_public_key(algorithm: Algorithm, path: &Path) -> io::Result<D
     key.map_err(|_| wrong_key_type(algorithm))
 }
 
-/// PEM, because jsonwebtoken only checks the kind of a key if it gets that.
+/// Wraps a key in PEM, because jsonwebtoken checks the kind of a key only in that format.
 fn encode_pem(label: &str, der: &[u8]) -> Vec<u8> {
     let base64 = BASE64_STANDARD.encode(der);
     format!("-----BEGIN {label}-----\n{base64}\n-----END {label}-----\n").into_bytes()
