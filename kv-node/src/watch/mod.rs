@@ -149,7 +149,7 @@ mod tests {
             ..Put::default()
         });
         let applied = hub.store().apply(&[(1, Some(put))], Bytes::new());
-        let (mut at, mut record) = applied.unwrap().records.remove(0);
+        let (mut at, mut record) = applied.unwrap().records[0].clone();
 
         let mut light_feed = hub.feed().unwrap();
         light_feed.add(watch("a")).unwrap();
