@@ -12,12 +12,14 @@ use serde_json::{Value, json};
 const KEY: &str = "pay/card";
 const SECRET: &str = "private-value";
 
-/// Requests that return the value, besides those that any route gets. Revision 2 has written it.
+/// Requests that must return `SECRET`, unlike the generic ones of `requests_to_all_routes`. The
+/// first write of `SECRET` has revision 2.
 fn requests_for_the_value() -> Vec<(String, Value)> {
     let key = STANDARD.encode(KEY);
     let all_keys = json!({"key": "AA==", "range_end": "AA=="});
     let reads =
         |key: &str, count| vec![json!({"request_range": {"key": STANDARD.encode(key)}}); count];
+    // The key is read after 150 other operations, but a line of the audit log lists at most 128.
     let nested_txn = json!({"success": [{"request_txn": {"success": reads("a", 100)}}, {"request_txn": {"success": ([reads("b", 50), reads(KEY, 1)].concat())}}]});
     let other_keys: Vec<Value> = (0..50)
         .map(|n| json!({"key": format!("a/{n}"), "value": "1"}))
@@ -99,7 +101,8 @@ async fn response_contains_secret(url: &str, line: &str, body: &Value, timeout: 
         return false;
     };
 
-    // Within a longer text in base64, the value can begin at three offsets.
+    // Within a longer text in base64, the value can begin at three offsets. Nine bytes encode
+    // without padding.
     let shifted = (0..3).map(|offset| STANDARD.encode(&SECRET[offset..offset + 9]));
     let encodings = Vec::from_iter(shifted.chain([SECRET.to_owned()]));
 
@@ -113,6 +116,8 @@ async fn response_contains_secret(url: &str, line: &str, body: &Value, timeout: 
     false
 }
 
+/// Whether a line of the audit log, or one of its operations, includes `KEY` in its range. A
+/// snapshot contains all keys.
 fn covers_the_key(line: &Value) -> bool {
     // `Data` decodes a key that is logged as text or in base64.
     let bytes = |field: &Value| {
@@ -138,8 +143,8 @@ async fn wait_for_audit_line(path: &Path, key: &str) -> Vec<Value> {
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok())
             .collect();
-        let is_complete = lines.iter().any(|line| line["key"] == key);
-        is_complete.then_some(lines).ok_or("not yet".to_owned())
+        let has_line = lines.iter().any(|line| line["key"] == key);
+        has_line.then_some(lines).ok_or("not yet".to_owned())
     })
     .await
 }
@@ -194,6 +199,7 @@ async fn every_returned_value_has_an_audit_line() {
             .await
             .unwrap();
 
+        // A generic request may open a stream that never sends the value, so it gets little time.
         let timeout = if is_expected {
             DEADLINE
         } else {

@@ -118,6 +118,7 @@ fn killed_or_paused_leader_loses_no_writes() {
     );
 
     assert_chaos_passes(dir.path(), &["pause", "--rounds", "1"], 1);
+    // `output_dir` names the directory of a run after its arguments.
     assert_empty_history_is_inconclusive(&dir.path().join("pause---rounds-1"));
 }
 
@@ -134,6 +135,7 @@ fn assert_empty_history_is_inconclusive(run_dir: &Path) {
     std::fs::write(run_dir.join("history.jsonl"), "").unwrap();
     let recheck = quorate().args(["chaos", "--again"]).arg(run_dir).run();
     let stdout = String::from_utf8_lossy(&recheck.stdout);
+    // Exit code 2 means that the run is inconclusive.
     assert_eq!(recheck.status.code(), Some(2), "{stdout}");
     assert!(
         stdout.contains("only 0 operations were answered"),
@@ -197,8 +199,10 @@ fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
         "30000",
         &format!("--minio={minio}"),
     ];
+    // The loss of the cluster is a third fault, after those of the two rounds.
     let mut history = assert_chaos_passes(dir.path(), &args, 3).history;
 
+    // Remove a key from the recorded read of the restored cluster, and check the run again.
     let restored = history
         .iter_mut()
         .find(|record| is_restored_cluster_read(record))

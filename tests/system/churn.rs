@@ -129,6 +129,8 @@ impl TestCluster {
         let running = self.cluster.running().len();
         let mut possible = vec![Change::Restart, Change::Wipe];
         if running < MACHINES {
+            // Listing it twice makes a join more likely, because three kinds of changes shrink the
+            // cluster.
             possible.extend([Change::Join, Change::Join]);
         }
         if running > INITIAL_MEMBERS {
@@ -265,6 +267,7 @@ async fn membership_changes_under_load_lose_no_writes() {
     for n in 0..changes {
         let possible = fixture.possible_changes();
         let change = possible[rng.random_range(0..possible.len())];
+        // A join needs a stopped machine, and every other change a running one.
         let candidates: Vec<usize> = (0..MACHINES)
             .filter(|i| fixture.cluster.nodes[*i].is_started() != (change == Change::Join))
             .collect();

@@ -89,9 +89,11 @@ async fn assert_one_message_per_chunk(address: &str, system: &System) {
         connection.read_line(&mut line).await.unwrap();
     }
 
+    // The first message confirms the watch, and each later one is the event of a large put.
     for number in 0..3 {
         let mut size = String::new();
         connection.read_line(&mut size).await.unwrap();
+        // Each chunk is followed by the two bytes of CRLF.
         let mut chunk = vec![0; usize::from_str_radix(size.trim(), 16).unwrap() + 2];
         connection.read_exact(&mut chunk).await.unwrap();
         let message: serde_json::Value = serde_json::from_slice(&chunk).unwrap();
@@ -107,8 +109,9 @@ async fn assert_one_message_per_chunk(address: &str, system: &System) {
     }
 }
 
-/// gRPC's core sends the list of addresses as `:authority`. The others are those of etcd's Go
-/// client 3.5.0 and of etcdctl 3.4.
+/// Calls each address with the unusual values of `:authority` that clients send: a list of
+/// addresses, which is the default of gRPC's C library, and the values of etcd's Go client 3.5.0
+/// and of etcdctl 3.4.
 const AUTHORITIES_SCRIPT: &str = r##"
 import grpc
 for address in sys.argv[1:]:

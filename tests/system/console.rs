@@ -125,6 +125,7 @@ impl ConsoleFixture {
 
         let browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
         let address = line.split_whitespace().last().unwrap();
+        // The fragment of the printed address starts the tour.
         let plain_address = address.split('#').next().unwrap();
         browser
             .go(if with_tour { address } else { plain_address })
@@ -309,6 +310,7 @@ async fn assert_partition_is_shown(console: &ConsoleFixture) {
     let isolated = console.wait_for_leader().await;
     browser.press(&format!("Cut off: {isolated}")).await;
     console.wait_for_new_leader(&isolated).await;
+    // Node N of the demo serves clients on the base port plus 10 × N.
     let number: u16 = isolated.trim_start_matches('n').parse().unwrap();
     let isolated_browser = Browser::open(SCREENSHOT_SIZE.0, WITH_SCRIPTS).await;
     isolated_browser
@@ -375,7 +377,7 @@ async fn assert_quorum_loss_is_shown(console: &ConsoleFixture) {
         .await;
     browser.press("Cluster").await;
 
-    // The balancer's page has the reason, too.
+    // The balancer's stats page, on the base port plus 2, has the reason too.
     let stats =
         quorate_harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
     eventually("the failed check", || async {
@@ -527,6 +529,8 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     println!("drawing seven nodes takes {frame_ms:.2} ms");
     assert_eq!(is_drawn, json!(true), "the page shows old figures");
 
+    // No figures were measured for 16 s, so the SVG path of the chart must have two closed parts,
+    // each from `M` to `Z`.
     let outline =
         "const history = [[0, 1], [2000, 2], [18000, 1], [20000, 0]].map(([at, writes]) => ({ at, writes }));
         return import('./charts.js').then(({ outline }) => outline(history, 'writes', { top: 2, minutes: 2, now: 20000 }))";
@@ -604,6 +608,7 @@ async fn check_key_browsing(console: &ConsoleFixture, client: &Client) {
     browser.press("all keys").await;
     browser.press("many/").await;
     browser.press("Load more").await;
+    // The page loads 200 rows at a time, so this one is in the second part.
     browser.wait_for_text(&format!("{:07}/", 250)).await;
 
     // A key with the name of its folder, and two that are not text.
@@ -1098,8 +1103,8 @@ async fn buttons_and_problems_come_with_commands() {
 async fn check_member_roles(console: &ConsoleFixture) {
     let browser = &console.browser;
 
-    // Whether a member votes and whether it leads are two things, and there is no column for plans
-    // without a plan.
+    // The table has separate columns for whether a member votes and whether it leads. The last
+    // column, "Planned change", is hidden while no change is planned.
     browser.go(&console.url("members")).await;
     let rows = "return [...document.querySelectorAll('tbody tr')].map(({ children }) => \
         [children[1].textContent, children[2].textContent, children[7]?.hidden]).sort()";

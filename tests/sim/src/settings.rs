@@ -18,6 +18,9 @@ use crate::{
     plan::{ClusterSettings, JOINERS_MAX},
 };
 
+/// The value of `--quota-backend-bytes`.
+const QUOTA_BYTES: u64 = 1 << 30;
+
 #[derive(Parser)]
 #[command(no_binary_name = true, args_override_self = true)]
 struct CommandLine {
@@ -78,8 +81,10 @@ pub(crate) fn node_settings(
 
     let mut settings = kv_node::internals::settings(args)?;
     settings.log_bytes_max = 256 << 20;
+    // The entries that a standby writes must fit into a record of the log, like clients' requests.
     settings.copies.entry_bytes_max = cluster.record_bytes_max() / 2;
     settings.names = net.resolver();
+    // The memory, CPU time and inodes of the real machine must not influence a run.
     settings.resources = Default::default;
     settings.free_inodes = |_| None;
     // Whether the node probes its links and logs the problems that it finds.
@@ -113,6 +118,7 @@ fn node_flags(host: Host, cluster: &ClusterSettings) -> String {
     let members: Vec<_> = members
         .map(|member| format!("n{member}={}", cluster.peer_url(member)))
         .collect();
+    // The default list of members is left out if the extra flags say how to find the cluster.
     let cluster_flags =
         if extra_flags.contains("--join") || extra_flags.contains("--initial-cluster=") {
             String::new()
@@ -130,7 +136,7 @@ fn node_flags(host: Host, cluster: &ClusterSettings) -> String {
          --corrupt-check-time 60s --watch-progress-notify-interval 60s {extra_flags}",
         cluster.peer_url(host),
         Net::client_url(host),
-        1 << 30,
+        QUOTA_BYTES,
         cluster.heartbeat_ms,
         cluster.election_ms,
         cluster.snapshot_count,

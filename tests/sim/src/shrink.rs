@@ -38,6 +38,7 @@ pub(crate) fn shrink(mut plan: Plan, out: &Path) -> anyhow::Result<Plan> {
     Ok(plan)
 }
 
+/// Writes the plan to `path` and runs it. Any violation counts, not only the original one.
 fn reproduces_failure(plan: &Plan, path: &Path) -> anyhow::Result<bool> {
     fs::write(path, plan.to_json()?)?;
     Ok(!ChildRun::spawn_plan(path)?

@@ -138,6 +138,7 @@ impl SimulateArgs {
         let is_budget_spent = self
             .budget
             .is_some_and(|budget| started_at.elapsed().as_secs() >= budget);
+        // The first seed runs even if the budget is spent.
         let limit = if is_budget_spent { 1 } else { seeds };
 
         let offset = started_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {

@@ -40,6 +40,7 @@ impl Trace {
         let mut state = self.state.lock();
         state.event_count += 1;
         for number in [now].iter().chain(numbers) {
+            // This is the mixing step of FxHash.
             state.hash = (state.hash.rotate_left(5) ^ number).wrapping_mul(0x517c_c1b7_2722_0a95);
         }
     }

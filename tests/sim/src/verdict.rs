@@ -12,6 +12,7 @@ pub(crate) struct Verdict {
     violations: Mutex<Vec<String>>,
     may_be_removed: Mutex<Vec<Host>>,
     may_be_rolled_back: Mutex<Vec<Host>>,
+    /// The nodes that have stopped for good, after an allowed removal or rollback.
     removed: Mutex<Vec<Host>>,
     /// The nodes that have stopped to replace their stores.
     restarts: Mutex<BTreeSet<Host>>,

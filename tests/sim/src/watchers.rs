@@ -39,6 +39,7 @@ pub(crate) struct Watcher {
     watch_id: u64,
     keys: Keys,
     prev_kv: bool,
+    /// Where the watch resumes. `None` until it has first been created, at the current revision.
     next_revision: Option<u64>,
     progress: WatchProgress,
     shutdown: CancellationToken,
@@ -102,6 +103,7 @@ impl Watcher {
         }
     }
 
+    /// Creates the watch on a node. Returns its stream, and the revision of the store at that time.
     async fn open(&mut self, node: Host) -> Result<(Streaming<pb::WatchResponse>, u64), Status> {
         let host = FIRST_CLIENT_HOST + self.client.number as usize;
         let mut watches = WatchClient::new(self.client.net.client(host, node));
@@ -169,6 +171,8 @@ impl Watcher {
         })
     }
 
+    /// If the node has canceled the watch because of a compaction, it resumes at the oldest
+    /// revision that is left.
     fn handle_cancellation(&mut self, response: &pb::WatchResponse) -> WatchEnd {
         match u64::try_from(response.compact_revision) {
             Ok(compact_revision) if compact_revision > 0 => {

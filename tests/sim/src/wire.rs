@@ -198,7 +198,8 @@ async fn call_lease(
                 keys: false,
             };
             let remaining = leases.lease_time_to_live(message).await?.into_inner();
-            // A lease in its last second has a TTL of 0, and a lease that does not exist -1.
+            // The API reports a TTL of 0 for a lease in its last second, and -1 for one that does
+            // not exist. In a history, 0 means that there is no such lease.
             let ttl_s = to_seconds(if remaining.ttl == 0 { 1 } else { remaining.ttl });
             build_response(remaining.header, Reply::Lease { ttl_s })
         }

@@ -99,6 +99,7 @@ fn names(arg: &Arg) -> Vec<String> {
 
 /// What can follow the name: nothing, a value, or either.
 fn value_suffixes(arg: &Arg) -> Vec<&'static str> {
+    // A positional argument is itself the value, so nothing follows it.
     let values = arg.get_num_args().filter(|_| !arg.is_positional());
 
     let mut suffixes = Vec::new();

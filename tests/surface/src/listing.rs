@@ -55,6 +55,7 @@ impl Listings {
     /// If the file exists, because replacing it would hide what has disappeared. Otherwise as
     /// [`Listings::update`].
     pub fn release(&self, version: &str, kind: Kind, current: &Entries) -> anyhow::Result<()> {
+        // The first release with entries of this kind has nothing to be compared with.
         let additions = if self.entries_by_release(kind)?.is_empty() {
             current.clone()
         } else {
@@ -102,7 +103,8 @@ impl Listings {
         Ok(())
     }
 
-    /// The entries that no release has. Fails on what no listing can allow.
+    /// The entries that no release has. Fails if a released entry is missing, or the rules for
+    /// shapes are broken: listing such a change does not make it acceptable.
     fn additions(&self, kind: Kind, current: &Entries) -> anyhow::Result<Entries> {
         let listings = self.entries_by_release(kind)?;
         let file = kind.file_name();

@@ -55,6 +55,7 @@ fn path_and_shape(entry: &str) -> (&str, &str) {
     entry.split_once(SHAPE_SEPARATOR).unwrap_or((entry, ""))
 }
 
+/// Whether an entry is a struct or an enum. New traits and variants are always allowed.
 fn is_type(entry: &str) -> bool {
     let (_, shape) = path_and_shape(entry);
     shape.starts_with("struct") || shape.starts_with("enum")

@@ -62,6 +62,7 @@ fn is_rustdoc_format_supported() -> bool {
         what: "a format of rustdoc that public-api reads",
         cure: "use the Rust of the job lint in .github/workflows/test.yml",
     };
+    // Only the error about an unknown format names the crate `rustdoc-types`.
     let is_unknown = list_with_rustdoc(LIBRARY, items::list_items)
         .is_err_and(|error| error.to_string().contains("rustdoc-types"));
     need.is_met(!is_unknown)
@@ -161,7 +162,8 @@ const TYPES: &str = "
     // more
 ";
 
-/// Releases [`TYPES`], changes them, and lists the additions. Returns the lines of the error.
+/// Releases [`TYPES`], changes them, and lists the additions. Returns the lines of the error: first
+/// the advice, and then one line for each type.
 fn shape_errors(replacements: &[(&str, &str)]) -> Vec<String> {
     let shapes = |source: &str| list_with_rustdoc(source, items::list_shapes).unwrap();
     let dir = tempfile::tempdir().unwrap();

@@ -8,6 +8,7 @@ from websockets.asyncio.server import broadcast, serve
 
 
 async def talk(guest):
+    # The first message tells the guest its room, which is named after the port.
     await guest.send(sys.argv[1])
     async for line in guest:
         broadcast(guest.server.connections, line)

@@ -13,6 +13,8 @@ from websockets.protocol import State
 from websockets.sync.client import connect
 
 TIMEOUT_SECONDS = 60
+GUESTS_PER_ROOM = 2
+GUEST_COUNT = 3 * GUESTS_PER_ROOM
 
 
 def enter():
@@ -24,13 +26,14 @@ def enter():
 def fill_three_rooms():
     """Two guests for each room, once the balancer knows all of them."""
     guests = []
-    while len(guests) < 6:
+    while len(guests) < GUEST_COUNT:
         try:
             guest, room = enter()
         except InvalidStatus:
+            # The balancer has no healthy instance of the chat yet.
             time.sleep(0.05)
             continue
-        if sum(other == room for _, other in guests) < 2:
+        if sum(other == room for _, other in guests) < GUESTS_PER_ROOM:
             guests.append((guest, room))
         else:
             guest.close()
@@ -45,13 +48,14 @@ def is_connected(guest):
         return False
 
 
+# A blocked signal stays pending until `sigwait` takes it, instead of ending the process.
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 guests = fill_three_rooms()
 print("all are here")
 for number in itertools.count(1):
     signal.sigwait([signal.SIGUSR1])
     guests = [(guest, room) for guest, room in guests if is_connected(guest)]
-    moved = 6 - len(guests)
+    moved = GUEST_COUNT - len(guests)
     guests += [enter() for _ in range(moved)]
 
     for at, (guest, _) in enumerate(guests):

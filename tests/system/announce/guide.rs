@@ -38,6 +38,8 @@ fn replace_ports(block: &str, instance_ports: [u16; 3], web_port: u16) -> String
     ];
 
     let mut result = String::new();
+    // Each number is replaced on its own, so that a new port is not replaced again if it contains
+    // one of the printed ones.
     for part in block.split_inclusive(|c: char| !c.is_ascii_digit()) {
         match replacements
             .iter()
@@ -78,6 +80,7 @@ async fn guide_example_scales_to_three_instances() {
 
     let output = fixture.run_script(&inspect).await;
     let rows = table_rows(&output);
+    // The header, and one row for each instance.
     assert_eq!(rows.len(), 4, "{output}");
     for port in ports {
         assert!(
@@ -96,6 +99,7 @@ async fn guide_example_scales_to_three_instances() {
 
     assert!(GUIDE.contains("`kill %1`"));
     shell.signal(Signal::USR1);
+    // 143 is 128 + SIGTERM.
     shell.until_logged("exit code 143").await;
     fixture.wait_for_announcements(2).await;
     wait_for_all_instances(web_port, "/hello", &ports[1..]).await;
@@ -144,6 +148,8 @@ async fn services_command_reports_unhealthy_and_invalid_announcements() {
 
     let tables = fixture.run_script("quorate services").await;
     let rows = table_rows(&tables);
+    // The first table has a header, then the reservation and the two instances of `app`, and the
+    // reservation of `other`. Row 5 is the header of the table of problems.
     assert_eq!(rows[1], ["app", "(reserved)", "", "/a", "", ""]);
     assert_eq!(rows[3][..5], ["app", "app-2", &unused_url, "", "down"]);
     assert!(rows[3][5].contains("connection refused"), "{tables}");

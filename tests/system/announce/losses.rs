@@ -75,6 +75,7 @@ async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
 
     fixture.cluster.nodes[0].kill();
     let (started_during_outage, port) = fixture.announce("-- python -m server $port");
+    // 143 is 128 + SIGTERM.
     assert_eq!(leaving.terminate(DEADLINE).await.code(), Some(143));
     assert!(leaving.log().contains("cannot withdraw"));
     started_during_outage
@@ -104,6 +105,7 @@ async fn store_outage_ends_locks_but_not_announcements_or_keep_alives() {
         .wait_for_keys("the two that still run", |kvs| kvs.len() == 2)
         .await;
 
+    // `--id` is hexadecimal. Exit code 3 means that the lease does not exist.
     fixture.client.lease_revoke(0x77).await.unwrap();
     assert_eq!(wait_for_exit_code(&mut keep_alive).await, Some(3));
 }

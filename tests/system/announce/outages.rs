@@ -1,6 +1,8 @@
 //! A healthy service stays reachable through the balancer while the store fails.
 //!
-//! An announcement is a key that tells balancers the address of a service's instance.
+//! An announcement is a key that tells balancers the address of a service's instance. Balancers
+//! retain an expired or lost announcement if the failure of the store may be the cause. They return
+//! 503 for a path that has lost its instances, and 404 for one that has never had a route.
 
 use std::path::Path;
 
@@ -107,6 +109,7 @@ async fn a_balancer_that_starts_without_a_quorum_has_routes() {
     let lease = client.lease(SHORT_TTL_S).await.unwrap();
     announce(&client, "expired", lease.id()).await;
     wait_for_announcements_on_last_node(&cluster, 2).await;
+    // The lease is no longer renewed, and expires.
     drop(lease);
     wait_for_announcements_on_last_node(&cluster, 1).await;
 

@@ -3,7 +3,8 @@
 //!
 //! An announcement is a leased key that tells balancers the address of one instance of a service.
 //! `fixture.announce` runs `quorate announce` with extra arguments, and returns the process and the
-//! port that `$port` stands for.
+//! port that `$port` stands for. If a signal ends the child, `announce` exits with 128 plus its
+//! number: 130 for SIGINT, 137 for SIGKILL, and 143 for SIGTERM.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use super::rig::{AnnounceFixture, get, is_listening, wait_for_all_instances, wai
 
 const NODE_COUNT: usize = 1;
 
-/// A script that does not pass signals on to its server.
+/// A script that does not pass signals on to its server. It writes its process ID to the file
+/// `wrapper`.
 const WRAPPED_SERVER: &str = r#"-- sh -c "echo \$\$ >wrapper; python -m server $port; exit 1""#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -42,7 +44,8 @@ async fn requests_finish_before_the_command_gets_the_signal() {
     app.signal(Signal::INT);
     fixture.wait_for_announcements(0).await;
 
-    // The request outlasts the time that is waited in any case.
+    // `announce` always waits 1 s for the balancers to learn of the withdrawal. The request takes
+    // longer, which shows that it is waited for too.
     tokio::time::sleep(Duration::from_secs(2)).await;
     std::fs::write(fixture.dir().join("finish"), "").unwrap();
     assert_eq!(slow_request.await.unwrap(), Ok(port.to_string()));
@@ -136,6 +139,7 @@ async fn child_command_inherits_stdio_arguments_and_ignored_signals() {
         {announce} -- / 2>/dev/null; echo $?"#
     );
 
+    // Exit code 2 is for the invalid path, and 126 for a command that cannot be executed.
     assert_eq!(
         fixture.run_script(&script).await,
         "input\n\"a --path  b\nsurvived\n2\n126\n"

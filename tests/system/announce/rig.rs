@@ -39,6 +39,7 @@ impl AnnounceFixture {
             python_bin_dir,
         };
 
+        // Waits until the store answers reads.
         fixture.wait_for_announcements(0).await;
         Some(fixture)
     }

@@ -1,4 +1,8 @@
-"""A server that does nothing to stop gracefully. Usage: python -m server PORT"""
+"""A server that does nothing to stop gracefully. Usage: python -m server PORT
+
+It responds with its port. A test controls it through files in the working directory: /slow waits
+until `finish` exists, and /ready fails until `ready` exists.
+"""
 
 import os
 import signal
@@ -27,6 +31,7 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
+# SIGINT ends the process at once, instead of raising KeyboardInterrupt.
 signal.signal(signal.SIGINT, signal.SIG_DFL)
 for passed_on in (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(

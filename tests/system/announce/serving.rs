@@ -19,6 +19,9 @@ use super::rig::{AnnounceFixture, url, wait_for_all_instances, wait_for_exit_cod
 const SITE_ARGS: &str = r#"--path /site -- sh -c "echo \$\$ >$port; exec gunicorn --threads 4 --bind 127.0.0.1:$port site_in_flask:app""#;
 const CHAT_ARGS: &str = r#"--path /chat -- sh -c "echo \$\$ >$port; exec python -m chat $port""#;
 
+/// The number of further responses that `SiteLoad::assert_no_failures` waits for.
+const RESPONSES_PER_CHECK: usize = 30;
+
 /// Clients that send requests to the site until they are dropped.
 struct SiteLoad {
     response_count: Arc<AtomicUsize>,
@@ -61,7 +64,7 @@ impl SiteLoad {
 
     /// Waits for further responses, and checks that no request has failed.
     async fn assert_no_failures(&self) {
-        let target_count = self.response_count.load(Relaxed) + 30;
+        let target_count = self.response_count.load(Relaxed) + RESPONSES_PER_CHECK;
         eventually("responses", || async {
             (self.response_count.load(Relaxed) >= target_count)
                 .then_some(())
@@ -77,6 +80,7 @@ async fn crash_instance(fixture: &AnnounceFixture, announce: &mut Process, port:
     fixture
         .run_script(&format!("kill -KILL -- -$(cat {port})"))
         .await;
+    // 137 is 128 + SIGKILL.
     assert_eq!(wait_for_exit_code(announce).await, Some(137));
 }
 
@@ -123,6 +127,7 @@ async fn site_and_chat_survive_instance_crashes_and_leader_loss() {
     readers.assert_no_failures().await;
     run_chat_round("round 2: 2 had to reconnect").await;
 
+    // Two of the six instances have crashed.
     fixture.wait_for_announcements(4).await;
     sites[1].0.start_again();
     wait_for_all_instances(web_port, "/site", &ports).await;

@@ -4,7 +4,8 @@ use quorate_harness::{Execute, quorate};
 
 use super::{assert_chaos_passes, output_dir};
 
-/// The output of a run, and how often the web apps have started and have stopped gracefully.
+/// The output of a run, and how often the web apps have started and have stopped gracefully. A run
+/// begins with two web apps, so a third start is a restart.
 struct FaultRun {
     output: String,
     starts_and_stops: [usize; 2],

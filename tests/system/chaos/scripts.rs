@@ -23,6 +23,8 @@ fn write_executable(path: &Path, text: &str, unix_s: u64) {
         .unwrap();
 }
 
+/// Writes a `quorate` that prints `dir` and its arguments, and the `.d` file in which cargo would
+/// list its sources.
 fn write_fake_build(root: &Path, dir: &str, unix_s: u64) {
     let program = root.join(dir).join("quorate");
     write_executable(&program, &format!("#!/bin/sh\necho {dir} \"$@\""), unix_s);
@@ -66,6 +68,8 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
         );
     };
 
+    // The script prefers release to dist to debug, however old they are. Without any of them, it
+    // runs `scripts/build`, which names `new`.
     for (dir, unix_s) in [
         ("new", 50),
         ("target/debug", 40),
@@ -81,6 +85,7 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
     assert_chooses("other/debug", &[("QUORATE_BINARY", "other/debug/quorate")]);
     assert_chooses("other/debug", &[("QUORATE", "other/debug/quorate")]);
 
+    // A build is skipped if one of its sources is newer, or is gone.
     write_executable(&root.join(SOURCE), "", 25);
     assert_chooses("target/dist", &[]);
     write_executable(&root.join("Cargo.lock"), "", 35);

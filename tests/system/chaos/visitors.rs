@@ -88,6 +88,7 @@ fn wrong_confirmations_and_incomplete_lists_are_found() {
         ],
         &[
             "was confirmed to 2 visitors",
+            // The bug changes the year of the confirmation from 20xx to 19xx.
             "was confirmed with 19",
             " lacks chaos-",
         ],
@@ -109,7 +110,9 @@ async fn an_interrupted_run_removes_only_its_own_names() {
     let dir = tempfile::tempdir().unwrap();
     let mut demo = Demo::start(dir.path(), free_ports(PORT_COUNT), &[]);
     demo.wait_for_line(&["Ctrl-C"]).await;
+    // The port after the base port is the web port of the balancer.
     let browser = Browser::new(format!("http://127.0.0.1:{}", demo.base_port + 1));
+    // This looks like the names that the run registers, but belongs to another visitor.
     let similar_name = "chaos-0123456789abcdef";
 
     let output = run_and_interrupt(dir.path(), browser.register(similar_name)).await;

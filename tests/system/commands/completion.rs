@@ -35,6 +35,7 @@ fn bash_completes_commands_flags_and_values() {
         ("quorate", "--endp", "--endpoints"),
         ("quorate -w json", "member li", "list"),
         ("etcdctl", "member li", "list"),
+        // Under the name etcdctl, there is no `--output`.
         ("etcdctl", "get --outp", ""),
         ("kv-node", "--name n --data-d", "--data-dir"),
         ("etcd", "--data-d", "--data-dir"),

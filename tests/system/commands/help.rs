@@ -76,7 +76,8 @@ async fn help_examples_succeed() {
     assert_eq!(outputs[..2], ["OK\n", "hello\n"]);
     assert!(outputs[2].contains("created greeting"), "{outputs:?}");
 
-    // A variable that needs cleaning is passed on as a flag, which must not collide with the alias.
+    // A variable with stray whitespace is trimmed and passed on as a flag. That `--write-out` must
+    // not collide with its alias `-o`.
     let json = client("kv-client get greeting -o json")
         .env("ETCDCTL_WRITE_OUT", "fields\r")
         .run()

@@ -106,6 +106,7 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     let browser = &console.browser;
     let client = console.client();
     write_folders(&client, 150).await;
+    // This key is the last row but one, before the folder `0000149/`.
     let key = "many/0000148a";
     put(&client, key, "").await.unwrap();
 
@@ -120,6 +121,7 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
         .act("//label[normalize-space()='Live']", "click", json!({}))
         .await;
 
+    // The whole list is a single stop for the Tab key.
     browser.tab_to("0000000/").await;
     browser.type_keys(TAB).await;
     assert_eq!(browser.run(FOCUSED_LABEL).await, "Live changes");

@@ -10,8 +10,9 @@ use serde_json::json;
 
 use super::{ConsoleFixture, write_folders};
 
-/// Answers the next confirmed change as a node does at its deadline, after MEANWHILE has happened.
-/// A real timeout would leave that to chance.
+/// Answers the next change that the user confirms, whose path has `previewed=`, as a node does at
+/// its deadline. Before that, it runs the code that replaces `MEANWHILE`. A real timeout would
+/// leave to chance whether the change is applied.
 const FAKE_TIMEOUT: &str = "
     const send = window.fetch;
     window.fetch = async (path, options) => {
@@ -38,6 +39,8 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
     // Writes a single folder, which contains `key`.
     write_folders(&client, 1).await;
 
+    // Before the timeout, the undo is applied, or nothing happens, or another client writes the
+    // key.
     for (meanwhile, expected_element, value) in [
         (APPLY_REQUEST, "//a[.='many/']", "1"),
         ("", "//a[.='many/']", "1"),
@@ -78,6 +81,7 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
             ..RangeRequest::default()
         };
         let kv = client.range(read).await.unwrap().kvs.remove(0);
+        // In each case, exactly one write has followed the deletion.
         assert_eq!((kv.value, kv.mod_revision), (value.into(), deleted_at + 1));
     }
     console.stop().await;

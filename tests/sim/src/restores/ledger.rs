@@ -29,7 +29,9 @@ pub(super) struct Ledger {
     /// The first write whose acknowledgement adds it to `expected`. Earlier ones were in flight
     /// when disks were replaced.
     first_expected: WriteId,
+    /// Whether an incident is in progress that may lose acknowledged writes.
     may_lose: bool,
+    /// The lost writes that are no violation, because no machine knew them to be committed.
     excused: BTreeSet<WriteId>,
 }
 
@@ -66,17 +68,18 @@ impl Ledger {
     /// Checks that each acknowledged write that has survived the latest fault, or came after it, is
     /// still on some machine.
     pub(super) fn check_copies(&mut self, machines: &[StoredWrites]) -> Result<(), String> {
-        let held: BTreeSet<WriteId> = machines
+        let held_now: BTreeSet<WriteId> = machines
             .iter()
             .flat_map(|machine| &machine.all)
             .copied()
             .collect();
-        for write in self.acknowledged.difference(&held) {
+        for write in self.acknowledged.difference(&held_now) {
             if *write >= self.first_after_fault || self.committed.contains(write) {
                 return Err(format!(
                     "the last copy of the acknowledged write {write} was destroyed"
                 ));
             }
+            // A write that no machine held after the fault was destroyed by the fault itself.
             if self.held.contains(write) {
                 self.excused.insert(*write);
             }

@@ -232,7 +232,8 @@ impl World {
 
     pub(super) fn take_image(&self, host: Host, epoch: Option<u64>) {
         let mut server = self.servers[host].borrow_mut();
-        // An image does not contain a store that was set aside.
+        // The volume of another cluster is no earlier state of this member. A member that has left
+        // may have set its store aside, and an image would not contain that store.
         if server.has_foreign_volume || server.machine.has_left() {
             return;
         }
@@ -253,6 +254,7 @@ impl World {
         self.check_copies()?;
         faults();
         self.ledger.borrow_mut().record_fault(&self.all_contents()?);
+        // Earlier responses may come from disks that no longer exist.
         self.read_responses.borrow_mut().clear();
         Ok(())
     }
@@ -274,6 +276,7 @@ impl World {
             Some(node) => StoredWrites::read(node.wal(), node.store()),
             None => match machine.copy_disks().open(&self.setup.cluster)? {
                 Some((wal, store)) => StoredWrites::read(&wal, &store),
+                // No node has created a log on these disks yet.
                 None => Ok(StoredWrites::default()),
             },
         }
@@ -301,6 +304,7 @@ impl World {
     /// simulated disks.
     fn record_set_aside_store(&self, host: Host) -> CheckResult {
         let server = &self.servers[host];
+        // Only a member that has left sets its store aside, and it does so by renaming `store_dir`.
         if !server.borrow().machine.has_left() || server.borrow().store_dir.exists() {
             return Ok(());
         }
@@ -323,6 +327,8 @@ impl World {
                 }
 
                 let mut server = self.servers[host].borrow_mut();
+                // After a refusal, the start is repeated with a delay. It does nothing while a
+                // process runs.
                 let is_due = server
                     .refused_at
                     .is_some_and(|at| at.elapsed() >= RESTART_DELAY);

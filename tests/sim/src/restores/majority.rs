@@ -63,6 +63,7 @@ impl World {
             .iter()
             .copied()
             .filter(|host| !self.servers[*host].borrow().has_foreign_volume);
+        // The running members, and the intact ones that start first, are a majority.
         if (running + starting.take_while(is_intact).count()) * 2 > self.host_count.get() {
             return Ok(());
         }
@@ -95,7 +96,8 @@ impl World {
         }
     }
 
-    /// The supervisor would otherwise hide such an exit by starting the node again.
+    /// Fails if the node that has exited had no reason to stop. The supervisor would otherwise hide
+    /// the exit by starting the node again.
     pub(super) fn check_exit(&self, host: Host, exit: &Exit) -> CheckResult {
         let (Exit::Restart(reason) | Exit::Error(reason)) = exit;
         if self.protected_members().contains(&host) {
@@ -162,6 +164,7 @@ impl World {
                 let id = format!("{:x}", node.identity().member_id);
                 fork.culprits.contains(&id) || fork.suspects.contains(&id)
             });
+        // If all members are intact, there is no fork, so any report of one is false.
         if is_blamed || self.are_all_intact() {
             return Err(format!(
                 "an intact majority is called forked: node {queried_host} reports: {}",

@@ -87,6 +87,7 @@ struct World {
     /// belong to that history.
     epoch: Cell<u64>,
     power_cuts: Cell<u64>,
+    /// How often the run has reached each case that `record_coverage` names.
     counts: RefCell<BTreeMap<String, u64>>,
 }
 
@@ -175,6 +176,7 @@ impl World {
 
         for _ in 0..self.setup.incidents {
             self.run_normally().await?;
+            // Only the first incident gets the foreign volume.
             if !self.run_incident(foreign.take()).await? {
                 self.record_coverage("incidents that leave no quorum");
                 break;
@@ -225,6 +227,7 @@ impl World {
         self.random.borrow_mut().below(limit as u64) as usize
     }
 
+    /// A random element, or `None` if the list is empty.
     fn pick_random<T: Clone>(&self, list: &[T]) -> Option<T> {
         list.get(self.random_below(list.len().max(1))).cloned()
     }

@@ -139,10 +139,12 @@ impl World {
         has_intact_majority: bool,
     ) -> CheckResult<Option<ServingSide>> {
         let started_at = Instant::now();
-        let mut serving = None;
+        let mut main_membership = None;
         let mut changed_at = started_at;
         loop {
             sleep(POLL_INTERVAL).await;
+            // A violation must not rest on an old report of a fork, which can count members that
+            // have died since.
             if started_at.elapsed() > STEP_TIMEOUT {
                 self.refresh_reports().await;
             }
@@ -157,8 +159,8 @@ impl World {
 
             let main_side = sides.into_iter().next();
             let membership = main_side.as_ref().map(|side| side.membership.clone());
-            if membership != serving {
-                serving = membership;
+            if membership != main_membership {
+                main_membership = membership;
                 changed_at = Instant::now();
             }
 
@@ -179,7 +181,7 @@ impl World {
         sides: &[ServingSide],
         has_intact_majority: bool,
     ) -> Option<&'static str> {
-        let serving = sides.first().map_or(0, |side| side.hosts.len());
+        let serving_count = sides.first().map_or(0, |side| side.hosts.len());
         let clusters: BTreeSet<u64> = sides
             .iter()
             .map(|side| side.membership.cluster_id)
@@ -191,9 +193,9 @@ impl World {
             .values()
             .any(|finding| !finding.culprits.is_empty());
 
-        if has_intact_majority && serving * 2 <= self.host_count.get() {
+        if has_intact_majority && serving_count * 2 <= self.host_count.get() {
             Some("an intact majority does not serve")
-        } else if has_majority_side && serving == 0 {
+        } else if has_majority_side && serving_count == 0 {
             Some("the side of a fork that has the majority does not serve")
         } else if clusters.len() < sides.len() {
             Some("two sides of one cluster keep serving")
@@ -205,6 +207,7 @@ impl World {
     /// Whether each node serves or has said why it does not, or too many refuse to run for the
     /// others to serve.
     fn is_outcome_clear(&self, main_side: Option<&ServingSide>) -> bool {
+        // A node with the volume of another cluster can never serve in this one.
         let is_refused = |host: &Host| {
             self.servers[*host].borrow().has_foreign_volume || self.has_refused_to_run(*host)
         };
@@ -404,6 +407,8 @@ impl World {
             let changed = changed.map(|changed| changed.id);
             self.trace.log(format_args!("{change:x?}: {changed:x?}"));
 
+            // Raft lists a new membership before it is committed. The read barrier shows that the
+            // node still has a leader with a quorum.
             if is_done(&node.members())
                 && node
                     .read_barrier(Instant::now() + CHANGE_TIMEOUT)

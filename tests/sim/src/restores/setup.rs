@@ -65,6 +65,7 @@ impl Situation {
 
     /// The number of founders, and the number of voters that the cluster grows to.
     fn draw_sizes(self, random: &mut Random) -> (usize, usize) {
+        // A size that is listed several times is drawn more often.
         let sizes: &[usize] = match self {
             Situation::Any | Situation::Disks => &[1, 3, 3, 3, 3, 3, 3, 5, 5, 5],
             Situation::MovedCluster => &[1, 3],
@@ -76,6 +77,7 @@ impl Situation {
             return (1, voters);
         }
 
+        // A cluster that grows begins with the next smaller odd number of voters.
         let grows = voters > 1 && random.chance_percent(25);
         (if grows { voters - 2 } else { voters }, voters)
     }
@@ -99,6 +101,7 @@ impl Setup {
     pub(super) fn draw(situation: Situation, random: &mut Random) -> Setup {
         let (founders, voters) = situation.draw_sizes(random);
         let snapshot_counts = match situation {
+            // Only without snapshots can a store stay unsynced while its member catches up.
             Situation::MissedTerms => [8, NO_SNAPSHOTS, NO_SNAPSHOTS, NO_SNAPSHOTS],
             _ => [3, 3, 8, NO_SNAPSHOTS],
         };
@@ -130,7 +133,8 @@ impl Setup {
             situation,
             cluster,
             voters,
-            // With `--join`, a founder would know the addresses of the later members.
+            // `EmptyFounder` needs a founder whose flags list only itself, but `--join` would name
+            // the later members too.
             joins: random.chance_percent(50) && situation != Situation::EmptyFounder,
             incidents: *random.pick(&[1, 1, 2, 3]),
             stranger: (voters > 1 && random.chance_percent(15))
@@ -156,6 +160,7 @@ impl Setup {
                 self.cluster.nodes
             ),
             (true, false) => format!("--join={addresses}"),
+            // The simulation gives founders their `--initial-cluster` by default.
             (false, true) => String::new(),
             (false, false) => {
                 format!("--initial-cluster={members} --initial-cluster-state=existing")
@@ -165,6 +170,8 @@ impl Setup {
 
     /// Whether the flags of a founder, or of a later member, name the address of a host.
     pub(super) fn is_host_in_flags(&self, is_founder: bool, host: Host) -> bool {
+        // All flags name all voters, except a founder's `--initial-cluster`, which names only the
+        // founders.
         self.joins || !is_founder || host < self.cluster.nodes
     }
 }

@@ -298,6 +298,7 @@ fn a_member_that_lost_its_data_replaces_itself() {
         nodes.push(cluster.start(2).await);
         cluster.wait_until_ready(2).await;
 
+        // Once a node is ready, an operator may stop the next one, so it must vote by then.
         assert!(
             !nodes[2].node.status().is_learner,
             "the next member could be stopped"
@@ -465,6 +466,7 @@ fn nodes_that_leave_together_transfer_the_leadership_once() {
                 .map(|server| server.running.leave(&server.node)),
         )
         .await;
+        // Only two of the five may leave, because `--min-voters` is 3 by default.
         assert_eq!(results.iter().filter(|has_left| **has_left).count(), 2);
         assert!(nodes.iter().all(|server| server.node.term() <= term + 1));
         stop_all(nodes).await;

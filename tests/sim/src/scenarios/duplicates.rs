@@ -66,8 +66,10 @@ fn a_copy_that_reaches_only_the_other_members_causes_no_election() {
             copy_to_spare(&mut cluster, original);
             cluster.cut(|from, to| from == SPARE || to == SPARE);
             let copy = cluster.start(SPARE).await;
+            // Many election timeouts pass, in which the isolated copy must not campaign.
             sleep(Duration::from_secs(4)).await;
 
+            // The copy now reaches all members except the one that it duplicates.
             cluster.cut(|from, to| (from, to) == (SPARE, original));
             let error = timeout(STEP_TIMEOUT, copy.node.failed()).await.unwrap();
             assert!(error.contains(DUPLICATE_ERROR), "{error}");
@@ -113,7 +115,8 @@ fn all_members_swap_their_addresses() {
     });
 }
 
-/// Where calls arrive, by the machine that they are addressed to.
+/// Where calls arrive. The index of each array is the machine that a call is addressed to, and the
+/// value is the machine that receives it.
 #[derive(Clone, Copy)]
 struct Routes {
     /// Raft's calls, which use open connections.
@@ -164,7 +167,8 @@ fn assert_member_moves_with_stale_host_name(new_owner: Host) {
         nodes.remove(KILLED).kill().await;
         copy_to_spare(&mut cluster, KILLED);
 
-        // The member answers the leader before it can announce its new address.
+        // Raft's calls reach the moved member, but all control calls go to the killed machine. So
+        // the member answers the leader before it can announce its new address.
         *routes.lock() = Routes {
             raft: [0, 1, SPARE, SPARE],
             control: [KILLED; 4],

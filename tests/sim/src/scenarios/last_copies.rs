@@ -43,7 +43,8 @@ fn a_forked_member_stays_while_it_is_down_and_the_others_restart() {
         forked.stop().await;
         stop_all(nodes).await;
 
-        // The learner would replace any other member that is down.
+        // Node 3 joins as a learner. Autopilot would let it replace any member that is down, except
+        // a forked one.
         nodes = cluster.start_all([0, 1, 3]).await;
         cluster.wait_until_ready(3).await;
         sleep(REAP_AFTER * 2).await;

@@ -12,6 +12,9 @@ use super::{
 };
 use crate::link_faults::LinkFault;
 
+/// Less free disk space than a node needs to accept writes.
+const NEARLY_FULL_FREE_BYTES: u64 = 100 << 20;
+
 #[test]
 fn leader_that_accepts_no_connections_transfers_leadership() {
     simulate(async |world| {
@@ -55,7 +58,7 @@ fn member_with_nearly_full_disk_leads_only_if_all_disks_are_nearly_full() {
                 let full_hosts = shared.clone();
                 env.free_bytes = Arc::new(move |_| {
                     Ok(if full_hosts.lock().contains(&host) {
-                        100 << 20
+                        NEARLY_FULL_FREE_BYTES
                     } else {
                         u64::MAX
                     })
@@ -67,6 +70,7 @@ fn member_with_nearly_full_disk_leads_only_if_all_disks_are_nearly_full() {
         wait_until("the preferred member leads", || nodes[0].is_leader()).await;
         let term = nodes[0].node.term();
 
+        // No other member has more space, so the leader stays.
         full_hosts.lock().extend([0, 1, 2]);
         sleep(Duration::from_secs(10)).await;
         assert_eq!(nodes[0].node.term(), term);
@@ -88,7 +92,8 @@ fn member_with_nearly_full_disk_leads_only_if_all_disks_are_nearly_full() {
             started_at.elapsed()
         );
 
-        // The wait exceeds the cooldown, after which the priority would count again.
+        // For 30 s after a transfer because of a fault, the priority of the former leader is
+        // ignored. Its full disk must keep it from leading even after that time.
         sleep(Duration::from_secs(60)).await;
         assert_eq!(nodes[2].node.term(), term + 1);
 

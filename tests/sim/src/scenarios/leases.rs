@@ -53,8 +53,8 @@ impl Fixture {
         &self.nodes[wait_for_leader(&self.nodes).await]
     }
 
-    /// Waits until all members know each other's release and have the same log. Returns its term
-    /// and its last index.
+    /// Waits until all members know which release of Quorate the others run, and have the same log.
+    /// Returns the Raft term and the last index.
     async fn wait_until_settled(&self) -> (u64, u64) {
         let log_end =
             |server: &RunningNode| (server.node.term(), server.node.status().last_log_index);
@@ -81,6 +81,7 @@ impl Fixture {
 
 impl RunningNode {
     async fn grant_lease(&self, id: i64, ttl_s: i64) {
+        // The leader fills in the time.
         let now_ms = 0;
         self.execute(Command::LeaseGrant(LeaseGrant { id, ttl_s, now_ms }))
             .await;
@@ -100,9 +101,9 @@ impl RunningNode {
     /// The TTL and expiry of a lease, and its remaining time, according to the replicated state.
     fn stored_lease(&self, id: i64) -> Option<(LeaseTerm, Duration)> {
         let now_ms = self.node.clock_ms();
-        let term = self.node.store().with_state(|state| state.lease(id))?;
-        let remaining_ms = term.expires_at_ms.saturating_sub(now_ms);
-        Some((term, Duration::from_millis(remaining_ms)))
+        let lease = self.node.store().with_state(|state| state.lease(id))?;
+        let remaining_ms = lease.expires_at_ms.saturating_sub(now_ms);
+        Some((lease, Duration::from_millis(remaining_ms)))
     }
 }
 
@@ -171,8 +172,8 @@ fn a_lease_survives_a_time_without_a_quorum() {
 
         fixture.cluster.heal();
         wait_until("it has its full TTL again", || {
-            let (term, remaining) = server.stored_lease(7).expect("the lease is still there");
-            remaining == Duration::from_secs(term.ttl_s.unsigned_abs())
+            let (lease, remaining) = server.stored_lease(7).expect("the lease is still there");
+            remaining == Duration::from_secs(lease.ttl_s.unsigned_abs())
         })
         .await;
     });
@@ -190,6 +191,7 @@ fn renewals_through_any_node_write_nothing() {
 
         for server in &fixture.nodes {
             fixture.advance_clock(TTL / 4);
+            // The leases 0 and 21 do not exist, so their renewals return a TTL of 0.
             let renewals = (0..100).map(|n| server.renew_lease(n % 22));
             for (n, ttl_s) in join_all(renewals).await.into_iter().enumerate() {
                 assert_eq!(ttl_s, if (1..=20).contains(&(n % 22)) { 60 } else { 0 });

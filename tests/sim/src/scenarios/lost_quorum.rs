@@ -41,6 +41,7 @@ async fn call(cluster: &TestCluster, method: &str, headers: &[(&str, &str)]) -> 
         .iter()
         .find(|candidate| candidate.name() == method)
         .unwrap();
+    // Each message is a gRPC frame: a flag byte, a length of four bytes, and the protobuf encoding.
     let message: &[u8] = match method {
         // A transaction whose only operation reads the key.
         Method::Txn => b"\0\0\0\0\x07\x12\x05\x0a\x03\x0a\x01a",
@@ -99,6 +100,18 @@ fn error_and_delay_without_leader_depend_on_client_kind() {
 
         let no_leader = "etcdserver: no leader";
         let try_another = "there is no connection available";
+        // The node holds a call until 100 ms before its deadline, and for at most 7 s: the request
+        // timeout and two election timeouts. There are these exceptions:
+        //
+        // - Quorate's client, which a call without headers also counts as, is refused at once. So
+        //   is a call that requires a leader.
+        // - A call that the Go client will repeat is held for a thirtieth of its time, and at least
+        //   for 1 s or a quarter of its time, whichever is less. It does not repeat `RangeStream`,
+        //   and 200 ms are too short for another attempt.
+        // - A call that a balancer will repeat is held for 1 s.
+        //
+        // The Go client repeats a `Range` after either error, but the other methods only after
+        // `try_another`.
         for (method, headers, error, expected_tenths) in [
             ("Put", &[][..], no_leader, 0),
             ("Put", &[GRPC_CLIENT], no_leader, 70),
@@ -218,6 +231,7 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
         nodes.push(cluster.start(FIRST_NODE).await);
         sleep(Duration::from_secs(5)).await;
 
+        // An attempt of the Go client is held for a thirtieth of its time, and at least for 1 s.
         for (timeout, expected_tenths) in [("5S", 10), ("54500m", 18)] {
             let (error, actual_tenths) =
                 call(&cluster, "Put", &[GO_CLIENT, ("grpc-timeout", timeout)]).await;

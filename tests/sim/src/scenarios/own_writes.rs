@@ -6,8 +6,8 @@ use tokio::time::timeout;
 
 use super::{RunningNode, STEP_TIMEOUT, TestCluster, deadline, simulate, stop_all};
 
-/// The leader answers a former member with indexes that it never sends there. Its clients must not
-/// wait for those.
+/// The leader responds to the reads and writes of a former member with log indexes, but no longer
+/// sends it those entries. The requests must fail instead of waiting for them.
 async fn assert_requests_fail_without_waiting(former: &RunningNode, member: &RunningNode) {
     member.put("later", "1").await;
     let put = Command::Put(Put {
@@ -19,7 +19,8 @@ async fn assert_requests_fail_without_waiting(former: &RunningNode, member: &Run
         former.node.propose(put, deadline())
     );
 
-    // A former leader knows no successor.
+    // The error is `NoLeader` if the former member was the leader, because it does not learn of its
+    // successor.
     assert!(
         matches!(
             read,

@@ -20,6 +20,7 @@ const CUT_AFTER_MS: [u64; 8] = [0, 1, 2, 3, 4, 6, 10, 30];
 /// node.
 fn next_change(leader: &RunningNode) -> Change {
     let members = leader.node.members();
+    // A member has no name until it has started.
     match members.iter().find(|member| member.name.is_empty()) {
         Some(member) => Change::Remove { id: member.id },
         None => Change::Add {

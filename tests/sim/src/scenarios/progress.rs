@@ -108,6 +108,7 @@ impl Fixture {
             request = request.header(*name, *value);
         }
 
+        // The body is a gRPC frame with a `PutRequest` that has only the key.
         let response = self
             .cluster
             .send(2, request, b"\0\0\0\0\x03\x0a\x01a")
@@ -136,6 +137,8 @@ const GO_CLIENT: [(&str, &str); 2] = [
 /// Checks that each kind of client gets the error with which it tries another node.
 async fn assert_rejects_clients(fixture: &Fixture) {
     let catching_up = "quorate: this node is catching up, try again or use another one";
+    // The clients are etcd's Go client, another gRPC client, and an earlier release of Quorate's
+    // client, which sends neither header.
     for (headers, message, reason) in [
         (&GO_CLIENT[..], "there is no connection available", None),
         (&GO_CLIENT[..1], catching_up, None),
@@ -210,6 +213,7 @@ fn catching_up_node_rejects_clients_but_serves_status_endpoints() {
             .cluster
             .wait_for_body(2, "/readyz", |text| text == "ok\n")
             .await;
+        // Only an error has its status in the headers. A success has it in the trailers.
         assert_eq!(fixture.put(&GO_CLIENT).await.get("grpc-status"), None);
         assert_eq!(fixture.nodes[0].get("a").await.unwrap(), "");
         fixture.stop().await;
@@ -242,6 +246,7 @@ fn stalled_voter_lowers_failure_tolerance_and_is_replaced() {
             status.contains("n2 is not ready: the disk has been full"),
             "{status}"
         );
+        // The full disk explains the stall, so that gets no finding of its own.
         assert!(!status.contains("member-stalled"), "{status}");
 
         fixture.nodes.push(fixture.cluster.start(3).await);

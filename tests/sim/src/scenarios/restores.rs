@@ -17,6 +17,9 @@ use super::{
 /// Longer than a starting node waits for entries that are not known to be committed.
 const PAST_GRACE_PERIOD: Duration = Duration::from_secs(6);
 
+/// More than the 64 terms of a short log summary, with which members compare their logs.
+const MANY_TERMS: usize = 70;
+
 const AS_LEARNER: bool = true;
 const AS_VOTER: bool = false;
 
@@ -76,7 +79,8 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
     });
 }
 
-/// Neither its flags nor its disk name the members that have joined.
+/// Neither the flags nor the empty disk of the founder name the members that have joined, so it
+/// creates the cluster again.
 #[test]
 fn wiped_sole_founder_is_outvoted_by_members_that_joined_later() {
     simulate(async |world| {
@@ -137,7 +141,7 @@ fn wiped_sole_founder_is_outvoted_by_members_that_joined_later() {
             })
             .await;
 
-        // Its removal makes the others outsiders to it.
+        // The founder must not lead even after the others have removed it from their membership.
         nodes = cluster.start_all(1..3).await;
         assert_eq!(nodes[0].get("a").await.unwrap(), "1");
         nodes[0]
@@ -182,7 +186,8 @@ fn wiped_sole_founder_is_outvoted_by_members_that_kept_running() {
     });
 }
 
-/// Among the two voters that its store knows, the founder alone would leave it no quorum.
+/// The store of the second member lists only two voters, itself and the founder. Counted among
+/// those, it would have no quorum without the wiped founder.
 #[test]
 fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority() {
     simulate(async |world| {
@@ -276,7 +281,7 @@ fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
 
 /// Lets two nodes begin more terms than a short log summary holds.
 async fn advance_many_terms(nodes: &[RunningNode]) {
-    for _ in 0..70 {
+    for _ in 0..MANY_TERMS {
         let leader = wait_for_leader(nodes).await;
         nodes[leader].put("term", "next").await;
         nodes[leader].transfer_leadership(&nodes[1 - leader]).await;

@@ -27,6 +27,8 @@ impl World {
         loop {
             sleep(Duration::from_secs(1)).await;
             let site = self.primary();
+            // The operator can act while the role is read, so the requirement must hold both before
+            // and afterwards.
             let had_to_be_writable = self.must_stay_writable.get();
             let role = site.role().await;
             let must_be_writable = had_to_be_writable
@@ -42,8 +44,8 @@ impl World {
         }
     }
 
-    /// Waits until production's status calls a new write safe, and until the default restore has
-    /// it. Faults must be paused. Returns its revision.
+    /// Makes a write, and waits until production's status reports it as archived, and until a
+    /// restore without options has it. Faults must be paused. Returns the write's revision.
     pub(super) async fn check_archive(&self) -> CheckResult<i64> {
         let archived_revision = self.wait_until_archived().await?;
         let check_restore = async || {
@@ -58,13 +60,14 @@ impl World {
                 .check_keys(&contents, archived_revision)
         };
 
-        // An object may have vanished a moment ago.
+        // An object may have vanished a moment ago, so an audit gets time to repair the archive.
         let repaired = poll_within(AUDIT_TIMEOUT, async || {
-            let is_complete = check_restore().await.is_ok();
-            sleep(Duration::from_secs(if is_complete { 0 } else { 5 })).await;
-            is_complete.then_some(())
+            let is_restorable = check_restore().await.is_ok();
+            sleep(Duration::from_secs(if is_restorable { 0 } else { 5 })).await;
+            is_restorable.then_some(())
         })
         .await;
+        // A last attempt provides the error message.
         if repaired.is_none() {
             check_restore().await.map_err(|error| {
                 format!(
@@ -76,7 +79,8 @@ impl World {
         Ok(archived_revision)
     }
 
-    /// Production has everything, and so have its archive and its standby, which can take over.
+    /// Checks that production and its archive have all acknowledged writes, that the standby can
+    /// take over with them, and that the old primary then rejects writes.
     pub(super) async fn check_final_state(&self) -> CheckResult {
         let primary = wait_for("a leader", async || {
             self.primary().up_to_date_leader().await

@@ -29,6 +29,9 @@ const WARNING_TIMEOUT: Duration = Duration::from_secs(90);
 const NO_SAFE_REVISION: i64 = 0;
 /// The length, without the prefix, of the keys under `ballast/`, which make backups large.
 const BALLAST_KEY_BYTES: usize = 8;
+/// Transactions of 8 kB each, for a backup that takes about 35 s over the `SLOW_LINK`. That exceeds
+/// the 30 s for which an upload or a forced promotion waits without progress.
+const LARGE_BACKUP_TRANSACTIONS: u64 = 75;
 const SLOW_LINK: Condition = Condition {
     latency_ms: 0,
     bytes_per_s: 17_000,
@@ -45,7 +48,7 @@ pub enum Drill {
     Switchover,
     /// A switchover and a switchback without faults, while leases and roles change.
     BusySwitchover,
-    /// The primary is lost or cut off, and the standby is promoted by force.
+    /// The standby is promoted by force, while the primary is down or still runs.
     Disaster,
     /// A disaster right after a switchover to a cluster that reuses the ID of an earlier one.
     DisasterAfterSwitchover,
@@ -150,6 +153,7 @@ impl World {
 
     async fn run_switchover(&self) -> CheckResult {
         let standby = self.standby();
+        // An early promotion: the standby has only just started, with empty disks.
         if self.chance_percent(30) {
             self.start_standby(standby);
             self.sleep_random_ms(0..3_000).await;
@@ -158,6 +162,7 @@ impl World {
             self.request_planned_promotion(standby).await?;
             self.sleep_random_ms(0..1_500).await;
             if self.chance_percent(30) {
+                // Interrupt the promotion at the primary or at the standby.
                 let site = &self.sites[self.random_in(0..2) as usize];
                 site.kill();
                 self.sleep_random_ms(0..3_000).await;
@@ -206,7 +211,8 @@ impl World {
     }
 
     /// The newest revision that a standby could get from production's timeline, now that production
-    /// is down.
+    /// is down. It is 0 if the standby does not follow the archive, or the timeline is unknown or
+    /// cannot be restored.
     async fn newest_reachable_revision(&self, timeline: Option<u32>) -> i64 {
         if timeline.is_none() || !self.setup.follows_archive {
             return 0;
@@ -258,6 +264,7 @@ impl World {
         }
         self.expect_forced_promotion(self.standby(), NO_SAFE_REVISION)
             .await?;
+        // A primary that has handed over all its writes is not abandoned.
         if !old_primary.is_abandoned.get() {
             return Ok(());
         }
@@ -280,13 +287,15 @@ impl World {
         self.switch_over_without_faults().await?;
         self.wait_until_archived().await?;
 
+        // With empty disks and the same flags, the new standby gets the cluster ID of the old one.
         self.start_standby(self.standby());
         self.switch_over_without_faults().await?;
         self.wait_until_archived().await?;
         self.kill_primary_and_promote().await
     }
 
-    /// Lets the standby miss changes that are then compacted.
+    /// Kills the standby, and makes changes that are compacted before it or the archive gets them,
+    /// so that it needs a full backup. Returns what the standby had before.
     async fn compact_past_standby(&self, transactions: u64) -> CheckResult<Contents> {
         let standby = self.standby();
         self.wait_for_catch_up(standby).await?;
@@ -308,7 +317,7 @@ impl World {
 
     async fn run_disaster_over_slow_link(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        self.compact_past_standby(75).await?;
+        self.compact_past_standby(LARGE_BACKUP_TRANSACTIONS).await?;
         self.check_archive().await?;
 
         let site = self.standby().number;
@@ -326,7 +335,8 @@ impl World {
         let standby = self.standby();
         standby.start();
 
-        // Wait until the standby has applied a part of the backup.
+        // Wait for up to 20 s until the standby has applied a part of the backup: more than 30 of
+        // its 160 new keys. The short pause keeps this state from being missed.
         for _ in 0..5_000 {
             let is_halfway = standby.leader().is_some_and(|node| {
                 node.store().with_state(|state| {
@@ -360,6 +370,8 @@ impl World {
                 .filter(|key| key.starts_with(b"ballast/"))
                 .count()
         };
+        // A standby that follows the archive can get the rest of the backup from there. Any other
+        // must return to the state that it had before.
         if was_seeding
             && !self.setup.follows_archive
             && count_ballast_keys(&after) != count_ballast_keys(&before)
@@ -375,6 +387,7 @@ impl World {
         let standby = self.standby();
         self.wait_for_catch_up(standby).await?;
         let flags = self.standby_flags(self.primary());
+        // `--standby-identity` names the key. It is the last flag, if it is present.
         self.restart(
             standby,
             flags.split("--standby-identity").next().unwrap_or_default(),
@@ -404,12 +417,14 @@ impl World {
 
         let is_fenced =
             |node: kv_node::Node| matches!(node.store().with_state(role), Role::Fenced { .. });
+        // Poll often, for up to 10 s, to catch the standby between fencing and taking over.
         for _ in 0..5_000 {
             if primary.leader().is_some_and(is_fenced) {
                 break;
             }
             sleep(Duration::from_millis(2)).await;
         }
+        // Without a fence, this is an ordinary switchover.
         if !primary.leader().is_some_and(is_fenced) {
             return self.finish_promotion().await.map(drop);
         }
@@ -444,6 +459,8 @@ impl World {
         primary.set_flags(&self.archive_flags());
         primary.start();
         wait_for("a write", async || self.write_key(primary).await).await?;
+        // Try to overtake the revision of the lost cluster, with at most 400 writes. After the
+        // compaction, the revisions no longer show that this is another history.
         for _ in 0..(2 * safe_revision + 100).min(400) {
             self.write_key(primary).await;
         }
@@ -540,6 +557,7 @@ impl World {
         let safe_revision = self.wait_until_archived().await?;
         poll_within(Duration::from_secs(45), async || {
             match self.read_archive(None, Point::Newest).await {
+                // A restore may ask the user to choose between the two clusters.
                 Err(ArchiveError::NoPoint(reason)) if reason.contains("--timeline") => Some(()),
                 read => self
                     .ledger
@@ -594,6 +612,8 @@ impl World {
         self.check_follows_or_reports_error(spare).await?;
 
         self.request_planned_promotion(spare).await?;
+        // The request has cleared this flag, but the promotion must fail and leave production
+        // alone.
         self.must_stay_writable.set(true);
         match self.await_promotion(spare).await? {
             Some(_) => Err("both standbys were promoted without force".to_owned()),
@@ -605,6 +625,7 @@ impl World {
         let primary = self.primary();
         self.wait_until_archived().await?;
 
+        // The second set of flags exists only if the archive is encrypted.
         let without_key = self
             .setup
             .recipient
@@ -631,6 +652,7 @@ impl World {
 
     async fn run_large_deletion(&self) -> CheckResult {
         self.may_compact.set(false);
+        // The 48 keys take 43 kB, and a record of the log holds at most 24 KiB.
         let (transactions, key_bytes) = (6, 900);
         self.fill_prefix("large/", transactions, key_bytes).await;
         if self.chance_percent(50) {
@@ -649,7 +671,6 @@ impl World {
         self.check_archive().await?;
 
         self.objects.conditions.lock()[site].conflicts_once = true;
-        // A short retention can remove segments before they are merged.
         let count_problems = async || {
             self.archive.timelines().await.map_or(0, |all| {
                 all.iter()
@@ -663,6 +684,8 @@ impl World {
             (!self.objects.conditions.lock()[site].conflicts_once).then_some(())
         })
         .await;
+        // The conflict may never occur, because a short retention can remove segments before they
+        // are merged.
         if conflict.is_some() {
             sleep(Duration::from_secs(2)).await;
             if count_problems().await > before {
@@ -671,6 +694,7 @@ impl World {
         }
         self.objects.conditions.lock()[site].conflicts_once = false;
 
+        // Remove the data of all full backups.
         for path in self.objects.find_paths(".db").await {
             self.objects.remove(&path).await;
         }
@@ -680,8 +704,7 @@ impl World {
 
     async fn run_slow_upload(&self) -> CheckResult {
         let _faults_paused = self.fault_lock.write().await;
-        let transactions = 75;
-        self.fill_prefix("ballast/", transactions, BALLAST_KEY_BYTES)
+        self.fill_prefix("ballast/", LARGE_BACKUP_TRANSACTIONS, BALLAST_KEY_BYTES)
             .await;
         self.wait_until_archived().await?;
 
@@ -690,6 +713,7 @@ impl World {
         for path in self.objects.find_paths("/backup/").await {
             self.objects.remove(&path).await;
         }
+        // The `.info` object of a backup is written last.
         wait_for("a backup arrives over a slow link", async || {
             self.objects.find_paths(".info").await.pop()
         })
@@ -708,7 +732,7 @@ impl World {
         let node = wait_for("a leader", async || primary.up_to_date_leader().await).await?;
         let now_ms = || START_MS + self.trace.now_ns() / 1_000_000;
 
-        // Each time with the revisions that may have been the current one.
+        // A sample is a correct time, and the range of revisions that may have been current then.
         let mut samples = Vec::new();
         for error_ms in [0, self.draw_clock_error_ms(), 0] {
             primary
@@ -738,6 +762,8 @@ impl World {
                 .ok()
                 .map(|restored| restored.reached.revision);
 
+            // A time that the clock step has made ambiguous may give no revision, but never a wrong
+            // one.
             for found in [in_store.ok().and_then(|around| around.current), in_archive]
                 .into_iter()
                 .flatten()

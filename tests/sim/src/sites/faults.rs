@@ -14,8 +14,10 @@ use crate::{
 };
 
 const HOUR_MS: i64 = 3_600_000;
-/// For a handover, or a change of the membership.
+/// The timeout for a transfer of the leadership, or a change of the membership.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much longer each sync of a slow disk takes.
+const SLOW_SYNC_DELAY_MS: u64 = 300;
 
 /// The ID of the member on a host, as far as a node knows.
 fn find_member_id(node: &Node, host: Host) -> Option<u64> {
@@ -32,6 +34,7 @@ impl World {
             let _fault_running = self.fault_lock.read().await;
             self.faults.set(self.faults.get() + 1);
 
+            // The primary and the standby are each chosen twice as often as the spare site.
             let site = &self.sites[self.random_in(0..5) as usize % SITE_COUNT];
             let index = self.random_in(0..site.initial_member_count() as u64) as usize;
             match self.random_in(0..20) {
@@ -167,6 +170,7 @@ impl World {
         let Some(leader) = site.up_to_date_leader().await else {
             return;
         };
+        // The host after those of the initial members is that of the added node, if there is one.
         let Some(&host) = site.hosts().get(site.initial_member_count()) else {
             if site.is_enabled.get() {
                 site.add_node();
@@ -184,6 +188,7 @@ impl World {
                 "removal of node {host}: {:?}",
                 changed.as_ref().err()
             ));
+            // The operator may have wiped the site meanwhile, which drops the added node.
             if changed.is_ok() && site.hosts().contains(&host) {
                 site.drop_added_node();
             }
@@ -227,7 +232,7 @@ impl World {
     async fn slow_down_disk(&self, site: &Site, index: usize) {
         self.trace
             .log(format_args!("a disk of site {} is slow", site.number));
-        site.machines.borrow()[index].set_extra_sync_delay(300);
+        site.machines.borrow()[index].set_extra_sync_delay(SLOW_SYNC_DELAY_MS);
         self.wait_for_fault_duration().await;
         site.machines.borrow()[index].set_extra_sync_delay(0);
     }
@@ -243,6 +248,7 @@ impl World {
         site.machines.borrow()[index].set_clock_error(0);
     }
 
+    /// An error of an hour or of about a year, in either direction.
     pub(super) fn draw_clock_error_ms(&self) -> i64 {
         *self
             .random
@@ -250,7 +256,7 @@ impl World {
             .pick(&[-HOUR_MS, HOUR_MS, -9000 * HOUR_MS, 9000 * HOUR_MS])
     }
 
-    /// Removes a segment or a backup, or the description of one.
+    /// Removes a segment of archived changes, a full backup, or the `.info` object of a backup.
     pub(super) async fn lose_object(&self) {
         let dir = if self.chance_percent(50) {
             "/log/"
@@ -260,7 +266,7 @@ impl World {
         let paths = self.objects.find_paths(dir).await;
 
         if self.may_lose_objects.get() && !paths.is_empty() {
-            // The newest ones matter most.
+            // Choose among the last six, because the newest objects matter most.
             let path =
                 &paths[paths.len() - 1 - self.random_in(0..paths.len().min(6) as u64) as usize];
             self.trace.log(format_args!("{path} vanishes"));

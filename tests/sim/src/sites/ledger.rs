@@ -91,6 +91,7 @@ impl Contents {
 pub(super) struct Ledger {
     /// The acknowledged writes, each with the revision after it.
     writes: Vec<(i64, TrackedWrite)>,
+    /// The number of acknowledged writes, including those that `forget_lost_writes` has removed.
     acknowledged: u64,
 }
 
@@ -118,15 +119,16 @@ impl Ledger {
         }
     }
 
-    /// Fails unless it has all keys up to a revision, and lacks none before the last that it has.
+    /// Checks that `contents` has all keys up to `safe_revision`. Later keys may be lost, but only
+    /// from some revision on: there must be no gap before a key that has survived.
     pub(super) fn check_keys(&self, contents: &Contents, safe_revision: i64) -> CheckResult {
         let keys = self
             .writes
             .iter()
             .filter(|(_, write)| matches!(write, TrackedWrite::Key(_)));
 
-        // What a cluster has written since a forced promotion says nothing about the writes before
-        // it.
+        // Keys from a later epoch than that of `safe_revision` do not count. They were written
+        // after a forced promotion, which may have lost earlier ones.
         let required_revision = keys
             .clone()
             .filter(|(revision, write)| {
@@ -147,7 +149,8 @@ impl Ledger {
         }
     }
 
-    /// Accepts that a disaster has left only this.
+    /// Stops tracking the writes that `contents` lacks, after a disaster that was allowed to lose
+    /// them.
     pub(super) fn forget_lost_writes(&mut self, contents: &Contents) {
         self.writes.retain(|(_, write)| contents.contains(write));
     }

@@ -43,6 +43,8 @@ impl World {
 
         let number = self.next_number();
         let hot_key = format!("hot/{}", self.random_in(0..4));
+        // The smaller range of a busy world gives mostly leases and roles, and a few new keys. The
+        // `hot/` keys are overwritten and deleted, so the ledger does not track them.
         let (command, tracked) =
             match self.random_in(if self.is_busy.get() { 0..22 } else { 0..100 }) {
                 ..10 => {
@@ -50,6 +52,7 @@ impl World {
                     (
                         Command::LeaseGrant(LeaseGrant {
                             id,
+                            // The lease must outlast the run.
                             ttl_s: 1_000_000,
                             now_ms: 0,
                         }),
@@ -84,11 +87,14 @@ impl World {
         self.execute_and_record(site, command, tracked).await;
     }
 
+    /// Counts an operation, and returns a number that no other key, lease or role has.
     fn next_number(&self) -> u64 {
         self.operations.set(self.operations.get() + 1);
         self.operations.get()
     }
 
+    /// Executes a command, and adds `tracked` to the ledger. Returns the revision, or `None` if the
+    /// command was not acknowledged.
     async fn execute_and_record(
         &self,
         site: &Site,
@@ -119,6 +125,7 @@ impl World {
         .await
     }
 
+    /// Compacts at the site's current revision, or up to two revisions before it.
     pub(super) async fn compact(&self, site: &Site) {
         if let Some(node) = site.leader() {
             let revision = node.store().revision() - self.random_in(0..3).cast_signed();
@@ -126,7 +133,8 @@ impl World {
         }
     }
 
-    /// Writes values that do not compress, 8 kB at a time, with a prefix.
+    /// Writes keys with a prefix and values that do not compress. Each transaction has 8 keys, and
+    /// a key of `key_bytes` digits takes 1000 bytes together with its value.
     pub(super) async fn fill_prefix(&self, prefix: &str, transactions: u64, key_bytes: usize) {
         for _ in 0..transactions {
             let puts = (0..8).map(|_| {

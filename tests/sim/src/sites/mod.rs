@@ -63,6 +63,7 @@ struct Setup {
     follows_archive: bool,
     /// The public key, if the archive is encrypted.
     recipient: Option<String>,
+    /// The value of `--archive-retention`.
     retention: &'static str,
 }
 
@@ -88,6 +89,7 @@ struct World {
     fault_lock: RwLock<()>,
     /// Objects vanish only while a primary could notice.
     may_lose_objects: Cell<bool>,
+    /// Whether the background load compacts. Some drills turn this off, until the next `repair`.
     may_compact: Cell<bool>,
     /// Whether leases and roles change in quick succession.
     is_busy: Cell<bool>,
@@ -102,6 +104,7 @@ pub(crate) async fn run(seed: u64, temp_dir: &Path, is_verbose: bool) -> Outcome
         .expect("the temporary folder can be written");
     world.trace.log(format_args!("{:?}", world.setup));
 
+    // `inject_faults` runs twice, so that faults overlap.
     let result = tokio::select! {
         biased;
         result = Box::pin(world.run_drills(first_drill)) => result,
@@ -254,7 +257,7 @@ impl World {
         &self.sites[self.production.get()]
     }
 
-    /// The other site of the pair.
+    /// Sites 0 and 1 take turns as production. This is the one that is not production now.
     fn standby(&self) -> &Site {
         &self.sites[1 - self.production.get()]
     }

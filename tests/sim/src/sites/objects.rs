@@ -124,6 +124,7 @@ impl SiteLink {
         percent > 0 && self.objects.random.lock().chance_percent(percent)
     }
 
+    /// Waits for as long as the bandwidth requires, or not at all if it has no limit.
     async fn wait_for_transfer(&self, bytes: usize) {
         if let Some(ms) = (bytes as u64 * 1000).checked_div(self.condition().bytes_per_s) {
             sleep(Duration::from_millis(ms)).await;
@@ -133,6 +134,7 @@ impl SiteLink {
     /// Simulates the transit of a request to the store.
     async fn simulate_request(&self, bytes: usize) -> Result<()> {
         let condition = self.condition();
+        // Even a healthy store takes 1 to 20 ms.
         let latency_ms = 1 + self.objects.random.lock().below(condition.latency_ms + 20);
         sleep(Duration::from_millis(latency_ms)).await;
         self.wait_for_transfer(bytes).await;
@@ -160,6 +162,8 @@ impl SiteLink {
         })
     }
 
+    /// Records a violation if plain data are uploaded to an encrypted archive. A plain backup ends
+    /// in `.db` instead of `.db.age`, and the header of a segment says whether it is encrypted.
     fn check_encrypted(&self, path: &Path, payload: &PutPayload) {
         let marker: &[u8] = b"\"is_encrypted\":false";
         let mut windows = payload.iter().flat_map(|bytes| bytes.windows(marker.len()));
@@ -172,6 +176,8 @@ impl SiteLink {
         }
     }
 
+    /// Whether this upload meets the conflict that `conflicts_once` asks for. Segments are named
+    /// `FIRST-LAST`, with numbers of equal length that differ only in a merged object.
     fn take_pending_conflict(&self, path: &Path) -> bool {
         let is_merged = path
             .filename()

@@ -10,6 +10,7 @@ use kv_core::Command;
 use super::{CheckResult, World, load::put, operator::wait_for, site::Site};
 use crate::host::Machine;
 
+/// The number of keys that are written between the copy of the disks and the rollback.
 const LOST_KEYS: usize = 10;
 
 impl World {
@@ -23,11 +24,12 @@ impl World {
         let copied_revision = self.roll_back_primary().await?;
 
         // With its archive, the primary would notice the rollback itself, and begin another
-        // lineage. If it only lacked the flag, it would keep the compacted revisions.
+        // lineage. Omitting `--archive` is not enough, because the primary would then keep the
+        // compacted revisions.
         primary.set_flags("--archive none");
         primary.start();
-        // Otherwise the standby never sees the primary behind it, and only the terms of the log
-        // reveal the rollback.
+        // In half of the runs, the standby gets time to see that the primary is behind it. In the
+        // others, only the terms of the log reveal the rollback.
         if self.chance_percent(50) {
             wait_for("a leader", async || primary.up_to_date_leader().await).await?;
             self.sleep_random_ms(20_000..25_000).await;
@@ -68,7 +70,8 @@ impl World {
         Ok(copied_revision)
     }
 
-    /// Leaves nothing in the site's store that contradicts the lost revisions.
+    /// Writes until the site is 20 revisions past `revision`, and compacts. Nothing in its store
+    /// then contradicts the lost revisions.
     async fn overtake_and_compact(&self, site: &Site, revision: i64) -> CheckResult {
         // The load changes these keys, so their old values would reveal the rollback.
         self.delete_prefix("hot/").await;

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for any step that must succeed. It is long, because faults continue meanwhile.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(400);
 
-/// Waits until `probe` has a result.
+/// Waits until `probe` has a result. Returns `None` after the timeout.
 pub(super) async fn poll_within<T>(
     timeout: Duration,
     probe: impl AsyncFn() -> Option<T>,
@@ -80,6 +80,7 @@ impl World {
         .await?;
 
         self.start_standby(self.standby());
+        // With these flags, the primary follows the standby after a switchover.
         if self.chance_percent(70) {
             self.restart(self.primary(), &self.standby_flags(self.standby()))
                 .await;
@@ -149,6 +150,8 @@ impl World {
             "the cluster takes the request for a promotion",
             async || {
                 let node = site.up_to_date_leader().await?;
+                // A new standby also has the role of a primary until it copies something, so a
+                // cluster to which nothing was ever written (`is_unused`) does not count.
                 let is_primary = node
                     .store()
                     .with_state(|state| role(state) == Role::Primary && !state.is_unused());
@@ -169,6 +172,7 @@ impl World {
         wait_for("the promotion ends", async || {
             let node = site.up_to_date_leader().await?;
             let source = node.store().with_state(|state| state.source().copied());
+            // The promotion is still in progress.
             if Promotion::from_source(source).is_some() {
                 return None;
             }
@@ -187,6 +191,8 @@ impl World {
         self.finish_promotion().await
     }
 
+    /// Waits for the promotion of the standby, and returns whether it has succeeded. If so, the
+    /// standby must have every acknowledged write, and becomes production.
     pub(super) async fn finish_promotion(&self) -> CheckResult<bool> {
         let Some(contents) = self.await_promotion(self.standby()).await? else {
             return Ok(false);
@@ -204,6 +210,7 @@ impl World {
         safe_revision: i64,
     ) -> CheckResult<bool> {
         let leader = wait_for("a leader", async || site.up_to_date_leader().await).await?;
+        // A standby is complete if it has copied something, and is not in the middle of a backup.
         let (revision, was_complete) = leader.store().with_state(|state| {
             (
                 state.revision(),
@@ -224,6 +231,8 @@ impl World {
             };
         };
 
+        // A later epoch means that the standby has taken over without the primary, whose latest
+        // writes may be lost. Otherwise the primary has handed over, and nothing may be lost.
         if Epoch::from_revision(contents.revision) > Epoch::from_revision(revision) {
             self.sites[1 - site.number].is_abandoned.set(true);
             self.ledger.borrow().check_keys(
@@ -249,7 +258,7 @@ impl World {
         self.must_stay_writable.set(true);
     }
 
-    /// What `snapshot restore` reads.
+    /// What `snapshot restore` reads. Without a `timeline`, the archive chooses one by itself.
     pub(super) async fn read_archive(
         &self,
         timeline: Option<u32>,
@@ -262,7 +271,8 @@ impl World {
             .await
     }
 
-    /// `snapshot restore` on each machine of a site, with empty disks.
+    /// `snapshot restore` on each machine of a site, with empty disks. `revisions_skipped` is added
+    /// to the restored revision.
     pub(super) fn restore(
         &self,
         site: &Site,
@@ -299,7 +309,8 @@ impl World {
         Ok(kv_backup::Changes { revisions_skipped }.save(&dir)?)
     }
 
-    /// "Restoring a cluster", in place of production. All keys up to `safe_revision` must survive.
+    /// Replaces production with a restore, as "Restoring a cluster" in docs/operating/archive.md
+    /// describes. All keys up to `safe_revision` must survive.
     pub(super) async fn restore_production(&self, safe_revision: i64) -> CheckResult {
         let restored = self
             .read_archive(None, Point::Newest)
@@ -330,7 +341,8 @@ impl World {
         self.may_compact.set(true);
         self.primary().start();
 
-        // "If the promotion fails": the command is run again.
+        // A promotion was requested, but has not succeeded. As "If the promotion fails" in
+        // docs/operating/standby.md advises, the command is run again.
         if !self.must_stay_writable.get() {
             let _faults_paused = self.fault_lock.write().await;
             self.standby().start();

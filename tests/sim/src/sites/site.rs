@@ -241,6 +241,8 @@ impl Site {
             return false;
         };
 
+        // A new standby in which nothing was ever written (`is_unused`) would become a second
+        // primary with its first write, so its APIs refuse that while the `standby` check fails.
         let is_unused = node.store().with_state(kv_core::State::is_unused);
         !is_unused
             || node

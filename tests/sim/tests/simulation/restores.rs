@@ -12,6 +12,7 @@ use crate::run_with_flags;
 const SEEDS: [u64; 2] = [7, 29];
 const FURTHER_SEEDS: Range<u64> = 100..160;
 
+/// The value of `--seconds`, which `--restores` ignores.
 const RUN_SECONDS: u64 = 0;
 
 /// What the runs must reach, or the checks would have nothing to check.
@@ -75,6 +76,7 @@ fn the_same_seed_gives_the_same_trace() {
     let [first, second] =
         [(); 2].map(|()| run_with_flags(seed, RUN_SECONDS, &["--restores=disks"]));
     assert!(first.acknowledged > 0, "{first:?}");
+    // `trace` is the hash of all events of a run, and `notes` is their number.
     assert_eq!(
         (first.trace, first.notes, first.counts),
         (second.trace, second.notes, second.counts)

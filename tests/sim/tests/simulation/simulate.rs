@@ -6,7 +6,8 @@
 
 use std::{fs, path::Path};
 
-/// Whether the command succeeds, and its standard output.
+/// Runs the simulation with the arguments in `line`, followed by `path` if there is one. Returns
+/// whether it succeeds, and its standard output.
 fn run_command(line: &str, path: Option<&Path>) -> (bool, String) {
     let output = crate::simulation_command()
         .args(line.split_whitespace())

@@ -134,6 +134,7 @@ fn item_entries(item: &PublicItem, owner: &Owner) -> Vec<String> {
     }
 }
 
+/// The entry for the header of an `impl` block, or `None` if users cannot rely on anything in it.
 fn impl_entry(text: &str, owner: &Owner) -> Option<String> {
     let Some((head, target)) = text.split_once(" for ") else {
         // Without a trait, only the bounds say anything.
@@ -143,10 +144,13 @@ fn impl_entry(text: &str, owner: &Owner) -> Option<String> {
     };
 
     let last_word = head.rsplit(' ').next().unwrap_or_default();
+    // A negative implementation, such as `!Sync`, promises nothing.
     if last_word.starts_with('!') || IGNORED_AUTO_TRAITS.contains(&last_word) {
         return None;
     }
 
+    // Only a plain `impl Trait for Owner` has the short form. One with type parameters or another
+    // target keeps its whole text.
     match head.strip_prefix("impl ") {
         Some(name) if target == owner.name() => Some(format!("{}{IMPLEMENTS}{name}", owner.path)),
         _ => Some(format!("{} {text}", owner.path)),

@@ -64,6 +64,7 @@ async fn serve(command_log: PathBuf, balancer: String, bugs: &'static [SiteBug])
         .await
         .unwrap();
     let upstream = if bugs.contains(&SiteBug::PrefersOneInstance) {
+        // Bypass the balancer, and use the address of the first web app.
         wait_for_flag_value(&command_log, "--listen").await
     } else {
         balancer
@@ -104,6 +105,7 @@ async fn respond(State(proxy): State<Arc<Proxy>>, request: Parts, body: Bytes) -
 impl Proxy {
     async fn respond(&self, request: Parts, body: Bytes) -> reqwest::Result<Response> {
         let path = request.uri.path();
+        // The name is empty unless the request submits the form.
         let name = String::from_utf8_lossy(&body).replace("name=", "");
         let confirmation = Redirect::to(&format!("/?registered={name}")).into_response();
 
@@ -124,6 +126,7 @@ impl Proxy {
             return Ok(confirmation);
         }
 
+        // The body may change, so the server has to frame it again.
         let mut headers = response.headers().clone();
         headers.remove(header::CONTENT_LENGTH);
         headers.remove(header::TRANSFER_ENCODING);

@@ -26,6 +26,7 @@ impl World {
 
         self.take_down(absent).await?;
         self.check_majority_serves().await?;
+        // The other two members take turns as the leader, and each transfer begins a term.
         let terms = SUMMARY_TERMS + 2 + self.random_below(8);
         for host in others.iter().cycle().take(terms) {
             self.make_leader(*host).await?;
@@ -42,6 +43,7 @@ impl World {
         self.start(absent);
         self.check_majority_health().await?;
 
+        // Now the quorum consists of the restarted member and the one that has stayed behind.
         self.inject_faults(|| self.crash(others[1]))?;
         self.start(others[0]);
         self.check_majority_health().await
@@ -63,8 +65,9 @@ impl World {
         Err(format!("node {host} does not take over the leadership"))
     }
 
-    /// Kills a node whose store has synced nothing since `earlier`. Stalling the store is not
-    /// enough for that, because in the simulation a comparison of hashes writes it too.
+    /// Kills a node, and resets its store to that of `earlier`, as if it had synced nothing since.
+    /// Stalling the store is not enough for that, because in the simulation a comparison of hashes
+    /// also writes the store to its disk.
     fn crash_before_store_sync(&self, host: Host, earlier: Disks) {
         self.crash(host);
 

@@ -16,8 +16,8 @@ impl World {
         let old_hosts = self.member_hosts();
         self.move_members(&old_hosts).await?;
 
-        // A founder that receives one of the last calls for its former member rightly creates no
-        // cluster.
+        // Let the last calls to the removed members end. A wiped founder that received one would
+        // rightly refuse to create a cluster.
         self.sleep_random_ms(1_000..2_000).await;
 
         if self.chance_percent(20) {

@@ -25,6 +25,8 @@ use crate::{
 };
 
 const NOT_FENCED: &str = "a replaced member is not fenced";
+/// The simulated client that downloads backups.
+const BACKUP_CLIENT_HOST: Host = FIRST_CLIENT_HOST + 2;
 
 impl World {
     pub(in crate::restores) async fn run_recovery(&self) -> CheckResult {
@@ -34,6 +36,7 @@ impl World {
         let survivor = lost_hosts.remove(0);
         let recovered = self.recover(survivor, survivor).await?;
 
+        // The lost members either keep running behind a partition, or crash.
         let is_partition = self.chance_percent(50);
         self.net.cut(&links_between(survivor, &lost_hosts));
         if !is_partition {
@@ -100,7 +103,7 @@ impl World {
 
     /// Returns the hash of the backup.
     async fn save_backup(&self, source: Host, target: Host) -> anyhow::Result<String> {
-        let mut client = MaintenanceClient::new(self.net.client(FIRST_CLIENT_HOST + 2, source));
+        let mut client = MaintenanceClient::new(self.net.client(BACKUP_CLIENT_HOST, source));
         let mut chunks = client.snapshot(SnapshotRequest {}).await?.into_inner();
         let mut bytes = Vec::new();
         while let Some(chunk) = chunks.message().await? {
@@ -160,8 +163,8 @@ impl World {
         Ok(())
     }
 
-    /// The replaced members are a majority of their cluster, so only what they have stored keeps
-    /// them from serving.
+    /// Restarts the replaced members while they cannot reach the successor. They are a majority of
+    /// their cluster, so only the fence that they have stored keeps them from serving.
     async fn restart_without_successor(&self, survivor: Host, lost_hosts: &[Host]) -> CheckResult {
         self.net.cut(&links_between(survivor, lost_hosts));
         self.inject_faults(|| lost_hosts.iter().for_each(|host| self.crash(*host)))?;

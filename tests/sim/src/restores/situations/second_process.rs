@@ -42,6 +42,8 @@ impl World {
         self.start_members().await
     }
 
+    /// Checks for the `OBSERVATION_PERIOD` that all members still list `original` at its own
+    /// address, and that `copy` does not serve with its ID.
     async fn check_not_displaced(&self, original: Host, copy: Host) -> CheckResult {
         let node = self
             .node(original)
