@@ -5,10 +5,12 @@ from html import escape
 
 from .comparison import Ratio, Results
 
+# In pixels: the width of the chart, the margins around the bars, and the height of a row.
 WIDTH, LEFT, RIGHT, TOP, ROW = 820, 300, 70, 56, 26
 
 
 def chart(other_title: str, other: Results, this: Results) -> str:
+    """One bar per load, for the throughput of `this` as a multiple of that of `other`."""
     ratios = {}
     for load, rows in this.loads.items():
         other_rates = [row["ops_per_s"] for row in other.loads[load]]
@@ -17,6 +19,7 @@ def chart(other_title: str, other: Results, this: Results) -> str:
             ratios[load] = ratio
 
     highest = math.ceil(max([1.0, *(ratio.highest for ratio in ratios.values())]))
+    # The length in pixels of a bar with the ratio 1.
     unit = (WIDTH - LEFT - RIGHT) / highest
     bottom = TOP + ROW * len(ratios)
     title = f"Operations a second: Quorate as a multiple of {other_title}"
@@ -41,6 +44,7 @@ def chart(other_title: str, other: Results, this: Results) -> str:
             _bar(load, ratio, TOP + ROW * number, unit)
             for number, (load, ratio) in enumerate(ratios.items())
         ),
+        # Marks the ratio 1, at which both are equally fast.
         f'<path d="M{LEFT + unit:.0f} {TOP}V{bottom}" stroke="#b4400f" stroke-width="2"/>',
         "</svg>\n",
     ]

@@ -15,7 +15,7 @@ from .load import Row, in_background
 from .usage import Usage, context_switches, cpu_seconds, proc_field
 
 READY_KEY = "quorate-bench/ready"
-ENDLESS = 1 << 60
+ENDLESS_KEEPALIVES = 1 << 60
 LEASE_TTL_SECONDS = 10
 # Stores write in the background. After a short load, most of that work would otherwise not be
 # counted.
@@ -41,6 +41,7 @@ class MeasuredCluster(Cluster):
         return [node.process.pid for node in self.nodes]
 
     def command(self, *words: object, without: Node | None = None) -> list[str]:
+        """A client command for this cluster. The node `without` is left out of its endpoints."""
         return [
             str(word) for word in (self._client, *words, *self.client_flags(without), *self._login)
         ]
@@ -50,9 +51,10 @@ class MeasuredCluster(Cluster):
         return done.returncode == 0
 
     def move_leader_to_last_node(self) -> None:
-        """A single client talks to the first node.
+        """Makes the first node a follower, so that the results of a single client are comparable.
 
-        Whether that one leads would change its results by a third.
+        A single client talks to the first node, and its results would change by a third if that
+        node were the leader.
         """
         if len(self.nodes) > 1:
             listing = output_of(self.command("member", "list", "-w", "simple"))
@@ -70,6 +72,7 @@ class MeasuredCluster(Cluster):
             "user grant-role root root",
             "user add bench:bench",
             "role add bench",
+            # `!` sorts before all letters and `/`, so this covers all keys of the loads.
             "role grant-permission bench readwrite ! --from-key",
             "user grant-role bench bench",
             "auth enable",
@@ -99,23 +102,24 @@ class MeasuredCluster(Cluster):
                 raise Failure("a lease was lost during the load")
 
     def measure(self, load: str, seconds: str, *, at_leader: bool = False) -> Row:
-        """Runs a load.
+        """Runs `quorate bench` with the arguments in `load`.
 
         The result also has `cpu_us` and `switches`, the CPU time and context switches of all nodes
         per operation.
         """
         words = load.split()
-        # It has no duration, and is interrupted instead.
+        # `bench lease` has no --duration, so it is interrupted instead.
         is_endless = words[0] == "lease"
         has_total = "--total" in words
         if is_endless:
-            words += ["--keepalives", str(ENDLESS)]
+            words += ["--keepalives", str(ENDLESS_KEEPALIVES)]
         elif not has_total:
             words += ["--duration", f"{seconds}s"]
 
         flags = self._flags_of(self.leader()) if at_leader else self.client_flags()
         with in_background([str(self._client), "bench", *words, *flags, *self._login]) as running:
             if words[0] == "kube":
+                # Before it updates pods, `bench kube` reads their revisions, which is not measured.
                 running.skip_phase()
             cpu_before, switches_before = self.cpu_seconds(), self._context_switches()
 
@@ -126,7 +130,7 @@ class MeasuredCluster(Cluster):
                 if has_total:
                     time.sleep(WRITE_BACK_SECONDS)
 
-            # Before an endless load cleans up.
+            # The counters are read before the interrupt, after which an endless load cleans up.
             cpu_seconds_used = self.cpu_seconds() - cpu_before
             switches_after = self._context_switches()
             running.interrupt()
@@ -174,7 +178,7 @@ class MeasuredCluster(Cluster):
         )
 
     def memory_kib(self, field: str) -> int:
-        """Of the largest node."""
+        """The highest value among the nodes of a field of /proc/PID/status, such as VmRSS."""
         return max(proc_field(pid, "status", field) for pid in self.pids)
 
     def memory_mib(self) -> int:
@@ -191,7 +195,10 @@ def empty_cluster(
     credentials: Credentials | None = None,
     joins: bool = False,
 ) -> Iterator[MeasuredCluster]:
-    """A new cluster that accepts writes. It is killed and deleted afterwards."""
+    """A new cluster that accepts writes. It is killed and deleted afterwards.
+
+    With `joins`, the nodes find each other through --join instead of --initial-cluster.
+    """
     with temporary_processes("bench") as processes:
         nodes = [
             Node.on_fixed_ports(number + 1, processes, credentials, host) for number in range(size)

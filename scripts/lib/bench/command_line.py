@@ -10,7 +10,7 @@ from launcher.processes import ROOT, Failure, UsageError, exit_on_signals
 
 
 class Parser(argparse.ArgumentParser):
-    """The description is the whole help, with the flags."""
+    """Prints only the description as its help, so the description must explain the flags."""
 
     def __init__(self, description: str) -> None:
         super().__init__(description=description, allow_abbrev=False)
@@ -40,7 +40,7 @@ def progress(text: str) -> None:
 
 
 def run(driver: Callable[[argparse.Namespace], None], args: argparse.Namespace) -> int:
-    """Returns the exit code.
+    """Runs a benchmark, reports its failure if it has one, and returns the exit code.
 
     Relative paths in flags and variables begin at the root of the repository.
     """

@@ -5,15 +5,17 @@ from statistics import median
 
 from .load import Row
 
-# The load that the floor imitates.
+# The load that is compared with the floor: crates/wal/examples/floor.rs, which measures the least
+# that a replicated write can cost on this machine.
 LONE_PUT = "put at the leader, 1"
 
 
 @dataclass
 class Results:
-    """Those of one cluster. Each list has an entry for each time that it was measured."""
+    """The results of one cluster. Each list has one entry per measurement."""
 
     loads: dict[str, list[Row]] = field(default_factory=dict)
+    # The memory of the largest node after the initial keys were written, and after all loads.
     filled_mib: list[int] = field(default_factory=list)
     loaded_mib: list[int] = field(default_factory=list)
 
@@ -25,12 +27,13 @@ class Results:
 @dataclass(frozen=True)
 class Ratio:
     of_medians: float
-    # Those of single rounds.
+    # The extremes among the ratios of single rounds.
     lowest: float
     highest: float
 
     @staticmethod
     def between(other: list[float], this: list[float]) -> "Ratio | None":
+        """`this` divided by `other`, or None if the median of `other` is 0."""
         if not median(other):
             return None
         rounds = [ours / theirs for theirs, ours in zip(other, this, strict=True) if theirs]
@@ -57,7 +60,7 @@ def table(other_title: str, other: Results, this: Results) -> str:
 
 
 def ratio(other: list[float], this: list[float]) -> str:
-    """That of the medians, with the lowest and the highest of a round."""
+    """Formats the ratio of the medians, followed by the range of the ratios of single rounds."""
     found = Ratio.between(other, this)
     return f"**{found.of_medians:.2f}** ({found.lowest:.2f}–{found.highest:.2f})" if found else "–"
 

@@ -26,6 +26,7 @@ def _measure(args: Namespace) -> None:
     with empty_cluster([str(quorate), "node"], quorate) as cluster:
         for kill in range(1, args.kills + 1):
             row = _kill_leader(cluster)
+            # The slowest write is one that waited for the new leader.
             gaps_ms.append(row["max_ms"])
             progress(
                 f"kill {kill}: no write for {row['max_ms']:.0f} ms; unknown outcomes: "
@@ -35,6 +36,7 @@ def _measure(args: Namespace) -> None:
 
 
 def _kill_leader(cluster: MeasuredCluster) -> Row:
+    """Kills the leader during a load, restarts it afterwards, and returns the load's result."""
     cluster.wait_until_ready()
     leader = cluster.leader()
 

@@ -23,10 +23,13 @@ TABLE_SEPARATOR = "| --- | --- | --- | --- | --- | --- | --- |"
 
 @dataclass(frozen=True)
 class Series:
+    """One table: the same load, with one parameter that grows from row to row."""
+
     title: str
-    # {} stands for a point.
+    # The arguments of `quorate bench`. Each of `points` in turn takes the place of {}.
     load: str
     points: list[int]
+    # Whether the points are cluster sizes instead.
     varies_nodes: bool = False
 
 
@@ -113,7 +116,9 @@ def _table_of_keys(highest: int, commands: dict[str, list[str]], client: Path) -
 
 
 def _fill(cluster: MeasuredCluster, keys: int) -> str:
+    """Writes the keys, and returns the table cells for time, memory and disk space."""
     started = time.monotonic()
+    # --fill writes every key once, and --total 1 ends the load that follows after one put.
     result_of(cluster.command("bench", "put", "--fill", "--total", 1, "--key-count", keys))
     return (
         f"{time.monotonic() - started:.1f} | {cluster.memory_mib()} | "
@@ -122,6 +127,7 @@ def _fill(cluster: MeasuredCluster, keys: int) -> str:
 
 
 def _restart(cluster: MeasuredCluster) -> str:
+    """Kills and restarts the only node, and returns the table cells for time and memory."""
     cluster.kill()
     started = time.monotonic()
     cluster.nodes[0].process.start()

@@ -60,9 +60,12 @@ def _connect(address: str) -> socket.socket:
 
 
 def _request(client: socket.socket) -> None:
-    """Without http.client, whose time for parsing the headers would count against the proxy that
+    """Requests the home page, and reads the whole response.
+
+    http.client is not used, because its time for parsing headers would count against the proxy that
     sets them.
     """
+    # The cookie keeps the balancer from answering from its cache.
     client.sendall(b"GET / HTTP/1.1\r\nHost: shop\r\nCookie: seen=1\r\n\r\n")
     head, _, body = client.recv(65536).partition(b"\r\n\r\n")
     length = re.search(rb"content-length: (\d+)", head)

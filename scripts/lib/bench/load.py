@@ -28,7 +28,7 @@ class Load:
         self.child.send_signal(signal.SIGINT)
 
     def skip_phase(self) -> None:
-        """Waits for the end of a phase that is not measured."""
+        """Waits until the current phase of `bench kube` ends, and discards its line of results."""
         assert self.child.stdout
         self.child.stdout.readline()
 

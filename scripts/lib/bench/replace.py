@@ -22,7 +22,7 @@ from .usage import disk_mib
 # Time until a silent member is replaced. This is the minimum, because it is not part of the result.
 SILENT_SECONDS = 5
 VALUE_BYTES = 16384
-# Seldom, because it happens during the measurement.
+# The member list is polled rarely, because that happens during the measurement.
 POLL_SECONDS = 1
 
 
@@ -46,6 +46,7 @@ def main(description: str) -> int:
 
 
 def live_data(mib: int, pods: int | None) -> DataSet:
+    """The data to write first: `pods` pods of about 3 KiB each, or else `mib` of values."""
     if pods:
         return DataSet(f"{pods} pods", pods * 3 // 1024, f"kube create --pods {pods} --watchers 0")
     keys = (mib << 20) // VALUE_BYTES
@@ -113,6 +114,7 @@ def _measure(args: Namespace) -> None:
         # The old folder stays, because deleting many files would slow down the disk during the
         # measurement.
         victim.data = new_folder or cluster.processes.folder / "newcomer"
+        # The time limit allows 5 minutes, and a transfer as slow as 4 MiB/s.
         seconds, meanwhile = _replace(cluster, victim, args.rate, seconds_max=300 + data.mib // 4)
 
         after = result_of(writes)

@@ -15,6 +15,7 @@ BALANCER_PORT = STORE_PORT + 1
 STATIC_PORT = STORE_PORT + 90
 HAPROXY_PORT = STORE_PORT + 91
 PLAIN_HAPROXY_PORT = STORE_PORT + 92
+# The number of products in the shop's initial catalog.
 PRODUCTS = 12
 CALL_SECONDS_MAX = 60
 
@@ -84,7 +85,7 @@ class Shop:
         )
 
     def storefront(self, number: int) -> str:
-        """Its address, as it logs it."""
+        """The address of a storefront, which is read from its log."""
         return str(re.findall(r"http://(127[\d.]+:\d+)", self._log(number))[-1])
 
     def password(self, user: str) -> str:

@@ -20,7 +20,7 @@ from .load import Row, in_background, result_of
 PREFIX = "quorate-bench/live/"
 VALUE_BYTES = 3000
 POLL_SECONDS = 0.2
-# The lines of an export before its keys, one of which has the revision.
+# The lines of an export before its keys. They are not compared, because one has the revision.
 HEAD_LINES = 3
 
 
@@ -79,6 +79,7 @@ def _measure(cluster: MeasuredCluster, mib: int, args: Namespace) -> None:
     progress("bringing it back …")
     recovery = ("import", file) if args.imports else ("undo", deletion_revision)
     command = cluster.command(*recovery, "--yes", "--in-parts")
+    # The duration is only an upper limit: the load is interrupted when the command has ended.
     with in_background(_write_load_command(cluster, args.rate, 600 + mib)) as load:
         seconds, memory_mib = _measure_command(
             cluster, command, keys // 3 if args.kill_leader else None
@@ -107,7 +108,7 @@ def _write_load_command(cluster: MeasuredCluster, rate: str, seconds: object) ->
 
 
 def _export(cluster: MeasuredCluster, file: Path) -> bytes:
-    """Returns the hash of the keys and values."""
+    """Exports the prefix to `file`, and returns a hash of its keys and values."""
     with file.open("w+b") as out:
         subprocess.run(cluster.command("export", PREFIX), stdout=out, check=True)
         # Otherwise the system would write it during the measurement.
@@ -121,7 +122,10 @@ def _export(cluster: MeasuredCluster, file: Path) -> bytes:
 def _measure_command(
     cluster: MeasuredCluster, command: list[str], kill_after_keys: int | None
 ) -> tuple[float, int]:
-    """Returns the seconds that the command takes, and the most memory that it has had, in MiB."""
+    """Returns the seconds that the command takes, and its peak memory in MiB.
+
+    Kills the leader once `kill_after_keys` keys are back, unless that is None.
+    """
     started = time.monotonic()
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         if kill_after_keys is not None:

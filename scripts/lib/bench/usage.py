@@ -23,18 +23,23 @@ class Usage:
 
 
 def cpu_seconds(pid: int) -> float:
-    # The clock that clock_getcpuclockid returns. /proc counts only hundredths of a second.
+    # This is how Linux encodes the ID of a process's CPU clock, as clock_getcpuclockid returns it.
+    # /proc counts only hundredths of a second.
     return time.clock_gettime(~pid << 3 | 2)
 
 
 def context_switches(pid: int) -> dict[str, int]:
-    """By thread, because the count of one that ends is lost."""
+    """The voluntary and involuntary context switches of each thread, by its ID.
+
+    A sum could decrease, because the count of a thread disappears when the thread ends.
+    """
     counts = {}
     for thread in Path(f"/proc/{pid}/task").iterdir():
         try:
             lines = (thread / "status").read_text().splitlines()
         except (FileNotFoundError, ProcessLookupError):
             continue
+        # This also matches `nonvoluntary_ctxt_switches:`.
         counts[thread.name] = sum(
             int(line.split()[1]) for line in lines if "voluntary_ctxt_switches:" in line
         )
@@ -42,6 +47,7 @@ def context_switches(pid: int) -> dict[str, int]:
 
 
 def proc_field(pid: int, file: str, name: str) -> int:
+    """The number after `name:` in /proc/PID/FILE. An exited process lacks the memory fields."""
     for line in Path(f"/proc/{pid}/{file}").read_text().splitlines():
         if line.startswith(f"{name}:"):
             return int(line.split()[1])

@@ -84,10 +84,11 @@ def _measure(args: Namespace) -> None:
 
         addresses = {"storefront": shop.storefront(1), **PROXIES}
         pages = _measure_pages(addresses, args)
-        # The proxies differ by less than the rounds do.
+        # The latencies of the proxies differ by less than the noise between rounds, so they are
+        # compared with a client that alternates quickly.
         alternating_us = measure_alternately(addresses, args.seconds * args.rounds * 2)
-        # Only now, because the page has one more product afterwards, and payments works on the
-        # orders for a while.
+        # Writes are measured last, because they add a product to the page, and the payments service
+        # keeps processing the orders for a while.
         writes = _measure_writes(shop, binaries / "quorate", args)
         print(summary(pages, writes, alternating_us))
 
@@ -100,6 +101,7 @@ def _build() -> Path:
 
 def _measure_pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
     requests = {
+        # The baseline: a server that only returns a saved copy of the page.
         "axum": [f"http://{HOST}:{STATIC_PORT}/"],
         # The balancer caches the page only for visitors without cookies.
         **{

@@ -39,12 +39,12 @@ def archive(trial: Trial) -> None:
     listing = namespace.run(binaries.quorate(), "archive", "list", url, "-w", "json", **access)
     (timeline,) = json.loads(listing)["timelines"]
     last = timeline["spans"][-1]["last"]["revision"]
-    lost = trial.history
+    original = trial.history
     if last < archived:
         raise Failure(f"the archive ends at revision {last}, but the status had said {archived}")
     log_progress(
         f"  the archive ends at revision {last}, "
-        f"and the last acknowledged write has {max(lost.acknowledged.values())}"
+        f"and the last acknowledged write has {max(original.acknowledged.values())}"
     )
 
     source = {"startFromArchive": {"enabled": True, "url": url, "to": last}}
@@ -53,10 +53,11 @@ def archive(trial: Trial) -> None:
     trial.install(restored)
 
     found = restored.wait_for(
-        "the old keys are read", partial(restored.service().call, "kv/range", lost.all_keys)
+        "the old keys are read", partial(restored.service().call, "kv/range", original.all_keys)
     )
-    lost.require_writes(restored.name, found, up_to=last)
-    if min(trial.history.acknowledged.values()) <= max(lost.acknowledged.values()) + 1_000_000:
+    original.require_writes(restored.name, found, up_to=last)
+    # The chart's restore skips a billion revisions. Writes alone cannot add a million in this run.
+    if min(trial.history.acknowledged.values()) <= max(original.acknowledged.values()) + 1_000_000:
         raise Failure("the revision has not jumped, so watchers would trust what they have seen")
 
     with trial.step("deleting a pod and its claim, which must not restore again"):
@@ -104,6 +105,7 @@ def _standby_values(primary: Release, secret: str) -> Values:
 
 
 def _wait_until_following(release: Release) -> None:
+    """Waits until the standby follows its source, and has caught up with it at least once."""
     release.wait_for_status(
         "standby",
         "follows",
@@ -112,6 +114,10 @@ def _wait_until_following(release: Release) -> None:
 
 
 def _wait_until_archived(trial: Trial, release: Release) -> int:
+    """Waits until all writes so far can be restored, and returns the archived revision.
+
+    A restore needs a full backup, whose time is `backup_unix_ms`.
+    """
     written = max(list(trial.history.acknowledged.values()))
     what = f"has archived revision {written}"
     status = release.wait_for_status(

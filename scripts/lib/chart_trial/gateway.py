@@ -21,7 +21,7 @@ class Gateway:
         self._token: str | None = None
 
     def log_in(self) -> Response | None:
-        """Returns what has prevented it. Does nothing while it has a token."""
+        """Logs in if there is a password and no token. Returns the response only if that fails."""
         if self._password and not self._token:
             response = self._send(
                 "POST", "/v3/auth/authenticate", {"name": "root", "password": self._password}

@@ -41,11 +41,12 @@ def build(tag: str, tree: Path, program: Path) -> None:
         output_of(["docker", "rmi", name])
     base = stdout_of([ROOT / "scripts/base-images", "for", program], ROOT)
     with temporary_folder("image") as context:
-        # That of the earlier release has no argument for its base.
+        # The earlier release's Dockerfile has no build argument for its base image.
         (context / "Dockerfile").write_text(
             dockerfile.replace("FROM debian:bookworm-slim", f"FROM {base}")
         )
-        # The Dockerfile labels its builder stage with this name.
+        # The Dockerfile labels its build stages with the name of this file, and the prune below
+        # selects them by that label.
         shutil.copy(program, context / REPOSITORY)
         arguments = [
             f"--build-arg={argument}"

@@ -22,12 +22,13 @@ from .scenarios import SCENARIOS
 from .trial import RESULTS, Trial
 
 
-def run(python: list[str], names: list[str], found: dict[str, Path]) -> None:
-    """`python` enters the namespaces.
+def run(python: list[str], names: list[str], program_paths: dict[str, Path]) -> None:
+    """Runs scenarios in a child process, in new network and mount namespaces.
 
-    The scenarios must have one family of addresses. `found` has the variables that name programs.
+    `python` is the command that starts Python in them. The scenarios must all have the same address
+    family. `program_paths` maps environment variables, such as MINIO, to programs.
     """
-    variables = {name: str(path) for name, path in found.items()}
+    variables = {name: str(path) for name, path in program_paths.items()}
     variables["PYTHONPATH"] = str(ROOT / "scripts/lib")
 
     call = "import sys; from chart_trial.inside import main; main(sys.argv[1:])"
@@ -40,7 +41,10 @@ def run(python: list[str], names: list[str], found: dict[str, Path]) -> None:
 
 
 def main(names: list[str]) -> None:
-    """Only for `run`, because it changes the network that it finds."""
+    """The entry point of the child process of `run`.
+
+    Nothing else may call it, because it reconfigures the network of its namespace.
+    """
     sys.exit(exit_code(partial(_run_scenarios, names)))
 
 

@@ -94,7 +94,7 @@ def _restore_backup(trial: Trial, release: Release) -> None:
     namespace, saved = trial.namespace, trial.history
     namespace.kubectl("create", "job", "backup", "--from=cronjob/quorate-backup")
     namespace.kubectl("wait", "job/backup", "--for=condition=Complete", "--timeout=200s")
-    # The schedule may have saved an earlier one.
+    # The CronJob may have saved an earlier backup. The names sort by time.
     backup = max(file.name for file in namespace.folder.parent.glob("*/volume-*/quorate-*.db"))
 
     namespace.helm("uninstall", release.name, "--wait")

@@ -12,7 +12,7 @@ from launcher.processes import Failure
 
 from .gateway import Gateway
 
-# A call to a pod that is gone may hang, and the others go on meanwhile.
+# There are several, so that writes continue while one writer hangs in a call to a deleted pod.
 WRITERS = 3
 PERIOD_SECONDS = 0.4
 

@@ -42,18 +42,20 @@ def _run(names: list[str]) -> int:
     # Building or fetching them needs the machine's network.
     for install in [programs.kubernetes, programs.helm, programs.coredns, programs.network_plugins]:
         install()
-    found = {"QUORATE_BINARY": binaries.quorate()}
+    program_paths = {"QUORATE_BINARY": binaries.quorate()}
     if "archive" in names:
-        found["MINIO"] = binaries.minio()
+        program_paths["MINIO"] = binaries.minio()
 
-    images.build("today", ROOT, found["QUORATE_BINARY"])
+    images.build("today", ROOT, program_paths["QUORATE_BINARY"])
     if "upgrade" in names:
         with temporary_folder("release") as tree:
             images.export_earlier_release(tree)
             images.build("earlier", tree, binaries.baseline_build(images.EARLIER_RELEASE)[1])
 
     for family in dict.fromkeys(SCENARIOS[name].family for name in names):
-        inside.run(python, [name for name in names if SCENARIOS[name].family == family], found)
+        inside.run(
+            python, [name for name in names if SCENARIOS[name].family == family], program_paths
+        )
 
     verdicts = {name: _verdict(name) for name in names}
     print("".join(f"\n{name:12} {verdict}" for name, verdict in verdicts.items()))

@@ -12,7 +12,7 @@ from .pods.docker import DOCKER
 from .pods.machine import Machine
 
 POLL_SECONDS = 0.5
-# Claims that are deleted do not give their volumes back.
+# More than a release needs at once, because the volume of a deleted claim is not reused.
 VOLUMES = 10
 
 
@@ -66,7 +66,10 @@ class Namespace:
         return self.run(programs.helm(), f"--namespace={self.name}", *arguments)
 
     def run(self, *command: str | Path, **env: str) -> str:
-        """Runs a program that must succeed, and looks after the others meanwhile."""
+        """Runs a program that must succeed, and returns its output.
+
+        The other processes of the run are still supervised while it waits.
+        """
         name = f"{self.name}/command-{next(self._commands)}"
         process = self.processes.start(
             name, *command, KUBECONFIG=str(self._plane.kubeconfig), HOME=str(self.folder), **env

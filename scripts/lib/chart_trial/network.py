@@ -53,10 +53,12 @@ class Network:
         self._processes = processes
 
     def create(self) -> None:
-        """The interface leads nowhere.
+        """Creates an interface that has the machine's address, and is connected to nothing.
 
-        Without its route, a call to a service would fail before it is redirected.
+        Services need a route to it: without one, a call would fail before kube-proxy's rules
+        redirect it.
         """
+        # Without duplicate address detection, IPv6 addresses can be used at once.
         Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")
         for command in [
             "link set lo up",
@@ -69,6 +71,7 @@ class Network:
             output_of(["ip", f"-{self.family.version}", *command.split()])
 
     def serve(self, kubeconfig: Path, machine_name: str) -> None:
+        """Starts kube-proxy and CoreDNS, and makes CoreDNS the resolver of this namespace."""
         folder, address = self._processes.folder, self.family.machine
         # Some kernels lack what the newer iptables needs for kube-proxy's rules.
         (folder / "bin").mkdir()
@@ -84,8 +87,8 @@ class Network:
             f"--hostname-override={machine_name}",
             f"--bind-address={address}",
         ]
-        # It would change the size of that table for the whole host, and make itself the last to be
-        # killed.
+        # By default, kube-proxy resizes the connection tracking table of the whole host, and makes
+        # itself the last victim of the OOM killer.
         flags += [
             "--conntrack-max-per-core=0",
             "--oom-score-adj=0",

@@ -24,7 +24,7 @@ def variables(**values: str) -> Values:
 
 class Release:
     def __init__(self, namespace: Namespace, name: str, values: Values) -> None:
-        """The name must contain `quorate`, so that it is also that of the objects."""
+        """The name must contain `quorate`, so that the chart uses it unchanged for its objects."""
         self.name = name
         self.values: Values = {"image": {"repository": REPOSITORY, "tag": "today"}} | values
         self.chart = CHART
@@ -99,7 +99,8 @@ class Release:
                 log_progress(f"    {line}")
             return states == dict.fromkeys(self.pod_names, "ready")
 
-        # Each pod of a rolling update may wait for the cache of DNS.
+        # The timeout is per pod, because in a rolling update each may have to wait until cached DNS
+        # answers expire.
         self._namespace.processes.wait_until(
             f"{self.name} has {self.size} ready pods",
             is_ready,
@@ -122,11 +123,12 @@ class Release:
         ).json()
 
     def wait_for_status(self, field: str, what: str, is_true: Callable[[Any], object]) -> Any:
+        """Waits until a field of the cluster status meets a condition, and returns the field."""
         service = self.service()
         status = self.wait_for(
             f"{self.name} {what}",
             lambda: service.get("/v1/cluster"),
-            lambda all: all.get(field) and is_true(all[field]),
+            lambda report: report.get(field) and is_true(report[field]),
         )
         return status[field]
 

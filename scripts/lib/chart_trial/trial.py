@@ -26,7 +26,9 @@ class Trial:
         self.namespace = namespace
         self.history = History("first/")
         self.load = Load(self.history)
+        # Tells the checkers that some nodes have run an older release.
         self.has_older_release = False
+        # Descriptions of the container restarts that do not fail the scenario.
         self.expected_restarts: list[str] = []
         self._results = RESULTS / namespace.name
         self._steps: list[str] = []
@@ -89,7 +91,10 @@ class Trial:
         ]
 
     def verify(self, *releases: Release) -> None:
-        """Stops the load. The first release is the primary; others are its standbys."""
+        """Stops the load, and checks that no write is lost and that all nodes have the same data.
+
+        The first release is the primary; others are its standbys.
+        """
         log_progress("  checking")
         self.load.stop()
         self.load.check()
@@ -116,6 +121,7 @@ class Trial:
         self.check_history(len(releases))
 
     def check_history(self, clusters: int = 1) -> None:
+        """Checks that exactly `clusters` clusters have answered, and runs the history checkers."""
         if len(self.history.cluster_ids) != clusters:
             raise Failure(
                 f"expected {clusters} cluster ID(s), "
@@ -137,7 +143,7 @@ class Trial:
         self._writes += len(self.history.acknowledged)
 
     def begin_history(self, prefix: str) -> None:
-        """For a cluster that does not continue the one before."""
+        """Replaces the history and the load, for a cluster that does not continue the old one."""
         self.history = History(prefix)
         self.load = Load(self.history)
 

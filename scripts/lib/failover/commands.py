@@ -50,7 +50,10 @@ class Commands:
         return self.finish(self.begin(*words))
 
     def status(self, client_flags: list[str]) -> dict[str, Any]:
-        """Empty during an outage. It is asked too often to get a log."""
+        """The report of `quorate status`, or {} during an outage.
+
+        Unlike other commands, it gets no log, because it is polled.
+        """
         command = [str(self.program), "status", "-w", "json", *client_flags]
         done = subprocess.run(
             command,
@@ -61,5 +64,5 @@ class Commands:
             check=False,
         )
 
-        # The exit code also tells of problems that the report describes.
+        # The exit code is ignored, because it is also nonzero if the report lists problems.
         return dict(json.loads(done.stdout)) if done.stdout.strip() else {}

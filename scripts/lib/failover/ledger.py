@@ -1,4 +1,4 @@
-"""What the clusters have answered, and what a cluster must therefore contain. It calls nothing."""
+"""What the clusters have answered, and what a cluster must therefore contain. No I/O."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -39,6 +39,7 @@ class Ledger:
         self._writes: list[Write] = []
         # The items that must never appear, each with the reason.
         self._forbidden: dict[str, str] = {}
+        # By site, the time at which its latest refused request began.
         self._refusals: dict[str, float] = {}
         self.acknowledged = 0
 
@@ -53,6 +54,7 @@ class Ledger:
             self._refusals[site] = began
 
     def has_refused(self, site: str, since: float) -> bool:
+        """Whether the site has refused a request that began after `since`."""
         return self._refusals.get(site, since) > since
 
     def writes(self, site: str | None = None, since: float = 0) -> list[Write]:
@@ -68,7 +70,10 @@ class Ledger:
             ]
 
     def discard(self, writes: Iterable[Write], why: str | None) -> None:
-        """They are no longer expected. With a reason, they must not appear either."""
+        """Stops expecting these writes.
+
+        With a reason in `why`, they must not appear either. With None, they may or may not exist.
+        """
         items = {write.item for write in writes}
         with self._lock:
             self._writes = [write for write in self._writes if write.item not in items]
@@ -109,7 +114,7 @@ def find_missing(expected: Iterable[Write], found: Contents) -> list[str]:
 
 
 def find_holes(writes: Iterable[Write], found: Contents) -> list[str]:
-    """The keys that keep the survivors from being a prefix.
+    """Describes the keys that are missing from `found`, although a later write is there.
 
     Leases and roles have no revisions, and so no order.
     """
@@ -127,7 +132,8 @@ def find_late_writes(
 ) -> list[str]:
     """The writes that the old primary has accepted after a promotion.
 
-    The new one's first response can precede the command's.
+    The promotion is over at `promoted_at`, when its command returned, or as soon as the new
+    primary has acknowledged a write, whichever is earlier.
     """
     end = min([promoted_at, *(write.ended for write in new_primary_writes)])
     return [

@@ -27,6 +27,7 @@ class Load(Workers):
 
     def start(self) -> None:
         for number, site in enumerate(self._locks, start=1):
+            # Each site has its own range, because the numbers are also the IDs of leases.
             numbers = itertools.count(number * 10**9)
             random = Random(self._random.random())
             self.repeat(PAUSE_SECONDS, partial(self._step, site, numbers, random))

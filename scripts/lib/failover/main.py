@@ -82,6 +82,7 @@ def _run(args: argparse.Namespace, report: Report) -> None:
             shutil.copytree(
                 processes.folder,
                 out / "evidence",
+                # A reserve file only holds disk space, and the logs are copied separately.
                 ignore=shutil.ignore_patterns("*.reserve", "*.log"),
             )
 

@@ -47,14 +47,16 @@ class Pair:
 
         self.primary = Site("east", size, commands)
         self.standby = Site("west", size, commands)
+        # A third cluster, on which an operator practices a restore while the others keep running.
         self.practice = Site("practice", 1, commands)
         self.load = Load([self.primary, self.standby], ledger, random)
-        # Shows what a restore gives. It has no --archive.
+        # The node on which `check_restore` inspects the archive. It runs without --archive, so it
+        # leaves the archive unchanged.
         self._probe = Site("probe", 1, commands)
 
         self._paths = (f"archive-{number}" for number in itertools.count(1))
         self._path = ""
-        # What the standby and the archive were last seen to have caught up with.
+        # The writes that the standby and the archive both had at the last `check_replication`.
         self._replicated_writes: list[Write] = []
         self.processes.checks.append(self.load.check)
 
@@ -104,6 +106,7 @@ class Pair:
         )
 
     def wait_for_archive(self, writes: list[Write]) -> StatusSection:
+        """Waits until the archive has a full backup and these writes, and returns its status."""
         revision = last_revision(writes)
         return self.primary.wait_for_status(
             "archive",
@@ -156,7 +159,11 @@ class Pair:
         )
 
     def check_restore(self, writes: list[Write], may_ask_for_timeline: bool = False) -> None:
-        """Restores the newest point on a node of its own, which must then have these keys."""
+        """Restores the newest point on a node of its own, which must then have these keys.
+
+        With `may_ask_for_timeline`, the check also passes if the restore refuses to choose between
+        two timelines.
+        """
         outcome = self._probe.restore(self.url)
         if not outcome.is_ok and may_ask_for_timeline and "--timeline" in outcome.text:
             return
@@ -188,7 +195,7 @@ class Pair:
     def take_over_by_force(self, archived: int) -> None:
         """Promotes the standby of a primary that is down, and discards what that may lose.
 
-        `archived` is from the primary's status.
+        `archived` is the last revision that the primary's status reported as archived.
         """
         self.minio.wait_until_resumed()
         writes = self.ledger.writes()

@@ -14,7 +14,7 @@ def rounds(count: int, names: list[str], random: Random) -> list[str]:
 
 
 def inject_random_fault(pair: Pair, random: Random) -> str | None:
-    """May inject a fault that needs no operator.
+    """May inject a fault that needs no operator. Returns its description, or None for no fault.
 
     A drill then also meets new leaders and an archive that is catching up.
     """
@@ -22,6 +22,7 @@ def inject_random_fault(pair: Pair, random: Random) -> str | None:
     if choice < 0.4:
         site = random.choice([pair.primary, pair.standby])
         site.crash(site.leader())
+        # Waits for the election.
         site.leader()
         return f"the leader of {site.name} was killed"
     if choice < 0.6:

@@ -22,6 +22,7 @@ WRITABLE_SECONDS = 5
 
 @drill
 def switchover(pair: Pair, random: Random) -> str:
+    """Promotes the standby as planned, and sometimes switches back, with a fault or without."""
     choices = ["no fault", "primary's leader killed", "standby's leader killed", "MinIO paused"]
     faults = [random.choice(choices) for _ in range(2)]
     switchovers = random.choice([1, 2])
@@ -58,6 +59,8 @@ def _switch(pair: Pair, fault: str, random: Random) -> None:
     require_none(f"{old.name} has accepted writes as the old primary", overlap)
     pair.require_contents(f"the new primary {new.name}", pair.ledger.writes(), new.contents())
 
+    # A primary that already has --standby-of becomes the standby by itself. Otherwise it needs a
+    # restart with that flag.
     if "standby-of" not in old.flags:
         old.stop_all()
         pair.start_standby()
@@ -72,6 +75,7 @@ def _finish_promotion(pair: Pair, command: Process, attempts: int) -> float:
     for _ in range(attempts - 1):
         if outcome.is_ok:
             break
+        # Waits until the standby has a leader again.
         pair.standby.leader()
         outcome = pair.commands.finish(pair.standby.begin_promotion())
         # An interrupted promotion goes on by itself.
@@ -85,6 +89,10 @@ def _finish_promotion(pair: Pair, command: Process, attempts: int) -> float:
 
 @drill
 def force(pair: Pair, random: Random) -> str:
+    """Kills the primary and promotes the standby by force.
+
+    The old primary then returns, and must refuse writes once it learns that it was replaced.
+    """
     old = pair.primary
     is_lagging = random.random() < 0.5
     if is_lagging:
@@ -124,6 +132,10 @@ def force(pair: Pair, random: Random) -> str:
 
 @drill
 def rescue(pair: Pair, _random: Random) -> str:
+    """Kills the standby during a promotion, when the primary is fenced and refuses clients.
+
+    A forced promotion of the primary must then make it accept writes for good.
+    """
     primary, standby = pair.primary, pair.standby
     leader = primary.leader()
     began = time.monotonic()
@@ -149,6 +161,8 @@ def rescue(pair: Pair, _random: Random) -> str:
     pair.processes.sleep(WRITABLE_SECONDS)
     pair.rebuild_standby()
 
+    # If the primary refuses writes, the check would end in a timeout, so it is skipped in favor of
+    # the clearer error below. A refusal during the check leads to that error too.
     if not pair.ledger.has_refused(primary.name, forced_at):
         pair.check_replication()
     if pair.ledger.has_refused(primary.name, forced_at):

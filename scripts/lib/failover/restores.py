@@ -17,22 +17,29 @@ from .site import BUMP_FLAGS
 # An empty cluster can pass this revision in seconds. A forced promotion or a restore jumps far
 # beyond it.
 REACHABLE_REVISION = 2000
-# No event shows that nothing happens. Nodes try again every second.
+# How long to wait for something that must not happen. Nodes try again every second.
 OBSERVE_SECONDS = 5
+# After this time, a restore must no longer return the data of a practice cluster by default.
 NOTICE_SECONDS = 25
+# After this time, the leader must have made up for an object that was deleted from the archive.
 HEAL_SECONDS = 40
-# More than two segments, so that the deleted one is after the newest full backup.
+# These writes fill more than two of the archive's log objects, so that the one that is deleted is
+# newer than the newest full backup.
 WRITES_BEFORE_DELETION = 40
 
 
 @drill
 def empty_disks(pair: Pair, _random: Random) -> str:
+    """Restarts the primary without its data, and lets it pass its old revision.
+
+    The standby and the archive must keep the original keys.
+    """
     # With --standby-of, an empty cluster would become a standby, and accept no writes.
-    is_new = (
+    needs_new_clusters = (
         "standby-of" in pair.primary.flags
         or last_revision(pair.ledger.writes()) > REACHABLE_REVISION
     )
-    if is_new:
+    if needs_new_clusters:
         pair.create_clusters()
 
     emptied = pair.primary
@@ -45,7 +52,7 @@ def empty_disks(pair: Pair, _random: Random) -> str:
     # Some room for writes that got no response.
     goal = last_revision(pair.ledger.writes()) + 50
 
-    # An empty cluster with the archive would serve nobody.
+    # It starts without --archive, because an empty cluster refuses clients if its archive has data.
     flags = emptied.flags
     emptied.flags = {}
     emptied.launch()
@@ -73,11 +80,12 @@ def empty_disks(pair: Pair, _random: Random) -> str:
 
     pair.take_over_by_force(archived)
     pair.rebuild_standby()
-    return f"{'on new clusters, ' if is_new else ''}compacted at revision {revision}"
+    return f"{'on new clusters, ' if needs_new_clusters else ''}compacted at revision {revision}"
 
 
 @drill
 def clean_stop(pair: Pair, random: Random) -> str:
+    """Stops the primary cleanly, and restores it from the archive, which must have all writes."""
     primary = pair.primary
     is_one_at_a_time = random.random() < 0.5
     is_bumped = random.random() < 0.5
@@ -94,7 +102,7 @@ def clean_stop(pair: Pair, random: Random) -> str:
     pair.wait_for_writes()
     pair.wait_for_archive(pair.ledger.writes())
 
-    # The error from the time without a primary does not count.
+    # Lets the standby's error from the time without a primary give way to the one that is tested.
     pair.processes.sleep(OBSERVE_SECONDS)
     pair.standby.wait_for_status(
         "standby",
@@ -109,6 +117,10 @@ def clean_stop(pair: Pair, random: Random) -> str:
 
 @drill
 def practice(pair: Pair, random: Random) -> str:
+    """Restores a third cluster, and starts it with the primary's flags, including --archive.
+
+    A later restore must return the primary's keys, or ask which timeline to use.
+    """
     site = pair.practice
     is_bumped = random.random() < 0.5
     require_ok("`snapshot restore`", site.restore(pair.url, *(BUMP_FLAGS if is_bumped else [])))
@@ -119,7 +131,7 @@ def practice(pair: Pair, random: Random) -> str:
     )["timeline"]
 
     began = time.monotonic()
-    # Only production has these.
+    # These writes follow the restore, so only the primary has them.
     pair.wait_for_writes()
     writes = pair.ledger.writes()
     if pair.wait_for_archive(writes)["timeline"] == timeline:
@@ -150,6 +162,7 @@ def _check_beside_practice(pair: Pair, writes: list[Write]) -> None:
 
 @drill
 def lost_object(pair: Pair, random: Random) -> str:
+    """Deletes a recent object from the archive. Later writes must become restorable again."""
     pair.wait_for_writes(WRITES_BEFORE_DELETION)
     archive = pair.wait_for_archive(pair.ledger.writes())
     folder = pair.timeline_folder(archive["timeline"])

@@ -102,6 +102,7 @@ class Site(site.Site):
         return {**keys, **dict.fromkeys([*leases, *roles], 0)}
 
     def call(self, method: str, request: object, node: Node | None = None) -> Any:
+        """Calls `node`, or else the first node. Retries during outages, but fails on a refusal."""
         return self.answer(
             node or self.nodes[0], method, request, lambda response: response.is_refusal
         )

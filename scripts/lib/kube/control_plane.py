@@ -14,9 +14,9 @@ from .kubeadm import Kubeadm
 CALL_SECONDS_MAX = 70
 # With the default of 5 minutes, a run would end before the first compaction.
 COMPACTION_INTERVAL = "90s"
-# The check of the shop would wait for the default of 15 s.
+# With the default of 15 s, the check of the example shop's autoscaler would have to wait.
 AUTOSCALER_INTERVAL = "1s"
-# No kubelet confirms that a machine is still ready.
+# Longer than any run, because there is no kubelet to confirm that a machine is still ready.
 MACHINE_GRACE_PERIOD = "24h"
 
 
@@ -63,7 +63,8 @@ class ControlPlane:
     def create(self, path: str, body: dict[str, Any]) -> Any:
         """Creates an object, and returns it.
 
-        A busy machine may cause an election even before the first fault.
+        The request is retried, because a busy machine may cause an election even before the first
+        fault. A conflict (409) is accepted, because an earlier attempt may have created the object.
         """
         self._call_with_retries("POST", path, body, accepted=409)
         return self.get(f"{path}/{body['metadata']['name']}")

@@ -39,7 +39,8 @@ class Fault:
     title: str
     # Runs only once, and not in the short form.
     is_long: bool = False
-    # etcd cannot do it, and a balancer stays with its cluster.
+    # Skipped for etcd, which has no archive and no standby, and for Quorate behind its balancer,
+    # which refuses to switch to another cluster.
     is_only_for_quorate: bool = False
 
     def __call__(self, inject: Injector) -> Injector:

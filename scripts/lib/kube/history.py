@@ -38,7 +38,7 @@ class Write:
 @dataclass(frozen=True)
 class Read:
     state: State
-    # What the writer had last read or written before.
+    # The last state that the writer had read or written before this read.
     known: State
 
 

@@ -49,6 +49,7 @@ class Kubeadm:
         )
 
     def phase(self, *arguments: str) -> str:
+        """Runs a phase of `kubeadm init`, and returns its output."""
         # A dry run writes its manifests to that folder. With this PATH, kubeadm finds neither
         # systemctl nor modprobe.
         env = {"PATH": str(self.programs), "KUBEADM_INIT_DRYRUN_DIR": str(self._manifests)}

@@ -43,6 +43,7 @@ class Loop(Workers):
 
 
 def _state_of(counter: Any) -> State:
+    """The attempt that wrote the state is stored in `message`, and is -1 before any write."""
     return State(
         counter.get("count", 0),
         int(counter["message"]),
@@ -59,8 +60,8 @@ class Counter:
         self.history = History(_state_of(self._object))
         self._processes = processes
         self._must_read = False
-        # While a restore is under way, the watch may end because its revision is compacted. It then
-        # continues from here.
+        # The revision from which the watch continues after a restore, which compacts all earlier
+        # ones. It is 0 before the first restore, and infinite while one is under way.
         self._restored_at: float = 0
 
         self._writer = plane.client()
@@ -71,6 +72,7 @@ class Counter:
     def wait_for_write(self) -> None:
         """Waits until a write that begins after this call is acknowledged."""
         writes = self.history.writes
+        # The write with the index `len(writes)` may already be in flight.
         first = len(writes) + 1
         self._processes.wait_until(
             "a write is acknowledged", lambda: any(write.result for write in writes[first:])
@@ -143,6 +145,11 @@ class Counter:
         return (events[-1].state if events else self.history.initial).revision
 
     def _watch(self) -> None:
+        """Records events until the watch ends. The loop that calls this then opens another.
+
+        Server errors are expected during faults. A compacted revision (410) is allowed only if a
+        restore has begun since the watch was opened.
+        """
         since = max(self._watched_revision(), self._restored_at)
         if since == math.inf:
             return
@@ -182,8 +189,11 @@ class Churn:
         self._pods = pods
         self._processes = processes
         self._client = plane.client()
+        # Whether the API server has accepted the request for the current rollout.
         self._is_requested = True
+        # For each pod of the last listing: its rollout, and whether it is scheduled.
         self._seen: list[tuple[str, bool]] = []
+        # The pods that were marked for deletion in the last listing.
         self._marked: set[str] = set()
 
         pod = {
@@ -207,6 +217,7 @@ class Churn:
 
     def wait_for_rollout(self) -> None:
         """Waits until a rollout that begins after this call is complete."""
+        # The rollout that is under way does not count.
         wanted = self.rollouts + 2
         try:
             self._processes.wait_until(
@@ -247,9 +258,10 @@ class Churn:
         return self._seen == [(str(self.rollouts), True)] * self._pods
 
     def _finish_deletions(self, pods: list[Any]) -> None:
-        """A kubelet's job.
+        """Deletes the pods that were already marked for deletion in the previous listing.
 
-        The API server marks a pod before it deletes it, and an outage can come in between.
+        The API server marks a pod before it deletes it, and an outage can come in between. Normally
+        a kubelet would finish the deletion.
         """
         marked = {pod["metadata"]["name"] for pod in pods if "deletionTimestamp" in pod["metadata"]}
         for name in marked & self._marked:

@@ -11,7 +11,10 @@ KEPT_LOGS = ROOT / "target/kubernetes-logs"
 
 @contextmanager
 def running(name: str) -> Iterator[Processes]:
-    """Leaves nothing behind, except the logs, which replace those of the last run of this name."""
+    """Provides the processes of a run, in a temporary folder.
+
+    Leaves nothing behind, except the logs, which replace those of the last run of this name.
+    """
     kept = KEPT_LOGS / name
     with temporary_folder("kubernetes") as folder:
         # Without the caller's variables, which may name proxies or set flags.

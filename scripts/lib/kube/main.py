@@ -152,13 +152,14 @@ def _variables(cluster: trial.Cluster) -> dict[str, str]:
 
 
 def _run_page(cluster: trial.Cluster, kubernetes: Path) -> None:
+    """Runs the commands of the manual's page on restoring a deleted namespace."""
     log_progress(f"running {PAGE}")
-    programs_first = {
+    program_variables = {
         "PATH": f"{kubernetes}:{os.environ['PATH']}",
         "QUORATE_BINARY": cluster.store.kind.node_command[0],
     }
     command = [str(ROOT / "scripts/run-pages"), "--here", str(ROOT / PAGE)]
-    env = os.environ | _variables(cluster) | programs_first
+    env = os.environ | _variables(cluster) | program_variables
     if subprocess.run(command, env=env, check=False).returncode != 0:
         raise Failure(f"the commands of {PAGE} have failed")
 

@@ -44,11 +44,14 @@ class Namespace:
         return self.plane.get(f"{group}/namespaces/{self.name}/{path}")
 
     def nodes(self) -> list[Any]:
+        """The pods of Quorate's nodes. Kubernetes' own nodes are called machines here."""
         return list(
             self.get("/api/v1", "pods?labelSelector=app.kubernetes.io/component=kv-node")["items"]
         )
 
     def expect_nodes(self, per_worker: list[int]) -> None:
+        """Waits until all nodes are scheduled, and checks their sorted counts per worker."""
+
         def placed() -> Counter[str]:
             return Counter(
                 pod["spec"]["nodeName"] for pod in self.nodes() if "nodeName" in pod["spec"]
@@ -66,8 +69,10 @@ class Namespace:
             )
 
     def expect_waiting_after_drain(self) -> None:
-        """A second node on one of the other two workers would stay there, and that machine would
-        hold the quorum.
+        """Drains a worker, and checks that its node stays pending until the worker is back.
+
+        If the node moved to one of the other two workers, it would stay there, and that machine
+        alone would hold the quorum.
         """
         pod = self.nodes()[0]
         name, machine = pod["metadata"]["name"], pod["spec"]["nodeName"]
@@ -175,7 +180,8 @@ def _check_chart(namespace: Namespace) -> None:
     namespace.expect_waiting_after_drain()
 
     before = template_and_passwords()
-    # As if Helm had not seen the API server at first.
+    # The chart makes the secret immutable if it is rendered without an API server. Later upgrades
+    # must still work.
     namespace.kubectl(
         "patch",
         "secret/quorate",
@@ -192,7 +198,8 @@ def _check_chart(namespace: Namespace) -> None:
         "balancers, web apps and a backup have pods", has_other_pods, POLL_SECONDS
     )
 
-    # Removed nodes stay members for a while, and stopped ones for good, so a detour does not help.
+    # The chart must refuse to go from five nodes to two, even by way of three or none: nodes that
+    # were scaled away stay members for a while, and with 0 replicas they all stay members.
     for allowed in [5, 3, 0]:
         upgrade(allowed)
         try:

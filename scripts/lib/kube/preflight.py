@@ -24,6 +24,7 @@ def check(programs: Path) -> None:
     namespaces.enter(
         ["--user", "--map-root-user", "--net"], lambda: {"QUORATE_BINARY": binaries.quorate()}
     )
+    # Brings up the loopback interface. The packed value is a `struct ifreq`.
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
 

@@ -23,9 +23,9 @@ class StoreKind:
     name: str
     title: str
     node_command: list[str]
-    # The section `etcd` of kubeadm's configuration. It chooses flags by the version.
+    # The section `etcd` of kubeadm's configuration. kubeadm chooses flags by the version in it.
     kubeadm_etcd: dict[str, object]
-    # The program whose balancer stands between API server and nodes.
+    # The program whose balancer stands between API server and nodes, or None for no balancer.
     balancer: Path | None = None
 
 

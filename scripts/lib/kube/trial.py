@@ -28,7 +28,8 @@ class Cluster:
 
 @dataclass
 class Results:
-    # The longest pause of writes in each round, by the title of the fault.
+    # The longest pause of writes in each round, by the title of the fault. The list of a skipped
+    # fault is empty.
     pauses: dict[str, list[float]] = field(default_factory=dict)
     totals: dict[str, str] = field(default_factory=dict)
 

@@ -19,7 +19,7 @@ from launcher.processes import Failure, log_progress
 from .pods import PREFIX, START_SECONDS_MAX, PodCluster
 from .rows import Figures, measure_restart
 
-RATE = "updates a second with"
+RATE_TITLE_PREFIX = "updates a second with"
 PODS_PER_REPORT = 500_000
 SETTLE_SECONDS_MAX = 600
 # Concurrent creations end in any order, so an interrupted run leaves gaps among its last pods.
@@ -34,6 +34,7 @@ def count_pods(cluster: PodCluster) -> int:
 
 
 def baseline(cluster: PodCluster, args: Namespace) -> Figures:
+    """Measures updates with few pods, for comparison with `update` after `fill`."""
     if cluster.pods > args.pods:
         log_progress("  left out: the data that was kept has more pods")
         return
@@ -42,6 +43,8 @@ def baseline(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def fill(cluster: PodCluster, args: Namespace) -> Figures:
+    # Pods that an earlier run has kept may have gaps at their end, so the last ones are created
+    # again.
     if cluster.pods < args.many_pods:
         cluster.pods = max(0, cluster.pods - GAP_PODS_MAX)
 
@@ -66,7 +69,7 @@ def update(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.settle()
     phase, usage = cluster.update("--total", args.updates)
     updates = phase["rows"][0]
-    yield f"{RATE} {cluster.pods:,} pods", updates["ops_per_s"]
+    yield f"{RATE_TITLE_PREFIX} {cluster.pods:,} pods", updates["ops_per_s"]
     yield "CPU time per update, µs", usage.cpu_seconds * 1e6 / updates["ops"]
     yield "peak memory, MB", cluster.peak_memory_mb()
 
@@ -74,7 +77,7 @@ def update(cluster: PodCluster, args: Namespace) -> Figures:
 def update_rate(figures: dict[str, dict[str, float]], side: str) -> float | None:
     """The rate among the figures that `update` has yielded."""
     for title, sides in figures.items():
-        if title.startswith(RATE) and side in sides:
+        if title.startswith(RATE_TITLE_PREFIX) and side in sides:
             return sides[side]
     return None
 
@@ -183,7 +186,10 @@ def restore(cluster: PodCluster, _: Namespace) -> Figures:
 
 
 def _measure_command(command: list[str]) -> Figures:
-    """The peak memory of a child is at least that of this script, about 25 MB."""
+    """Runs a command, and yields its duration and its peak memory.
+
+    The peak memory of a child is at least that of this script, about 25 MB.
+    """
     started = time.monotonic()
     child = subprocess.Popen(command, stdout=subprocess.DEVNULL)
     try:

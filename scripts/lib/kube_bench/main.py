@@ -15,14 +15,15 @@ from .pods import PodCluster, running
 from .results import SIDES, THIS, Results
 from .rows import ROW_GROUPS, ROWS, Figures
 
-# Exceptions of a measurement that cost only its figures. The clock and the files of a node that has
-# exited raise OSError.
+# The exceptions with which a measurement fails. OSError is among them, because it is raised when
+# the CPU clock or the /proc files of a node that has exited are read.
 FAILURES = (Failure, OSError)
 
 
 def main(description: str) -> int:
     args = _parse(description)
     exit_on_signals()
+    # Some measurements hold about a thousand connections.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
@@ -112,6 +113,8 @@ def _parse(description: str) -> argparse.Namespace:
         for side in SIDES
         if side != "against" or args.against or os.environ.get("AGAINST_BINARY")
     ]
+    # Filling etcd with many pods takes long. If there is another build to compare with, that is
+    # only done on request.
     args.skips_large_etcd_rows = not args.sides and "against" in sides
     args.rows = some_of(rows, args.rows, rows)
     args.sides = some_of(sides, args.sides, [THIS] if is_long else sides)
@@ -149,7 +152,10 @@ def _command(side: str, client: Path, args: argparse.Namespace, results: Results
 def _compare(
     commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results
 ) -> bool:
-    """Returns whether all succeeded. A failure costs only the remaining rows of its cluster."""
+    """Measures the rows on each side, and returns whether all succeeded.
+
+    After a failure, only the remaining rows on the same cluster are skipped.
+    """
     has_succeeded = True
     for group in ROW_GROUPS:
         rows = {name: row for name, row in group.rows.items() if name in args.rows}
@@ -201,6 +207,7 @@ def _measure(
 ) -> None:
     log_progress(f"{name}: {results.titles[side]}")
     for index, (title, value) in enumerate(row(cluster, args)):
+        # Figures of an earlier run (--add) are only dropped once there is a new one.
         if index == 0:
             results.forget(name, side)
         results.add(name, title, side, value)

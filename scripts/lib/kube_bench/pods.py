@@ -27,7 +27,7 @@ IDLE_CORES_MAX = 0.1
 
 class PodCluster(MeasuredCluster):
     start_seconds_max = START_SECONDS_MAX
-    # Starts are measured.
+    # The interval is short, because the time until a node is ready is a result.
     ready_poll_seconds = 0.02
 
     def __init__(self, processes: Processes, command: list[str], client: Path, size: int) -> None:
@@ -91,10 +91,12 @@ class PodCluster(MeasuredCluster):
         return phase
 
     def update(self, *flags: object, settles: bool = True) -> tuple[Any, Usage]:
-        """The results of updates, and what they consumed, with the work that the nodes have put
-        off.
+        """Updates pods, and returns the results and what the nodes have consumed.
+
+        With `settles`, that includes the background work that follows the updates.
         """
         phases = self.kube("update", "--pods", self.pods, *flags)
+        # Skips the first phase, which only reads the revisions of the pods.
         next(phases)
         before = self.usage()
         (phase,) = phases
@@ -103,7 +105,7 @@ class PodCluster(MeasuredCluster):
         return phase, self.usage() - before
 
     def settle(self, seconds_max: float = 10) -> None:
-        """Waits until the nodes are nearly idle."""
+        """Waits until the nodes are nearly idle, or gives up silently after `seconds_max`."""
         for _ in range(int(seconds_max / IDLE_SAMPLE_SECONDS)):
             before = self.usage()
             time.sleep(IDLE_SAMPLE_SECONDS)
@@ -118,6 +120,7 @@ class PodCluster(MeasuredCluster):
 
     def reset_peak_memory(self) -> None:
         for pid in self.pids:
+            # The value 5 makes Linux reset VmHWM to the current resident size.
             Path(f"/proc/{pid}/clear_refs").write_text("5")
 
     def disk_mb(self) -> float:

@@ -6,6 +6,7 @@ from pathlib import Path
 from launcher.processes import log_progress
 from launcher.verdict import table
 
+# A side is a column of the table: etcd, the build chosen with --against, or this tree.
 THIS = "this"
 SIDES = ["etcd", "against", THIS]
 
@@ -23,6 +24,7 @@ def format_number(value: float) -> str:
 
 class Results:
     def __init__(self, file: Path, adds: bool) -> None:
+        """With `adds`, begins with the figures that an earlier run has saved in `file`."""
         self._file = file
         saved = (
             json.loads(file.read_text()) if adds and file.exists() else {"titles": {}, "rows": {}}

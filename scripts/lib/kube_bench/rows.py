@@ -18,6 +18,7 @@ Figures = Iterator[tuple[str, float]]
 LEASE_TTL_SECONDS = 10
 RENEWAL_INTERVAL_SECONDS = LEASE_TTL_SECONDS / 3
 LEASE_CONNECTIONS = 30
+# The approximate size of a pod that `bench kube` writes.
 POD_BYTES = 2_967
 # The updates before a node is killed, so that it has a log to replay.
 UPDATES_BEFORE_KILL = 10_000
@@ -40,10 +41,12 @@ def update(cluster: PodCluster, args: Namespace, *flags: str) -> Figures:
 
 
 def random(cluster: PodCluster, args: Namespace) -> Figures:
+    """Like `update`, with random bytes instead of pods."""
     return update(cluster, args, "--random")
 
 
 def p99(cluster: PodCluster, args: Namespace) -> Figures:
+    """The latency of updates at a fixed rate, without and with lists and compactions."""
     cluster.fill(args.pods)
     cluster.settle()
 
@@ -63,6 +66,7 @@ def p99(cluster: PodCluster, args: Namespace) -> Figures:
             f"written per update {title}, all nodes, kB",
             usage.written_bytes / 1e3 / updates["ops"],
         )
+        # With those flags, the report has two more rows: one for lists, and one for compactions.
         if others:
             yield "pages listed meanwhile", others[0]["ops"]
             yield "compactions meanwhile", others[1]["ops"]
@@ -122,6 +126,7 @@ def put(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def lag(cluster: PodCluster, args: Namespace) -> Figures:
+    """The delay with which many watchers receive their events."""
     before = cluster.usage()
     total = max(1, int(args.watch_rate * args.seconds / 2))
     (phase,) = cluster.bench(
@@ -138,6 +143,7 @@ def lag(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def leases(cluster: PodCluster, args: Namespace) -> Figures:
+    """What it costs to keep many leases alive. The renewals are spread evenly over time."""
     cluster.settle()
     ports = [
         cluster.nodes[number % len(cluster.nodes)].client_port
@@ -157,10 +163,12 @@ def leases(cluster: PodCluster, args: Namespace) -> Figures:
                     cluster.nodes[-1].call(
                         "lease/grant", {"ID": lease, "TTL": LEASE_TTL_SECONDS}
                     ).json()
+                # A LeaseKeepAliveRequest in protobuf: the tag of field 1, and the ID.
                 renewers[lease % len(renewers)].send(b"\x08" + streams.varint(lease))
                 sent += 1
 
-        # The first round grants. During the second, the nodes finish writing that.
+        # Two rounds are not measured. The first grants the leases, and during the second, the nodes
+        # finish writing them to disk.
         renew_for(2 * RENEWAL_INTERVAL_SECONDS)
 
         before, began = cluster.usage(), time.monotonic()
@@ -180,6 +188,7 @@ def leases(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def stalled(cluster: PodCluster, args: Namespace) -> Figures:
+    """The memory of a node with watches whose clients do not read their events."""
     with streams.open_streams(
         [cluster.nodes[0].client_port] * args.stalled, "Watch/Watch", reads=False
     ) as watches:
@@ -214,6 +223,7 @@ def restart(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def measure_restart(cluster: PodCluster) -> float:
+    """Kills the nodes right after updates, and returns the seconds until they are ready again."""
     updates = min(UPDATES_BEFORE_KILL, cluster.pods)
     cluster.update("--total", updates, "--working-set", updates, "--watchers", 0, settles=False)
     cluster.kill()

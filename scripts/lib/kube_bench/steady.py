@@ -31,7 +31,9 @@ COMPACTION_INTERVAL = "5m"
 LIST_INTERVAL = "1m"
 SAMPLE_SECONDS = 5
 SAMPLES_PER_REPORT = 60
+# The run is divided into this many equal periods, whose peaks show whether something grows.
 PERIODS = 4
+# Matches the metric of a problem that a node currently diagnoses, and captures its code.
 FINDING = re.compile(r'^quorate_findings\{code="([^"]+)".*\} 1$', re.MULTILINE)
 
 

@@ -1,8 +1,8 @@
-"""gRPC streams for clients that mostly wait: so little of HTTP/2 that a script can hold a thousand,
-and decide not to read.
+"""gRPC streams for clients that mostly wait.
 
-The JSON gateway would be simpler, but it takes another path through both stores, and costs etcd
-much more.
+They implement so little of HTTP/2 that a script can hold a thousand of them, and can choose not to
+read. The JSON gateway would be simpler, but it takes another path through both stores, and costs
+etcd much more.
 """
 
 import selectors
@@ -19,6 +19,7 @@ DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6
 ACK = END_STREAM = 1
 END_HEADERS = 4
 FRAME_HEADER_BYTES = 9
+# The ID of the only stream on each connection.
 STREAM = 1
 FIRST_WINDOW_BYTES = 65_535
 WAIT_SECONDS_MAX = 60
@@ -29,7 +30,7 @@ def varint(number: int) -> bytes:
 
 
 def field(number: int, content: bytes) -> bytes:
-    """A field of protobuf that has a length."""
+    """Encodes a length-delimited protobuf field (wire type 2)."""
     return varint(number << 3 | 2) + varint(len(content)) + content
 
 
@@ -40,7 +41,8 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 class Stream:
     """One call on its own connection.
 
-    Unless it `reads`, the server can send only its first window.
+    Unless `reads` is true, the flow control window is never extended, so the server sees a client
+    that has stopped reading.
     """
 
     def __init__(self, port: int, method: str, reads: bool) -> None:
@@ -60,6 +62,7 @@ class Stream:
             ":authority": HOST,
         }
         headers |= {"content-type": "application/grpc", "te": "trailers"}
+        # HPACK literals, without indexing and without Huffman coding.
         literals = b"".join(
             b"\0" + varint(len(n)) + n.encode() + varint(len(v)) + v.encode()
             for n, v in headers.items()
@@ -108,6 +111,7 @@ class Stream:
 
 def watch_prefix(watches: list[Stream], prefix: str) -> None:
     """Creates a watch on each stream."""
+    # A WatchRequest with `create_request` (1), which has `key` (1) and `range_end` (2).
     request = field(1, field(1, prefix.encode()) + field(2, prefix.encode() + b"\xff"))
     for watch in watches:
         watch.send(request)

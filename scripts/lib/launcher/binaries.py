@@ -32,7 +32,10 @@ def baseline_build(revision: str | None) -> tuple[str, Path]:
 
 
 def etcd(version: str | None = "3.5") -> Path:
-    """`version` is the argument of scripts/oracle."""
+    """The program that ETCD names, or else the one that scripts/oracle installs.
+
+    `version` is the argument of that script. None selects its default, which CI compares with.
+    """
     oracle = [str(ROOT / "scripts/oracle"), *([version] if version else [])]
     return _program_from_variable("ETCD") or Path(output_of(oracle).splitlines()[-1]) / "etcd"
 
@@ -45,6 +48,7 @@ def _build_with(*call: str) -> Path:
     """Calls a function of scripts/lib-cluster.sh, which prints its own progress and errors."""
     command = ["bash", "-c", '. scripts/lib-cluster.sh && "$@"', "bash", *call]
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    # This exit code means that there is no such release or revision.
     if done.returncode == 2:
         raise UsageError(f"cannot build {call[-1]}")
     if done.returncode != 0:

@@ -14,6 +14,7 @@ from .processes import HOST, Failure
 
 NO_RESPONSE = 0
 CONNECTION_ERRORS = (OSError, http.client.HTTPException)
+# etcd's range of all keys: both ends are a zero byte, here in base64.
 ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
 
 
@@ -35,7 +36,10 @@ class Response:
 
     @property
     def is_outage(self) -> bool:
-        """A fault explains this response. It does not tell whether a write was executed."""
+        """Whether the server was unreachable, overloaded or failing, as is expected in a fault.
+
+        A write with such a response may or may not have been executed.
+        """
         return self.status in (NO_RESPONSE, 429) or self.status >= 500
 
     @property

@@ -52,7 +52,8 @@ class Cluster:
 
     def start(self, changes: Flags | None = None) -> float:
         """Starts all nodes, and returns the seconds until they are ready."""
-        # All are checked first, because a node calls its peers at once.
+        # All ports are checked before any node starts, because a node calls its peers at once, and
+        # must not reach an unrelated program.
         for node in self.nodes:
             require_free(node.host, node.client_port, node.peer_port)
 

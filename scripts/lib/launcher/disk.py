@@ -28,6 +28,7 @@ class Disk:
     def __init__(self, folder: Path, processes: Processes) -> None:
         self.folder = folder
         self._image = folder.with_suffix(".image")
+        # Shows whether a cut works: an unsynced write to this file should be lost in it.
         self._control = folder / "control"
         self._filler = folder / "old-backups"
         self._is_frozen = False
@@ -53,11 +54,12 @@ class Disk:
         return shutil.disk_usage(self.folder).free
 
     def fill_as_user(self) -> None:
+        """Fills the disk, except for the blocks that ext4 keeps for root."""
         with self._filler.open("ab") as filler:
             os.posix_fallocate(filler.fileno(), 0, self.available_bytes)
 
     def fill(self) -> None:
-        """Also takes the blocks that are kept for root, as which the nodes run here."""
+        """Fills the disk, including the blocks reserved for root, because the nodes run as root."""
         with self._filler.open("ab") as filler:
             step = 1 << 28
             while step >= 4096:
@@ -74,7 +76,8 @@ class Disk:
             os.truncate(self._filler, self._filler.stat().st_size - MEGABYTE)
 
     def freeze(self) -> None:
-        # Before the processes are killed, which cannot end while they wait for it.
+        # This cleanup runs before the processes are killed, because they cannot exit while they
+        # wait for a frozen disk.
         self._processes.cleanups.append(self.thaw)
         output_of(["fsfreeze", "--freeze", self.folder])
         self._is_frozen = True
@@ -85,7 +88,7 @@ class Disk:
         self._is_frozen = False
 
     def write_some_pages(self, random: Random) -> None:
-        """Does what the kernel may do at any time, in any order."""
+        """Writes a random half of each file's dirty pages, as the kernel may do at any time."""
         sync_file_range = ctypes.CDLL(None, use_errno=True).sync_file_range
         sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
         for path in sorted(filter(Path.is_file, self.folder.rglob("*"))):
@@ -106,6 +109,7 @@ class Disk:
         _write_durably(self.folder / "other", SYNCED)
 
     def cut(self) -> None:
+        """Simulates a power cut. All operations on the disk then fail until `power_on`."""
         with self._control.open("r+b", buffering=0) as control:
             if os.fstat(control.fileno()).st_dev == self._image.stat().st_dev:
                 raise Undecided(
@@ -115,7 +119,10 @@ class Disk:
             fcntl.ioctl(control, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
 
     def power_on(self) -> bool:
-        """Returns whether the cut has dropped the unsynced write to the control file."""
+        """Mounts the disk again after a cut.
+
+        Returns whether the cut has dropped the unsynced write to the control file.
+        """
         self.unmount()
         self._mount()
 
@@ -129,8 +136,8 @@ class Disk:
         return found == SYNCED
 
     def _mount(self) -> None:
-        # Without noauto_da_alloc, ext4 makes up for a sync that is missing before a rename. Its
-        # periodic commits would hide others.
+        # Both options keep ext4 from hiding a missing sync. By default, it flushes a file that is
+        # renamed over another, and commits its journal every few seconds.
         _run(
             "mount", "-t", "ext4", "-o", "loop,noauto_da_alloc,commit=600", self._image, self.folder
         )
@@ -143,6 +150,7 @@ def _write_durably(path: Path, contents: bytes) -> None:
 
 
 def _run(*command: str | Path) -> None:
+    """Runs a command. A failure is the machine's fault, so it makes the run undecided."""
     try:
         output_of(command)
     except Failure as failure:

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 from .client import Response, to_base64
 from .processes import Failure
 
+# With fewer answered operations, the checkers call a run undecided.
 OPERATIONS_MIN = 50
 Json = dict[str, Any]
 
@@ -25,7 +26,10 @@ class Endpoint(Protocol):
 
 
 class History:
-    """For all threads. Each key is written once, with its name as the value."""
+    """Records the calls of all client threads.
+
+    Each key is written once, with its name as the value.
+    """
 
     def __init__(self, prefix: str) -> None:
         """The prefix ends with a slash."""
@@ -35,6 +39,7 @@ class History:
         self.acknowledged: dict[str, int] = {}
         self.cluster_ids: set[str] = set()
         self.faults: list[Json] = []
+        # The key for `read_last`. Before the first write, it is one that does not exist.
         self._last_key = f"{prefix}none"
         self._began = time.monotonic_ns()
 
@@ -59,6 +64,7 @@ class History:
         return response
 
     def read_last(self, client: int, endpoint: Endpoint) -> Response:
+        """Reads the key that was written last by any client."""
         key = self._last_key
         return self.ask(
             client,
@@ -100,12 +106,14 @@ class History:
 
     @property
     def all_keys(self) -> Json:
+        """The range of the prefix. `0` is the character after the slash."""
         return {"key": to_base64(self.prefix), "range_end": to_base64(f"{self.prefix[:-1]}0")}
 
     def require_writes(self, who: str, found: Json, up_to: int | None = None) -> None:
         """Fails unless a read of all keys has each acknowledged write, with its revision.
 
-        Only for values without padding.
+        With `up_to`, writes after that revision may be missing. A padded value counts as lost, so
+        this is only for histories without padding.
         """
         revisions = {
             pair["key"]: pair["mod_revision"]

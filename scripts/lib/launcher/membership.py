@@ -68,9 +68,11 @@ def members(asked: Node) -> list[Any] | None:
 def _change(
     cluster: Cluster, node: Node, method: str, request_for: Callable[[Any], object]
 ) -> None:
-    """Repeats a call until the member's entry needs no request.
+    """Repeats `member METHOD` for a node until it succeeds, or turns out to have taken effect.
 
-    etcd refuses changes for seconds after a restart.
+    `request_for` gets the node's entry in the member list, or None if it has none. It returns the
+    request, or None if there is nothing left to do. Retries are needed because etcd refuses changes
+    for seconds after a restart.
     """
     asked = cluster.other_than(node)
     last = ""

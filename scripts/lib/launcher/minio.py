@@ -38,7 +38,7 @@ class Minio:
         self._process.env = self.environment() | {
             "MINIO_ROOT_USER": USER,
             "MINIO_ROOT_PASSWORD": self._password,
-            # It would ask its makers for a new release, and open another port.
+            # By default, MinIO checks the internet for updates, and opens a port for its console.
             "MINIO_UPDATE": "off",
             "MINIO_BROWSER": "off",
         }
@@ -78,13 +78,14 @@ class Minio:
         return f"s3://{BUCKET}/{path}"
 
     def folder(self, path: str) -> Path:
-        """Each object below it is a directory, too."""
+        """The directory in which MinIO stores a path. Each object below it is a directory, too."""
         return self._objects / BUCKET / path
 
     def pause(self, seconds: float) -> None:
-        """Returns at once.
+        """Suspends the server for `seconds`, and returns at once.
 
-        The server continues during a later wait, and then executes the requests that have piled up.
+        It is resumed during a later wait of `Processes`, and then executes the requests that have
+        piled up.
         """
         self._process.send(signal.SIGSTOP)
         self._paused_until = time.monotonic() + seconds

@@ -19,7 +19,8 @@ def require_root(complaint: str) -> None:
 
 def python(flags: list[str]) -> list[str]:
     """The command that starts Python in new namespaces. `flags` are those of `unshare`."""
-    # If unshare failed later, its exit code would mean that a guarantee was violated.
+    # Tries unshare first. If it failed only after replacing this script, its exit code 1 would be
+    # taken for a violated guarantee.
     output_of(["unshare", *flags, "true"])
     return ["unshare", *flags, sys.executable, "-B"]
 

@@ -36,13 +36,15 @@ def address(member: int) -> str:
 class LinkImpairment:
     """What happens to the packets from one member to another."""
 
+    # Larger packets are dropped. The default lets all packets pass, and 0 cuts the link.
     bytes_max: int = 1 << 16
-    # The packets to the peer port, but not the responses from it.
+    # Whether packets to the peer port are dropped. Responses from that port still pass.
     drops_calls: bool = False
     delay_seconds: float = 0
     bytes_per_second: float = float("inf")
 
     def drops(self, packet: bytes) -> bool:
+        # The destination port is the second field after the IPv4 header, whose length varies.
         header_bytes = (packet[0] & 0xF) * 4
         port = int.from_bytes(packet[header_bytes + 2 : header_bytes + 4], "big")
         return len(packet) > self.bytes_max or (self.drops_calls and port == PEER_PORT)
@@ -54,7 +56,7 @@ class Link:
         self._busy_until = 0.0
 
     def arrival(self, packet: bytes, now: float) -> float | None:
-        """None if the packet is dropped."""
+        """The time at which the packet arrives, or None if it is dropped."""
         if self._impairment.drops(packet) or self._busy_until > now + QUEUE_SECONDS_MAX:
             return None
         self._busy_until = (
@@ -68,6 +70,7 @@ class Network:
 
     def __init__(self, processes: Processes, members: int = MEMBERS) -> None:
         _ip("link set lo up", f"address add {ROUTER}/32 dev lo")
+        # Reverse path filtering would drop the packets that return from the TUN device.
         for setting, value in [
             ("ip_forward", "1"),
             ("conf/all/rp_filter", "0"),
@@ -82,6 +85,7 @@ class Network:
             TUNSETIFF,
             struct.pack("16sH22x", TUN_DEVICE.encode(), IFF_TUN_WITHOUT_HEADER),
         )
+        # Routing table 100 leads to the TUN device. `impair` adds rules that send a link there.
         _ip(
             f"link set {TUN_DEVICE} up txqueuelen 10000",
             f"route add default dev {TUN_DEVICE} table 100",
@@ -144,6 +148,7 @@ class Network:
             wait = max(0, in_flight[0][0] - time.monotonic()) if in_flight else None
             if select.select([self._tun], [], [], wait)[0]:
                 packet = os.read(self._tun, 1 << 16)
+                # These bytes of an IPv4 header are the source and destination addresses.
                 link = self._links.get(packet[12:20])
                 if link and (arrival := link.arrival(packet, time.monotonic())):
                     heapq.heappush(in_flight, (arrival, number, packet))

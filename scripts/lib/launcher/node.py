@@ -50,14 +50,14 @@ class Node:
     # Serves /readyz without TLS, as in kubeadm's manifest.
     probe_port: int | None = None
     call_seconds_max: float = CALL_SECONDS_MAX
-    # Even if clients need TLS.
+    # Whether peers connect without TLS, even if clients need it.
     has_plain_peer_port: bool = False
 
     @staticmethod
     def on_free_ports(
         name: str, processes: Processes, credentials: Credentials | None = None
     ) -> "Node":
-        """Can run beside the tests."""
+        """A node on reserved ports, which can run at the same time as the tests."""
         port = processes.reserve_port
         return Node(
             processes.add(name),
@@ -72,7 +72,7 @@ class Node:
     def on_fixed_ports(
         number: int, processes: Processes, credentials: Credentials | None = None, host: str = HOST
     ) -> "Node":
-        """Can start the data of an earlier run.
+        """A node whose ports follow from its number, so it can reuse an earlier run's data.
 
         Up to number 9, the ports are below the range for outgoing connections.
         """

@@ -67,7 +67,7 @@ def stdout_of(command: Sequence[str | Path], cwd: Path | None = None) -> str:
 
 
 def require_free(host: str, *ports: int) -> None:
-    """Otherwise a load could reach another program, and change its data."""
+    """Fails if a port is in use, because a load could then change the data of another program."""
     for port in ports:
         try:
             socket.create_server((host, port)).close()
@@ -82,7 +82,9 @@ class Process:
         self.name = name
         self.log = log
         self.env = dict(env)
+        # Whether `check` restarts the program after an unexpected exit, instead of failing.
         self.is_supervised = is_supervised
+        # Whether an exit is expected, so that `check` ignores it. Each start resets this.
         self.may_exit = False
         self.restarts = 0
         self.command: list[str] = []
@@ -172,8 +174,12 @@ class Processes:
         return process
 
     def reserve_port(self) -> int:
-        """Follows crates/process/src/ports.rs, so that tests can run at the same time."""
+        """Reserves a TCP port by holding the UDP port of the same number until the run ends.
+
+        The Rust tests do the same (crates/process/src/ports.rs), so both can run at the same time.
+        """
         for offset in range(len(PORTS)):
+            # The factor makes processes with consecutive IDs start their search far apart.
             port = PORTS[(os.getpid() * 97 + offset) % len(PORTS)]
             marker = socket.socket(type=socket.SOCK_DGRAM)
             try:

@@ -37,6 +37,7 @@ class Site(Cluster):
         self.wrappers: dict[Node, list[str]] = {}
         self.disks: dict[Node, Disk] = {}
         self._network = network
+        # The nodes with which the cluster is created, without those that are added later.
         self._founders = [self.add(name) for name in names]
         processes.cleanups.append(self.repair)
 
@@ -108,6 +109,7 @@ class Site(Cluster):
         self.wait_for(node)
 
     def crash(self, node: Node) -> None:
+        """Kills a node, and starts it again at once."""
         node.process.kill()
         self.start_node(node)
 
@@ -120,7 +122,8 @@ class Site(Cluster):
             self.wait_until(f"{node.name} has stopped", node.process.has_exited)
 
     def kill(self) -> None:
-        # Otherwise the other nodes would go on while the first one is awaited.
+        # All get the signal first. Otherwise the others would keep running while this waits for the
+        # first one to exit.
         self._signal_all(signal.SIGKILL)
         super().kill()
 

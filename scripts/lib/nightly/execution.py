@@ -16,6 +16,7 @@ from .model import SectionContext, Step, StepResult
 # Only ends a step that hangs. The longest steps are first builds.
 STEP_SECONDS_MAX = 3600
 PROGRESS_SECONDS = 60
+# A summary such as "12 seeds, 1 failed". The first number is the amount of work.
 COUNTS = re.compile(r"^\s*(\d+) \w+, \d+ failed", re.MULTILINE)
 # The lines in which the simulation, nextest and the drills name a failure.
 FAILURE = re.compile(
@@ -42,6 +43,7 @@ def execute(context: SectionContext, step: Step) -> StepResult:
 
 
 def read_result(step: Step, log: Path, problem: str | None, seconds: float) -> StepResult:
+    """`problem` says how the command has failed, and is None if it has exited with 0."""
     output = log.read_text(errors="replace")
     amount = step.amount
     if amount is None:
@@ -58,7 +60,10 @@ def read_result(step: Step, log: Path, problem: str | None, seconds: float) -> S
 
 
 def _run(step: Step, log: Path, title: str) -> str | None:
-    """Returns what went wrong. The first line of the log is the command that repeats the step."""
+    """Runs the command, and returns what went wrong, or None if it succeeded.
+
+    The first line of the log is the command that repeats the step.
+    """
     command = [str(word) for word in step.command]
     variables = [f"{name}={value}" for name, value in step.env.items()]
     log.write_text(f"$ {shlex.join([*variables, *command])}\n")

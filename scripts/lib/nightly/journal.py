@@ -12,7 +12,8 @@ class SectionRecord:
     """What one section has done."""
 
     results: list[StepResult] = field(default_factory=list)
-    # The amount of work in a section that has a fixed list of steps.
+    # The amount of work in a section that has a fixed list of steps. None if the section is
+    # endless, or the amount is not known in advance.
     total: int | None = None
 
     @property
@@ -33,6 +34,7 @@ class Journal:
     # Identifies the code under test. Results for different code must not add up to a pass.
     code: str
     seed: int
+    # The name of the deliberate bug that --plant enables, or None in a normal run.
     plant: str | None
     budget_seconds: int
     sections: dict[str, SectionRecord]

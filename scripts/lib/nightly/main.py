@@ -115,21 +115,25 @@ def _resume_run(args: argparse.Namespace) -> Journal:
     return run
 
 
-def _check_mistake(name: str) -> None:
-    """A misspelled name would fail the run, which looks as if the mistake had been found."""
+def _require_known_planted_bug(name: str) -> None:
+    """Fails unless the simulation knows the name that was given to --plant.
+
+    Otherwise a misspelled name would fail the run, which looks as if the bug had been found.
+    """
     trial = subprocess.run(
         [SIMULATION, "run", "0", "--seconds", "0", "--json", "--plant", name],
         capture_output=True,
         text=True,
         check=False,
     )
+    # A run prints its JSON whether or not it passes, so no output means a refused flag.
     if not trial.stdout:
         raise Failure(f"--plant: {trial.stderr.partition(os.linesep)[0]}")
 
 
 def _create_run(args: argparse.Namespace) -> Journal:
     if args.plant:
-        _check_mistake(args.plant)
+        _require_known_planted_bug(args.plant)
 
     if FOLDER.exists():
         previous = FOLDER.with_suffix(".previous")

@@ -30,11 +30,12 @@ class SectionContext:
     run_seed: int
     # For logs, failing plans and evidence.
     folder: Path
+    # The name of the deliberate bug that the simulation enables, or None in a normal run.
     plant: str | None
     seconds_left: Callable[[], float]
 
     def seed(self, step: str | int) -> int:
-        """Some tests accept only 31 bits."""
+        """A seed for one step, derived from the run's. It has 31 bits, the limit of some tests."""
         return Random(f"{self.run_seed}/{self.section}/{step}").getrandbits(31)
 
 
@@ -44,6 +45,7 @@ class Section:
     description: str
     # The section's share of the default budget.
     minutes: int
+    # What the section counts in the table, such as "tests" or "seeds".
     unit: str
     # Returns a list if the section has a fixed amount of work, and otherwise an endless iterator.
     steps: Callable[[SectionContext], Iterable[Step]]

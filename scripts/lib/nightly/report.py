@@ -10,6 +10,7 @@ def verdict(journal: Journal) -> Verdict:
     records = journal.sections.values()
     if any(record.failures for record in records):
         return Verdict.FAILED
+    # With a planted bug, a run without failures has only missed that bug, so it does not pass.
     if all(record.results for record in records) and not journal.plant:
         return Verdict.PASSED
     return Verdict.UNDECIDED

@@ -71,6 +71,8 @@ class Schedule:
             return True
 
         used = sum(record.seconds for record in self.journal.sections.values())
+        # In a complete run, the fixed lists may have exceeded the whole budget, so only the
+        # section's own share counts.
         has_budget = self.is_complete or used < self.journal.budget_seconds
         return has_budget and context.seconds_left() > 0
 

@@ -38,7 +38,10 @@ CHECK_MACOS = ["scripts/lib/nightly/macos"]
 
 
 def _shuffled(context: SectionContext, names: Iterable[str]) -> list[str]:
-    """A budget that is too small for a whole list covers another part of it with each seed."""
+    """Orders names by the run's seed.
+
+    If the budget is too small for a whole list, each run then covers another part of it.
+    """
     ordered = sorted(names)
     Random(context.seed("order")).shuffle(ordered)
     return ordered
@@ -50,7 +53,10 @@ def _worker_threads_env(context: SectionContext, index: int) -> dict[str, str]:
 
 
 def _out_flag(context: SectionContext, step: str) -> list[str | Path]:
-    """Drills refuse a folder that is not empty, and an interrupted step leaves one."""
+    """The flag --out, with a new folder for each attempt at a step.
+
+    Drills refuse a folder that is not empty, and an interrupted step leaves one.
+    """
     folder = context.folder / step
     attempt = 1
     while (folder / str(attempt)).exists():
@@ -157,7 +163,10 @@ def _larger_tests(context: SectionContext) -> list[Step]:
 
 
 def _open_plans(context: SectionContext) -> list[Step]:
-    """Without an open plan, replays a folder that has none, so that the section counts as run."""
+    """Replays the plans of the simulation that have failed, and are not fixed yet.
+
+    If there are none, it replays a folder without plans, so that the section counts as run.
+    """
     folder = ROOT / "tests/sim/regressions/open"
     if not any(folder.glob("*.json")):
         folder = context.folder
@@ -345,10 +354,11 @@ def _power_cuts(context: SectionContext) -> Iterator[Step]:
 def _disk(context: SectionContext) -> Iterator[Step]:
     """Each step sweeps one size of cluster.
 
-    It gets much time, because a new step starts again with the first cases.
+    A step gets up to half an hour, because each new step starts again with the first cases.
     """
     for index in count():
         size = [1, 3][index % 2]
+        # The single node gets half of the time that is left, and the three nodes the rest.
         seconds = min(1800, context.seconds_left() / (2 - index % 2))
         settings = {
             "SEED": context.seed(index),
@@ -371,6 +381,8 @@ def _disk(context: SectionContext) -> Iterator[Step]:
 
 
 def _simulation(name: str, description: str, minutes: int, *mode: str) -> Section:
+    """A section that runs the simulation with ever new seeds, and with the flags in `mode`."""
+
     def steps(context: SectionContext) -> Iterator[Step]:
         plant = ["--plant", context.plant] if context.plant else []
         for index in count():

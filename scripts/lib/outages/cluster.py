@@ -19,9 +19,10 @@ def host_name(member: int) -> str:
 
 
 class NameResolution:
-    """The members' names, in a hosts file.
+    """Resolves the members' names through a hosts file, which `fail` empties.
 
-    The only name server never answers. For a process with a mount namespace of its own.
+    Lookups then go to a name server that never answers. This mounts over files in /etc, so it is
+    only for a process with a mount namespace of its own.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -69,6 +70,7 @@ class LogPipe:
     def _copy(self) -> None:
         with self.path.open("rb", buffering=0) as pipe, self._log.open("ab", buffering=0) as log:
             while self._is_read.wait() and (lines := pipe.read(1 << 16)):
+                # Leaves out the newlines with which `block` has filled the pipe.
                 log.write(lines.lstrip(b"\n"))
 
 

@@ -21,6 +21,7 @@ Inject = Callable[[Cluster, Members], None]
 # Go's resolver keeps the hosts file for 5 s.
 HOSTS_CACHE_SECONDS = 6
 LOW_BYTES_PER_SECOND = 125_000
+# A value of `Fault.healthy`: all three members must serve.
 ALL = (0, 1, 2)
 FAULTS: dict[str, "Fault"] = {}
 
@@ -36,10 +37,10 @@ class Fault:
     healthy: tuple[int, ...] = (1, 2)
     prepare: Callable[[Cluster], None] = lambda _: None
     writes_large_values: bool = False
-    # The history lacks what the fault itself writes.
+    # Whether the fault writes keys itself, which the recorded history does not contain.
     writes_other_keys: bool = False
     is_only_for_quorate: bool = False
-    # Three election timeouts.
+    # The longest pause that passes. The default is three election timeouts.
     pause_seconds_max: float = 3
 
     def __call__(self, inject: Inject) -> Inject:

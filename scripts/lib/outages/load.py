@@ -75,13 +75,17 @@ class Load(Workers):
         super().stop()
 
     def read_all(self, member: int) -> bool:
-        """Shows the checkers what the writes without a response have done."""
+        """Reads all keys, and returns whether that succeeded.
+
+        The read shows the checkers which of the writes without a response were executed.
+        """
         response = self.history.read_all(next(self._clients), self._nodes[member])
         return successful_message(response) is not None
 
     def _write(self, member: int, size: int = VALUE_BYTES) -> None:
         client = next(self._clients)
         node = self._nodes[member]
+        # Large values are not read back, so that all reads stay small.
         is_read_back = size == VALUE_BYTES
         response = self.history.put(client, node, str(client), size, is_read_back=is_read_back)
         if successful_message(response):
@@ -107,7 +111,7 @@ class Load(Workers):
         node = self._nodes[member]
         started = self.history.now()
         connection = http.client.HTTPConnection(node.host, node.client_port)
-        # As Kubernetes and etcdctl do.
+        # Like Kubernetes and etcdctl, asks the member to end the watch when it has no leader.
         headers = {"Grpc-Metadata-Hasleader": "true"}
         connection.request(
             "POST", "/v3/watch", json.dumps({"create_request": self.history.all_keys}), headers

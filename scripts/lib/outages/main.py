@@ -25,7 +25,8 @@ from .survival.deployment import SETUPS
 from .survival.matrix import Matrix
 from .survival.scenarios import OUTAGES
 
-# Has the directory of the installed clients.
+# Passes the directory of the installed clients to this script after it has restarted itself in
+# new namespaces.
 CLIENTS_DIR_VARIABLE = "QUORATE_OUTAGES_CLIENTS"
 # The load runs for this long before the fault.
 WARMUP_SECONDS = 2
@@ -40,6 +41,7 @@ class Testbed:
     network: Network
     names: NameResolution
     seconds: float
+    # False with --untimed: any pause then passes if it ends before the fault does.
     is_timed: bool
     out: Path
 
@@ -183,6 +185,7 @@ def _replay_faults(args: argparse.Namespace, report: Report) -> None:
 
 
 def _measure_pauses(testbed: Testbed, names: list[str], etcd: Path | None) -> list[str]:
+    """Runs the faults, prints the table, and returns the violations of Quorate."""
     header = ["fault", "Quorate"]
     if etcd:
         header.append(f"etcd {binaries.version_of_etcd(etcd)}")
@@ -209,7 +212,7 @@ def _print_table(title: str, rows: list[list[str]]) -> None:
 def _run_trial(testbed: Testbed, name: str, etcd: Path | None) -> tuple[str, str | None]:
     """Runs a fault on a new cluster, of etcd if that is given.
 
-    Returns the cell of the table, and a violation.
+    Returns the cell of the table, and the violation, or None if there is none.
     """
     fault = FAULTS[name]
     store = "etcd" if etcd else "quorate"
@@ -235,7 +238,11 @@ def _run_trial(testbed: Testbed, name: str, etcd: Path | None) -> tuple[str, str
 def _measure(
     cluster: Cluster, load: Load, fault: Fault, seconds: float
 ) -> tuple[FaultImpact | None, str | None]:
-    """Also returns what went wrong with the members, such as one that has exited."""
+    """Injects the fault under load, and lets the cluster recover.
+
+    Returns the impact, or None if the trial failed before it was measured. Also returns what went
+    wrong with the members, such as one that has exited, or None.
+    """
     load.start(fault.writes_large_values, renews_anywhere=not fault.healthy)
     cluster.processes.sleep(WARMUP_SECONDS)
 

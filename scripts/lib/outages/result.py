@@ -1,4 +1,4 @@
-"""What a fault has cost, from what the clients saw. It calls nothing."""
+"""What a fault has cost, from what the clients saw. No I/O."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ class FaultImpact:
     # Whether that pause lasted until the end of the fault.
     is_endless: bool
     lost_leases: int
-    # Those of them at members that had to serve.
+    # The lost leases that were renewed at members that had to serve.
     wrongly_lost_leases: int
     silent_watches: int
 
@@ -33,6 +33,7 @@ class FaultImpact:
 
         return FaultImpact(
             pause_seconds=pause,
+            # The last gap always reaches the end, so it only counts if it is long.
             is_endless=end == ended and pause > SILENT_SECONDS,
             lost_leases=sum(client.has_lost_lease for client in observations),
             wrongly_lost_leases=sum(client.has_lost_lease for group in groups for client in group),
@@ -43,7 +44,11 @@ class FaultImpact:
         )
 
     def violation(self, pause_seconds_max: float | None) -> str | None:
-        """Without a limit, leases may expire too."""
+        """Describes what is not allowed about this impact, or returns None.
+
+        Without a limit, any pause passes that ends before the fault does, and leases may expire.
+        """
+        # A gap between responses also includes the period between two requests.
         is_too_long = pause_seconds_max and self.pause_seconds > pause_seconds_max + PERIOD_SECONDS
         if self.is_endless or is_too_long:
             return f"clients were not served for {self.pause_seconds:.1f} s"

@@ -19,7 +19,7 @@ FILLER_BYTES = 1_000_000
 
 
 def read_slowly(cluster: Cluster, node: Node) -> None:
-    """Returns when the client has given up."""
+    """Makes one read wait for the disk, and returns when its client has given up."""
     node.must_put(KEY, 2000)
     for _ in range(FILLERS):
         node.must_put("filler", FILLER_BYTES)
@@ -39,6 +39,7 @@ def read_slowly(cluster: Cluster, node: Node) -> None:
 
     try:
         cluster.wait_until("strace is attached", lambda: "attached" in tracer.last_lines())
+        # Evicts the file from the page cache. Only clean pages can be evicted, hence the sync.
         with first.open("rb") as file:
             os.fsync(file.fileno())
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

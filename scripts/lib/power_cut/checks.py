@@ -59,10 +59,11 @@ def _read_contents(cluster: Site, node: Node) -> dict[str, str]:
     for lease in leases:
         contents[f"lease {lease['ID']}"] = PRESENT
     for name in users:
+        # The load pads user names with dashes.
         contents[f"user {name.rstrip('-')}"] = PRESENT
     return contents
 
 
 def _read(cluster: Site, node: Node, method: str, request: object) -> Any:
-    """Waits out an election, but no internal error, which is how damage shows."""
+    """Retries a call during an election, but fails on status 500, which is how damage shows."""
     return cluster.answer(node, method, request, lambda response: response.status == 500)

@@ -1,6 +1,6 @@
 """Counts changes of files with inotify.
 
-A cut that follows one hits the short steps that a random time would miss.
+A power cut right after a change hits short windows that a cut at a random time would miss.
 """
 
 import ctypes

@@ -17,6 +17,8 @@ class Ledger:
 
     items: dict[str, str] = field(default_factory=dict)
     unknown: list[Change] = field(default_factory=list)
+    # The number of acknowledged requests, their highest revision, and the revision of the last
+    # acknowledged compaction.
     acknowledged: int = 0
     revision: int = 0
     compacted: int = 0

@@ -37,18 +37,21 @@ class UnknownOutcome(Exception):
 
 
 class Writer:
-    """Has items of its own.
+    """Changes items (groups of keys, leases or users) that no other writer touches.
 
-    It takes one from `_owned` to change it, and puts it back only after a response.
+    It takes an item from `_owned` to change it, and puts it back only after a response. An item
+    with an unknown outcome is therefore never changed again.
     """
 
     def __init__(self, number: int, ledger: Ledger, random: Random) -> None:
         self._ledger = ledger
         self._random = random
+        # Each writer has its own range of numbers for new items.
         self._numbers = itertools.count((number + 1) * 10**9)
         self._owned: list[int] = []
 
     def change_keys(self, client: Client) -> None:
+        """Creates, overwrites or deletes a group of one to four keys, in a single request."""
         old = self._take_owned_item(KEY_GROUPS_MAX)
         group = old or next(self._numbers)
         keys = [f"{group}/{index}" for index in range(1 + group % 4)]
@@ -61,6 +64,7 @@ class Writer:
             self._owned.append(group)
 
     def change_lease(self, client: Client, has_key: bool = False) -> None:
+        """Grants a lease, or revokes an earlier one. With `has_key`, a key is attached to it."""
         old = self._take_owned_item(KEY_GROUPS_MAX if has_key else LEASES_MAX)
         lease = old or next(self._numbers)
         keys = [f"leased/{lease}"] if has_key else []
@@ -109,6 +113,7 @@ class Writer:
         self._call(client, "kv/txn", {"failure": [{"request_put": put}]}, {})
 
     def maintain(self, client: Client) -> None:
+        """Now and then, defragments or compacts."""
         choice = self._random.random()
         if choice < 0.03:
             self._call(client, "maintenance/defragment", {}, {})
@@ -121,12 +126,19 @@ class Writer:
             self._ledger.compacted = revision
 
     def _take_owned_item(self, owned_max: int) -> int | None:
-        """The more items there are, the more likely it returns one."""
+        """Takes an existing item to change, or returns None if a new one should be created.
+
+        The more items there are, the more likely it returns one, so there are at most `owned_max`.
+        """
         index = self._random.randrange(owned_max)
         return self._owned.pop(index) if index < len(self._owned) else None
 
     def _random_value(self) -> str:
-        """Values are inline, share a block or fill some, and half of them can be compressed."""
+        """A value in base64, which can be compressed in half of the cases.
+
+        The sizes cover the ways in which values are stored: inline, in a shared block, or in blocks
+        of their own.
+        """
         (size,) = self._random.choices([16, 200, 3000, 100_000], weights=[30, 40, 27, 3])
         repeats = self._random.choice([1, 2])
         return b64encode(self._random.randbytes(size // repeats) * repeats).decode()
@@ -177,6 +189,7 @@ class Load(Workers):
 
     @contextmanager
     def writing(self, has_keys: bool) -> Iterator[None]:
+        """Runs the clients during the block. Without `has_keys`, only leases and users change."""
         clients = CLIENTS if has_keys else METADATA_CLIENTS
         with ExitStack() as connections, self.running():
             for writer, (step, pause) in zip(self._writers, clients, strict=False):
@@ -189,6 +202,6 @@ class Load(Workers):
         try:
             step(writer, client)
         except UnknownOutcome:
-            # Each further attempt would cost the writer an item.
+            # Waits for the node, because the writer gives up an item with each unknown outcome.
             while not self.stopping.wait(OUTAGE_PAUSE_SECONDS) and not node.is_ready():
                 pass

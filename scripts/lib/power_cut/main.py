@@ -44,6 +44,7 @@ def _run(args: argparse.Namespace, report: Report) -> None:
     try:
         _run_clusters(args, program, out, counts)
     except Failure as failure:
+        # A failure before the first cut says nothing about power cuts.
         error_type = Violation if counts.cuts else Undecided
         raise error_type(f"after {counts.cuts} cuts, {failure}") from None
     finally:
@@ -64,7 +65,8 @@ def _run(args: argparse.Namespace, report: Report) -> None:
         ]
         report.footer = [f"Files: {out}"]
 
-    # Another program's `sync` can save a control now and then.
+    # A control is an unsynced write before each cut, which the cut should drop. Only a majority is
+    # required, because another program's `sync` can save one now and then.
     if 2 * counts.controls_dropped <= counts.controls:
         raise Undecided("on this machine, the cuts do not drop unsynced data.")
 

@@ -20,9 +20,11 @@ class Cut:
     victims: list[int]
     # The cut waits for so many changes of the first victim's files.
     file_changes: int
+    # What the kernel does just before the cut: it may write a random part of the dirty pages, and
+    # may commit the file system's journal.
     writes_some_pages: bool
     commits_journal: bool
-    # For the start that the cut interrupts, or else the one that ends its round.
+    # --snapshot-count for the start that the cut interrupts, or else the one that ends its round.
     snapshot_count: int
 
 
@@ -31,7 +33,8 @@ class Round:
     # The load runs for so many requests, and then for so long.
     requests: int
     load_seconds: float
-    # Each sync of a value file commits the journal, which would hide a missing sync of the index.
+    # Whether the load also writes keys. Some rounds have none, because each sync of a value file
+    # commits the file system's journal, which would hide a missing sync of the index.
     has_keys: bool
     under_load: Cut
     during_starts: list[Cut]
@@ -54,6 +57,7 @@ def clusters(cuts: int, nodes: int | None) -> list[tuple[int, int]]:
 def rounds(cuts: int, nodes: int, random: Random) -> list[Round]:
     planned = []
     while cuts > 0:
+        # Half of the rounds cut all nodes. The others spare some, unless there is only one.
         count = random.choice([nodes, random.randint(1, max(1, nodes - 1))])
         victims = sorted(random.sample(range(nodes), count))
         starts = min(cuts - 1, random.choice([0, 0, 0, 1, 2]))

@@ -24,8 +24,9 @@ QUIET_SECONDS = 0.4
 # How long a remaining majority continues alone.
 ABSENCE_SECONDS = 1
 TIMEOUTS = ["--heartbeat-interval=50", "--election-timeout=500"]
-# Without a line for each user.
+# Leaves out the line that is logged for each change of a user.
 LOG_LEVEL = "--log-level=kv_node::api::etcd::auth=warn,openraft=off,info"
+# A part of the line that a node logs when it restores one copy of its index from the other.
 INDEX_RESTORED_MESSAGE = "restoring one copy"
 
 
@@ -34,6 +35,7 @@ class Counts:
     cuts: int = 0
     cuts_of_single_nodes: int = 0
     cuts_during_starts: int = 0
+    # A control is an unsynced write before a cut, which shows whether the cut drops such data.
     controls: int = 0
     controls_dropped: int = 0
     acknowledged: int = 0
@@ -63,7 +65,8 @@ class Trial:
 
     def run(self, rounds: list[Round]) -> None:
         self._cluster.start({"snapshot-count": min(SNAPSHOT_COUNTS)})
-        # Otherwise a node could replace a lost store from its log.
+        # The logs must be purged before the first cut. Otherwise a node could hide the loss of its
+        # store by rebuilding it from the log.
         with self._load.writing(has_keys=True):
             self._processes.wait_until("all logs are purged", self._are_logs_purged)
 
@@ -110,7 +113,8 @@ class Trial:
             if 2 * len(cut.victims) < len(self._nodes):
                 self._processes.sleep(ABSENCE_SECONDS)
 
-            # A node without a quorum holds its clients' requests until the others are back.
+            # The load is only told to stop, and not waited for: a node without a quorum holds its
+            # clients' requests until the others are back.
             self._load.stopping.set()
             for next_cut in planned.during_starts:
                 self._interrupt_start(next_cut)
@@ -143,6 +147,7 @@ class Trial:
             node.process.send(signal.SIGKILL)
         for node in victims:
             if cut.writes_some_pages:
+                # Waits for the exit, so that the files no longer change.
                 node.process.kill()
                 self._cluster.disks[node].write_some_pages(Random(self._random.random()))
             if cut.commits_journal:

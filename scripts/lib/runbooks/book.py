@@ -34,6 +34,7 @@ BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 class Runbook:
     heading: str
     text: str
+    # The commands that a drill has run or explicitly skipped.
     _covered: set[str] = field(default_factory=set)
 
     @property
@@ -41,14 +42,15 @@ class Runbook:
         return self.heading.replace(" ", "-")
 
     def quote(self, code: str) -> str:
-        """Returns a message, flag or other piece of code that the runbook has in full."""
+        """Returns `code`, after checking that the runbook has exactly this text in backticks."""
         if code not in _code_spans(self.text):
             raise Failure(f"the runbook does not have `{code}`")
         return code
 
     def command(self, command: str, link: str | None = None) -> str:
-        """Returns a command that the runbook has in full, or else the section to which it links
-        with `link`.
+        """Returns `command`, after checking that the runbook has it, and marks it as tested.
+
+        With `link`, the runbook must have that link, and the command must be in the linked section.
         """
         if link and f"]({link})" not in self.text:
             raise Failure(f"the runbook does not link to {link}")

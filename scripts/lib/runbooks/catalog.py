@@ -28,7 +28,10 @@ SCENARIOS: dict[str, list[Scenario]] = {}
 
 
 def scenario(heading: str, *programs: str, needs_root: bool = False) -> Callable[[Steps], Steps]:
-    """`programs` are those that it needs, and that a small installation lacks."""
+    """Registers a function as a scenario of the runbook with this heading.
+
+    `programs` are those that the scenario needs, and that a small installation lacks.
+    """
 
     def register(steps: Steps) -> Steps:
         SCENARIOS.setdefault(heading, []).append(Scenario(steps, needs_root, programs))

@@ -18,13 +18,17 @@ class Site(site.Site):
         return node.process.exit_code
 
     def replace_disk(self, node: Node) -> None:
-        """What disks.md does with systemctl. The new directory is on the machine's own disk."""
+        """Restarts a node with an empty directory, as in docs/operating/disks.md.
+
+        The new directory is on the machine's own disk.
+        """
         self.stop(node)
         node.data = self.processes.folder / f"{node.name}-new"
         self.start_node(node)
         self.wait_for(node)
 
     def start_empty(self) -> None:
+        """Stops all nodes, deletes their data, and starts them without waiting."""
         self.stop_all(is_one_at_a_time=True)
         self.wipe()
         self.launch()

@@ -23,7 +23,7 @@ POLL_SECONDS = 0.3
 class CommandResult:
     code: int
     stdout: str
-    # With standard error.
+    # Standard output, followed by standard error.
     text: str
 
 
@@ -40,7 +40,7 @@ class Drill:
         self.processes = processes
         self.folder = processes.folder
         self.quorate = quorate
-        # That of the operator's shell.
+        # The environment of the operator's shell.
         self.env = dict(env)
         self._network = network
         self._last_output = ""
@@ -77,7 +77,11 @@ class Drill:
         code: int = 0,
         stdin: str = "",
     ) -> str:
-        """Runs a command of the runbook once. `fill` has the values of its placeholders."""
+        """Runs a command of the runbook once, and returns its output. It must exit with `code`.
+
+        `fill` has the values of its placeholders. With `link`, the command is in the section to
+        which the runbook links.
+        """
         return self.run_shell(
             _fill_placeholders(self.runbook.command(command, link), fill), code=code, stdin=stdin
         )
@@ -134,7 +138,11 @@ class Drill:
         return self._last_output
 
     def skip_command(self, command: str, equivalent: str) -> None:
-        """For a command of the runbook that needs systemd, Kubernetes or real hardware."""
+        """Logs that a command of the runbook is not run, and counts it as covered.
+
+        This is for commands that need systemd, Kubernetes or real hardware. `equivalent` says what
+        takes their place.
+        """
         log_progress(f"    not `{self.runbook.command(command)}`: {equivalent}")
 
     def run_shell(self, line: str, *, code: int = 0, stdin: str = "") -> str:
@@ -145,6 +153,7 @@ class Drill:
         return outcome.stdout
 
     def attempt(self, line: str, stdin: str = "") -> CommandResult:
+        """Runs a shell command, which may fail."""
         command = ["bash", "-c", line]
         try:
             done = subprocess.run(
@@ -188,6 +197,7 @@ class Drill:
                 return False
 
             status = json.loads(printed)
+            # The allowed finding may leave a member unhealthy.
             is_whole = status["voters"] == voters and all(
                 member["health"] == "healthy" or allowed for member in status["members"]
             )

@@ -14,12 +14,15 @@ from launcher.processes import Failure
 from .docker import DOCKER, docker
 from .variables import expand
 
-# What a container has left after its hook, even if the pod's time is over.
+# The time that a container gets after its preStop hook, even if the grace period is over.
 GRACE_SECONDS_MIN = 2
 
 
 def options(spec: Any, variables: dict[str, str], volumes: dict[str, str]) -> list[str]:
-    """The end of `docker run`. A volume that is only for reading ends with `:ro`."""
+    """The arguments of `docker run` for a container: its flags, its image and its command.
+
+    `volumes` maps names to paths on the host. The path of a read-only volume ends with `:ro`.
+    """
     security = spec["securityContext"]
     words = [
         f"--user={security['runAsUser']}:{security['runAsGroup']}",
@@ -54,9 +57,10 @@ def options(spec: Any, variables: dict[str, str], volumes: dict[str, str]) -> li
 
 class Container:
     def __init__(self, spec: Any, container_id: str, address: str, log: Path) -> None:
-        """It is running."""
+        """Attaches to a running container, and copies its output to `log`."""
         self.id = container_id
         self.is_ready = False
+        # The kind of probe whose failure requires a restart, or None while there is none.
         self.failed_probe: str | None = None
         self._spec = spec
         self._address = address
@@ -72,6 +76,8 @@ class Container:
         return self._waiting.poll() is not None
 
     def start_probes(self, spawn: Callable[[Callable[[], None]], object]) -> None:
+        """Runs the startup probe until it succeeds, and then the other two side by side."""
+
         def after_start() -> None:
             for result in self._probe_results("startupProbe"):
                 if result:

@@ -15,7 +15,7 @@ from .docker import DOCKER, docker
 from .pod import Pod, PodContext
 
 NAME = "machine"
-# From the cache of the API server, which only moves forward.
+# `resourceVersion=0` reads from the API server's cache, which never returns to an older state.
 PODS = f"pods?resourceVersion=0&fieldSelector=spec.nodeName={NAME}"
 POLL_SECONDS = 0.3
 
@@ -83,7 +83,8 @@ class Machine:
             self._pods[uid] = pod, self._workers.spawn(pod.run)
 
         for uid, (pod, _) in self._pods.items():
-            # One that is gone was deleted by force. Its successor does not wait for it.
+            # A pod that is no longer listed was deleted by force, and gets no grace period. A
+            # listed pod has a grace period only once it is being deleted.
             grace_seconds = (
                 listed[uid]["metadata"].get("deletionGracePeriodSeconds") if uid in listed else 0
             )
@@ -99,7 +100,7 @@ class Machine:
         for pod, _ in list(self._pods.values()):
             pod.end(0)
 
-        # A pod that was starting may add one more.
+        # This repeats, because a pod that was starting may create another container.
         while containers := docker(
             "ps", "--all", "--quiet", f"--filter=label={self._label}"
         ).split():

@@ -28,7 +28,8 @@ class PodContext:
 
     api: Api
     network: Network
-    # With it, `docker run` labels a container for the cleanup.
+    # The first arguments of `docker` for each container: `run`, and flags such as the label by
+    # which the cleanup finds it.
     run: list[str]
     folder: Path
     logs: Path
@@ -52,7 +53,7 @@ class Pod:
         self._reported: object = None
         self._address = ""
         self._volumes: dict[str, str] = {}
-        self._shared: list[str] = []
+        self._shared_flags: list[str] = []
 
     def end(self, grace_seconds: int) -> None:
         if not self._ending.is_set():
@@ -87,7 +88,7 @@ class Pod:
     def _create_sandbox(self) -> str:
         """Returns the container that holds the network namespace.
 
-        It has the pod's image, so none is needed for it.
+        It runs `sleep` in the pod's own image, so no pause image is needed.
         """
         spec, network = self._pod["spec"], self._context.network
         self._folder.mkdir(parents=True)
@@ -114,14 +115,18 @@ class Pod:
         files = volumes.write_resolver_files(
             self._pod, self._address, network.family.machine, self._folder
         )
-        self._shared = [
+        self._shared_flags = [
             f"--network=container:{sandbox}",
             f"--group-add={spec['securityContext']['fsGroup']}",
         ]
-        self._shared += [f"--volume={file}:{target}:ro" for file, target in files.items()]
+        self._shared_flags += [f"--volume={file}:{target}:ro" for file, target in files.items()]
         return sandbox
 
     def _keep_running(self, spec: Any, until_success: bool = False) -> None:
+        """Runs a container, and restarts it when it exits or fails a probe, until the pod ends.
+
+        With `until_success`, as for init containers, exit code 0 also ends the restarts.
+        """
         name, pause = spec["name"], 0
         while not self._ending.wait(pause):
             container = self.containers[name] = self._start(spec)
@@ -153,7 +158,7 @@ class Pod:
             self._address,
             lambda path: context.api.get(f"namespaces/{self.namespace}/{path}"),
         )
-        container_id = docker(*context.run, *self._shared, *options(spec, env, self._volumes))
+        container_id = docker(*context.run, *self._shared_flags, *options(spec, env, self._volumes))
         log = context.logs / self.namespace / f"{self.name}.{spec['name']}.log"
         return Container(spec, container_id, self._address, log)
 
@@ -176,7 +181,10 @@ class Pod:
             )
 
     def _change(self, method: str, path: str, body: object) -> None:
-        """The pod may be gone, and its name may be that of its successor."""
+        """Sends a request about this pod, and ignores the errors that say that it is gone.
+
+        If a successor already has its name, the API server rejects the UID in the request.
+        """
         response = self._context.api.call(method, path, body)
         if (
             not response.is_ok

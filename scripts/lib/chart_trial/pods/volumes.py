@@ -28,6 +28,7 @@ def prepare(volume: Any, pod: Any, folder: Path, api: Api) -> Path:
             bound_claim = api.get(f"{namespace}/persistentvolumeclaims/{claim['claimName']}")
             name = bound_claim["spec"]["volumeName"]
             path = Path(api.get(f"persistentvolumes/{name}")["spec"]["local"]["path"])
+            # A kubelet does not change the group of a read-only volume.
             if claim.get("readOnly"):
                 return path
         case _:
@@ -55,7 +56,7 @@ def write_resolver_files(pod: Any, address: str, nameserver: str, folder: Path) 
 
 
 def _give_to_group(root: Path, group: int) -> None:
-    """The policy is OnRootMismatch."""
+    """Applies `fsGroup` with the policy OnRootMismatch: only if the root has another group."""
     if root.stat().st_gid != group:
         for path in [root, *root.rglob("*")]:
             os.chown(path, -1, group)

@@ -34,7 +34,8 @@ fn main() {
 
 #[tokio::main(flavor = "current_thread")]
 async fn run_use(name: &str) -> Outcome {
-    // Only these two begin before the drill's compaction.
+    // The drill compacts the history before it gives the first cue. These two uses begin earlier,
+    // so they cannot resume at the revision at which they began.
     if !matches!(name, "watch" | "lock") {
         wait_for_cue("before").await?;
     }
@@ -65,6 +66,7 @@ async fn run_use(name: &str) -> Outcome {
     Ok(())
 }
 
+/// Makes the one call that the use `name` makes at each cue, and checks its response.
 async fn call(client: &mut Client, name: &str, cue: &str) -> Outcome {
     let key = format!("/writes/etcd-client-{name}/{cue}");
     let is_right = match name {
@@ -76,6 +78,7 @@ async fn call(client: &mut Client, name: &str, cue: &str) -> Outcome {
             }
             keys == 1
         }
+        // If the server has no RangeStream, an ordinary read takes its place.
         "read" | "range-stream" => client.get(EXISTING_KEY, None).await?.count() == 1,
         "write" => client
             .put(key.as_str(), "new", None)
@@ -103,6 +106,8 @@ async fn call(client: &mut Client, name: &str, cue: &str) -> Outcome {
     Ok(())
 }
 
+/// Waits for the first event on `key`. Unless `skips_empty_responses`, a response without events,
+/// such as a progress notification, is an error.
 async fn watch(mut client: Client, key: String, skips_empty_responses: bool) -> Outcome {
     let mut stream = client.watch(key, None).await?;
     while let Some(response) = stream.message().await? {

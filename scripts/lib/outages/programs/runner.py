@@ -1,9 +1,9 @@
 """Runs the uses of one client, each in a thread and with a connection of its own.
 
-A use stands for a program. It repeats nothing, unless its client does that itself. The drill sets
-the variables below, and gives a cue by creating the file `$CUES.NAME`. Most uses make one call at
-each of the cues `before`, `during` and `after`. Watches, locks and elections instead wait until the
-drill deletes their key.
+A use stands for a program that makes one kind of call. It repeats nothing, unless its client does
+that itself. The drill, which is the script that causes the outage, sets the variables below, and
+gives a cue by creating the file `$CUES.NAME`. Most uses make one call at each of the cues `before`,
+`during` and `after`. Watches, locks and elections instead wait until the drill deletes their key.
 
 Uses report in lines of the form `@ USE EVENT [DETAIL]`, which `survival/programs.py` reads.
 """
@@ -38,11 +38,12 @@ POLL_SECONDS = 0.05
 # Dozens of new connections at once would overload an unoptimized build, which is another fault.
 START_SPREAD_SECONDS = 2
 CALL_SPREAD_SECONDS = 1
-# A call that hangs must not silence the other uses.
+# After this time, a use stops waiting for its turn, so that a call that hangs blocks no others.
 TURN_SECONDS_MAX = 10
 WRITE_PAUSE_SECONDS_MAX = 0.2
 # Without this option, all channels of grpcio in a process share one connection.
 OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1)]
+# The uses whose calls need the root role.
 ROOT_USES = {"auth-status", "auth-read", "member-update", "status", "alarms", "hash", "snapshot"}
 
 _turn = threading.Lock()
@@ -58,7 +59,7 @@ class Use:
     """The methods that take a call return true if the use has survived."""
 
     name: str
-    # Its place among the client's uses, from 0 to 1.
+    # Its place among the client's uses, from 0 to 1, by which their starts and calls are staggered.
     position: float
 
     @property
@@ -104,6 +105,7 @@ class Use:
             if not call():
                 return False
             self.report("served")
+            # A balancer that takes three members in turn reaches each every 1.2 TTLs.
             _cues["after"].wait(0.4 * TOKEN_TTL_SECONDS)
         return bool(call())
 
@@ -181,6 +183,7 @@ def _call_in_turn(call: Callable[[], object]) -> object:
 
 
 def _applies(name: str) -> bool:
+    """Whether the use runs in this trial. `login` and `token` need a cluster with users."""
     # With a short TTL, the tokens of the other uses would expire between two cues.
     if TOKEN_TTL_SECONDS:
         return name == "token"
@@ -189,7 +192,8 @@ def _applies(name: str) -> bool:
 
 
 def _perform_and_report(use: Use, perform: Callable[[Use], object]) -> None:
-    # Only these two begin before the drill's compaction.
+    # The drill compacts the history before it gives the first cue. These two uses begin earlier, so
+    # they cannot resume at the revision at which they began.
     if use.name not in ["watch", "lock"]:
         _cues["before"].wait()
         time.sleep(use.position * START_SPREAD_SECONDS)

@@ -1,4 +1,7 @@
-"""The uses of aetcd, which has no TLS."""
+"""The uses of aetcd, which has no TLS.
+
+A use is one kind of call that should survive an outage. `runner.py` runs them.
+"""
 
 import asyncio
 import threading

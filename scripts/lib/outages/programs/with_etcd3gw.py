@@ -1,4 +1,7 @@
-"""The uses of etcd3gw, which calls the JSON gateway."""
+"""The uses of etcd3gw, which calls the JSON gateway.
+
+A use is one kind of call that should survive an outage. `runner.py` runs them.
+"""
 
 from base64 import b64encode
 from collections.abc import Callable
@@ -49,7 +52,10 @@ def acquire(use: Use, client: Any, method: str) -> Any:
 
 
 def read_events_and_report_end(response: Any, callback: Callable[[object], None]) -> None:
-    """The library hides the end of a watch, so the drill would wait for it and learn no reason."""
+    """Replaces the library's reader of a watch, and also passes its end to the callback.
+
+    The library hides the end of a watch, so the use would wait forever, and report no reason.
+    """
     try:
         read_events(response, callback)
     except Exception as error:  # noqa: BLE001 - `watch` raises it again.

@@ -1,4 +1,7 @@
-"""The uses of etcdctl, which stands for etcd's Go client. With users, each call logs in first."""
+"""The uses of etcdctl, which stands for etcd's Go client. With users, each call logs in first.
+
+A use is one kind of call that should survive an outage. `runner.py` runs them.
+"""
 
 import os
 import subprocess
@@ -82,6 +85,7 @@ def read_lease(use: Use) -> bool:
 
 
 def revoke_leases(use: Use) -> bool:
+    # One for each cue: before, during and after the fault.
     leases = [grant(use) for _ in range(3)]
     return use.call_on_cues(lambda: "revoked" in run_etcdctl(use, f"lease revoke {leases.pop()}"))
 
@@ -106,6 +110,8 @@ def acquire(use: Use, command: str) -> bool:
 def read_first_event(use: Use) -> bool:
     watch = stream_etcdctl(use, f"watch {use.key}")
     line = next(watch)
+    # In some outages, Quorate makes the client resume its watch elsewhere, and may send one
+    # progress notification first. The drill then sets this variable.
     if line.startswith("progress notify") and "MOVES_GO_WATCHES" in os.environ:
         line = next(watch)
 
@@ -114,6 +120,7 @@ def read_first_event(use: Use) -> bool:
     return True
 
 
+# Only newer releases of etcdctl can call RangeStream.
 if "--stream" in subprocess.check_output([ETCDCTL, "get", "--help"], text=True):
     COMMANDS["range-stream"] = (f"get {EXISTING_KEY} --stream", EXISTING_KEY)
 

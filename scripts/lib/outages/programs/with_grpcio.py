@@ -1,4 +1,7 @@
-"""The uses of plain grpcio. Its calls wait for a connection, and are never repeated."""
+"""The uses of plain grpcio. Its calls wait for a connection, and are never repeated.
+
+A use is one kind of call that should survive an outage. `runner.py` runs them.
+"""
 
 from importlib import import_module
 from pathlib import Path

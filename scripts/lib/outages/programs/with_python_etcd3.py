@@ -1,4 +1,7 @@
-"""The uses of python-etcd3, which logs in only once and sets no deadlines."""
+"""The uses of python-etcd3, which logs in only once and sets no deadlines.
+
+A use is one kind of call that should survive an outage. `runner.py` runs them.
+"""
 
 import os
 from importlib import import_module
@@ -7,7 +10,7 @@ from typing import Any
 from . import runner
 from .runner import EXISTING_KEY, LEASE_TTL_SECONDS, Use
 
-# Its generated code is too old for the native implementation.
+# The library's generated code is too old for the native implementation of protobuf.
 os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
 etcd3 = import_module("etcd3")
 

@@ -12,7 +12,8 @@ RESULT_FILE = "result.json"
 
 @dataclass(frozen=True)
 class TrialResult:
-    # Why each use has failed, or None if it has survived. A key is like "etcdctl read".
+    # A use is one kind of call by one client, such as "etcdctl read". This says why each has
+    # failed, or has None if it has survived.
     problems: dict[str, str | None]
     failed_without_fault: list[str] = field(default_factory=list)
     wrong_writes: list[str] = field(default_factory=list)
@@ -47,14 +48,21 @@ def wrong_writes(versions: Mapping[str, int], acknowledged: Iterable[str]) -> li
 
 
 def required_uses(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:
-    """A saved result of etcd may have more uses than this run, but not fewer."""
+    """The uses of this run that have survived on etcd, and so must survive on Quorate.
+
+    A saved result of etcd may have more uses than this run, but not fewer.
+    """
     if missing := on_quorate.problems.keys() - on_etcd.problems.keys():
         raise Failure(f"etcd's result lacks {', '.join(sorted(missing))}")
     return [use for use in on_etcd.survivors if use in on_quorate.problems]
 
 
 def violations(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:
-    """A comparison that shows nothing is a violation too."""
+    """Describes wrong writes, and the uses that survive only on etcd.
+
+    A comparison that proves nothing is a violation too: if a use fails without a fault, or if none
+    survives on etcd.
+    """
     required = required_uses(on_etcd, on_quorate)
     lost = [
         use for use in required if use not in on_quorate.survivors + on_quorate.failed_without_fault

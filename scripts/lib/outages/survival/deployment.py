@@ -91,8 +91,9 @@ class Deployment(Site):
     def steer_gateway(self, target: Node) -> None:
         """Makes `etcd gateway` connect only to `target`, until the next repair.
 
-        The gateway assigns connections in turn, so a third of the uses would escape a fault by
-        luck. A use only counts as surviving on etcd if it does so at a member that the fault hits.
+        The gateway assigns connections in turn, so a third of the clients would escape a fault by
+        luck. A client only counts as surviving on etcd if it does so at a member that the fault
+        hits.
         """
         if self.is_etcd and self.setup.has_proxy:
             for member, node in enumerate(self.nodes):

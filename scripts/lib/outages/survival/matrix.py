@@ -122,5 +122,6 @@ class Matrix:
 
 
 def _cell(on_etcd: TrialResult, on_quorate: TrialResult) -> str:
+    """How many of the client calls ("uses") that survive on etcd also survive on Quorate."""
     required = comparison.required_uses(on_etcd, on_quorate)
     return f"{sum(use in on_quorate.survivors for use in required)} of {len(required)}"

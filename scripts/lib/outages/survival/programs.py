@@ -1,4 +1,8 @@
-"""Starts the clients, gives their cues, and reads their reports. See ../programs/runner.py."""
+"""Starts the clients, gives their cues, and reads their reports. See ../programs/runner.py.
+
+Each client runs several uses, each of which makes one kind of call. A cue is a file whose creation
+tells them to make their next call.
+"""
 
 from base64 import b64decode
 from collections.abc import Collection, Mapping
@@ -34,6 +38,7 @@ class UseState:
     calling: str | None = None
     was_served: bool = False
     has_ended: bool = False
+    # None if the use has survived. The default stays if it never reports its end.
     problem: str | None = "is silent"
     written_keys: list[str] = field(default_factory=list)
 
@@ -48,6 +53,7 @@ class UseState:
         elif event == "survived":
             self.end(None)
         else:
+            # The event is "failed". With the cue, this reads like "during the fault: …".
             self.end(f"{self.calling} the fault: {detail}" if self.calling else detail)
 
     def end(self, problem: str | None) -> None:
@@ -75,8 +81,8 @@ class Programs:
 
     def start(self, installed: Path, variables: Mapping[str, str]) -> None:
         """Returns when each use has been served, waits, or has failed."""
-        # Every client takes such a key for the holder of a lock: python-etcd3 needs the prefix, and
-        # etcd's own locks need a last part.
+        # The awaited keys have the form /locks/NAME/key, so that every client sees a lock that is
+        # held: python-etcd3 looks below /locks/, and etcd's own locks look below NAME/.
         keys = ["/existing", *self._awaited_keys()]
         self._transact([f"put {key} old" for key in keys])
         other_watches = self.deployment.count_watches()
@@ -103,7 +109,11 @@ class Programs:
             (self.deployment.processes.folder / f"{client}.{name}").touch()
 
     def release(self) -> None:
-        """Gives each use what it waits for."""
+        """Gives the last cue, and deletes the keys that watches, locks and elections wait for.
+
+        A use that has reported success before this counts as failed, because it should still be
+        waiting.
+        """
         self._read_reports()
         for use in self.uses.values():
             if use.problem is None:
@@ -130,12 +140,14 @@ class Programs:
         self.deployment.etcdctl("txn", "\n" + "\n".join(operations) + "\n\n\n")
 
     def _compact(self) -> None:
+        """Adds revisions and compacts up to the last, beyond where the open watches began."""
         revisions = [
             self.deployment.etcdctl_json("put /other value")["header"]["revision"] for _ in range(3)
         ]
         self.deployment.etcdctl(f"compaction {revisions[-1]} --physical")
 
     def _wait_for_watches(self, names: list[str], other_watches: int) -> None:
+        """Waits until these uses are blocked, which shows as one watch for each on the members."""
         waiting = [use for use in self.uses.values() if use.name in names]
         self.deployment.wait_until(
             f"these uses wait: {', '.join(names)}",

@@ -1,4 +1,8 @@
-"""The outages. Each gives the cue `during`, and ends with all members running."""
+"""The outages.
+
+Each gives the cue `during`, at which the client programs make their calls, and ends with all
+members running. `Programs.node` is the follower that they connect to if there is no proxy.
+"""
 
 import time
 from collections.abc import Callable
@@ -14,9 +18,11 @@ from .programs import Programs
 FAULT_SECONDS = 8
 # etcdctl repeats its calls, and makes them as soon as the member has noticed the fault.
 ETCDCTL_CALLS_AT_SECONDS = 3
-# The other clients try once, and etcd holds a request for 7 s. That must include the recovery.
+# The other clients try only once, and etcd holds a request for 7 s. They call late in the fault, so
+# that the cluster recovers within that time.
 OTHER_CALLS_AT_SECONDS = 7
-# A member that is starting holds calls for longer than those 7 s.
+# How long one member runs before the others start. Calls come early in that time, because a member
+# that is starting holds them for longer than those 7 s.
 HEAD_START_SECONDS = 10
 HEAD_START_CALLS_AT_SECONDS = 2
 CALL_SECONDS_MAX = 10
@@ -80,6 +86,7 @@ def _cut_off(programs: Programs) -> None:
 def _stall_disk(programs: Programs) -> None:
     deployment = programs.deployment
     deployment.disks[programs.node].freeze()
+    # A write that the member cannot store makes it fall behind.
     deployment.etcdctl("put /other value", node=deployment.leader())
     _call_during_fault(programs)
     deployment.repair()
@@ -146,6 +153,7 @@ def _outlive_token_ttl(programs: Programs) -> None:
     deployment.processes.sleep(SHORT_TOKEN_TTL_SECONDS / 2)
 
 
+# The outage without any fault, in which everything must survive.
 CONTROL = "none"
 OUTAGES = {
     CONTROL: Outage(lambda programs: programs.cue("during")),
@@ -167,4 +175,5 @@ OUTAGES = {
 
 
 def applies(outage: str, setup: str) -> bool:
+    """Whether the outage can run in the setup: one about tokens needs users."""
     return SETUPS[setup].is_secure or OUTAGES[outage].token_ttl_seconds is None

@@ -16,8 +16,8 @@ from .programs import Programs
 from .scenarios import CONTROL, OUTAGES, Outage
 
 STORES = ["etcd", "quorate"]
-# A use that has not ended this long after the recovery is silent. Quorate's limit is only reached
-# in a failing run, so it can allow for a busy machine.
+# A use (one kind of call by one client) that has not ended this long after the recovery counts as
+# failed. Quorate's limit is only reached in a failing run, so it can allow for a busy machine.
 SILENT_SECONDS = {"etcd": 16, "quorate": 40}
 # Other variables could give the programs a proxy, another CA or flags.
 INHERITED_VARIABLES = [
@@ -90,9 +90,12 @@ def _prepare(
     log_progress("the cluster serves")
 
     node, other = deployment.followers()
+    # etcd's gateway connects all clients to a member that the fault hits.
     deployment.steer_gateway(other if outage.spares_node else node)
     programs = Programs(deployment, node, clients)
     programs.start(installed, variables)
+    # Lets the gateway reach all members again. If the faulty member accepts connections that it
+    # cannot serve, the gateway stays on it, so that new connections cannot escape by luck.
     if not outage.traps_new_connections:
         deployment.repair()
     return programs

@@ -5,6 +5,7 @@ from outages.result import FaultImpact
 
 
 def served(*ranges):
+    """A member that acknowledges writes in these seconds, and reads and events until second 20."""
     times = [second for seconds in ranges for second in seconds]
     return Observations(writes=times, reads=list(range(21)), last_event=20)
 

@@ -34,9 +34,11 @@ class Balancer:
         self.process = drill.processes.start("balancer", drill.quorate, "balancer", *arguments)
 
     def announce(self, name: str, release: str = "works") -> "Instance":
+        """Starts an instance of the service. The release "crashes" breaks off all orders."""
         return Instance(self._drill, name, release)
 
     def status_of(self, method: str = "GET") -> int:
+        """The HTTP status of a request to the service through the balancer."""
         return (
             Client(self.http_port, None, CALL_SECONDS_MAX).call_once(method, "/shop/order").status
         )
@@ -68,7 +70,7 @@ class Balancer:
 
 
 def _backends(stats: Any) -> list[Any]:
-    """Those of all pools and services."""
+    """Finds the backends of all pools and services, at any depth of /stats.json."""
     if isinstance(stats, dict):
         if "address" in stats and "state" in stats:
             return [stats]
@@ -176,6 +178,7 @@ def too_many_requests_are_in_flight(drill: Drill) -> None:
     balancer = Balancer(drill, {limit.removeprefix("--"): 4})
     balancer.announce("shop-1")
     balancer.wait_until_serving()
+    # Twice the limit. The instance never answers this path, so the requests stay in flight.
     for _ in range(8):
         leak_connection(drill, balancer.http_port, "/shop/forever")
 

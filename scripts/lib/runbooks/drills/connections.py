@@ -12,7 +12,8 @@ COUNT_CONNECTIONS = (
     "ss -Htn state established 'sport = :2379' "
     """| awk '{sub(/:[0-9]+$/, "", $4); print $4}' | sort | uniq -c | sort -rn | head"""
 )
-# A node keeps 300 from its clients, so with less than 3000 they cannot take 90 %.
+# The node's limit of open files. It withholds 300 of them from clients, so with a limit below 3000
+# they could not take the 90 % at which the alert fires.
 DESCRIPTORS = 4096
 LEAKER = "127.0.0.2"
 
@@ -66,6 +67,7 @@ def a_client_leaks_connections(drill: Drill) -> None:
     drill.wait("the descriptors are free", lambda: used_fraction() < 0.1)
 
     drill.skip_command("ulimit -Hn N", "prlimit sets the limit")
+    # The soft limit is low, because the node must raise it to the hard limit by itself.
     site.wrappers[node] = ["prlimit", f"--nofile=1024:{2 * DESCRIPTORS}"]
     site.restart(node)
     use_up_descriptors()

@@ -70,7 +70,8 @@ class Archive:
         drill.wait_for_output("quorate status", "has revision")
 
     def fail(self) -> None:
-        # Nodes would create a directory that is only missing, and no permission stops root.
+        # Puts a file in the directory's place. Nodes would create a missing directory again, and
+        # permissions do not stop root.
         self._folder.rename(self._away)
         self._folder.touch()
 
@@ -99,6 +100,7 @@ def the_leader_lacks_the_flag(drill: Drill) -> None:
     archive = Archive(drill)
     site, node = archive.site, archive.site.followers()[0]
     flags = site.flags
+    # The follower restarts without --archive, and its priority makes it the leader.
     site.flags = {"leader-priority": 2}
     site.restart(node)
 

@@ -11,9 +11,9 @@ from ..cluster import Site
 from ..drill import Drill
 from .space import compact
 
-# They push the first values out of memory, and into a file.
+# Enough values to push the first ones out of memory, and into a file.
 VALUES = 9
-# More than a cluster reaches by starting twice.
+# Where `_write_and_stop` makes the log end. Both exceed what a cluster reaches by starting twice.
 LAST_TERM = 8
 LAST_INDEX = 25
 NO_HARDWARE = "the damage is made in a file"
@@ -39,8 +39,8 @@ def _damage_only_copy(drill: Drill) -> tuple[Site, Node]:
     node = site.nodes[0]
     first_segment = min(node.data.glob("wal/*.wal"))
     _write_values(node)
-    # The node would rebuild its store from a whole log.
 
+    # With a complete log, the node would repair the damage by rebuilding its store.
     drill.wait(
         "the log is purged",
         lambda: node.put("filler", MEGABYTE).is_ok and not first_segment.exists(),
@@ -88,6 +88,7 @@ def the_only_copy_is_salvaged(drill: Drill) -> None:
     site, node = _damage_only_copy(drill)
 
     site.stop(node)
+    # Exit code 3 means that the backup is partial.
     report = drill.run("quorate salvage DIR --to salvaged.db", {"DIR": node.data}, code=3)
     drill.check("key/0" in report, "the report does not name the key")
 
@@ -105,13 +106,15 @@ def the_only_copy_is_salvaged(drill: Drill) -> None:
 
 
 def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
-    """Starts the cluster, and writes `key`.
+    """Starts the cluster, sets `key` to `value`, and stops the cluster.
 
     Its log always ends at the same index, term and leader, so that Raft sees no difference.
     """
     site.start_all()
     first, second, last = site.nodes
 
+    # Each transfer begins a new term. The one after the loop makes `first` the leader of
+    # `LAST_TERM`.
     while site.leader().metric("quorate_raft_term") < LAST_TERM - 1:
         drill.run_shell(
             f"quorate move-leader {(last if site.leader() is second else second).member_id()}"
@@ -120,7 +123,7 @@ def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
 
     drill.run_shell(f"quorate put key {value}")
     while first.metric("quorate_raft_last_index") < LAST_INDEX:
-        # An entry without a revision.
+        # Deleting a key that does not exist adds a log entry, but no revision.
         first.call("kv/deleterange", {"key": "AA=="}).json()
     drill.wait(
         "the last member has applied all",

@@ -11,11 +11,15 @@ from ..catalog import scenario
 from ..cluster import Site
 from ..drill import Drill
 
-FULL = r" 100% "
+FULL_IN_DF = r" 100% "
 
 
 def _write_to_full_disks(leader: Node, disks: list[Disk]) -> None:
-    """Like another program, this takes the space that a node frees by deleting its reserve."""
+    """Fills the disks, and writes a large value.
+
+    Each call fills them again, because a node frees space by deleting its reserve file, which
+    another program could then take.
+    """
     for disk in disks:
         disk.fill()
     leader.put("large", MEGABYTE)
@@ -36,7 +40,7 @@ def the_disks_of_both_followers_are_full(drill: Drill) -> None:
 
     drill.wait_for_finding("disk-full", *followers)
     drill.wait_for_output("quorate status", "stalled")
-    drill.wait_for_output("df -h DIR", fill={"DIR": followers[0].data}, pattern=FULL)
+    drill.wait_for_output("df -h DIR", fill={"DIR": followers[0].data}, pattern=FULL_IN_DF)
     drill.skip_command("dmesg", "a loop device has no errors of hardware")
 
     for node in followers:
@@ -45,7 +49,10 @@ def the_disks_of_both_followers_are_full(drill: Drill) -> None:
 
 
 def _start_with_separate_wal(drill: Drill) -> tuple[Site, Node, Disk]:
-    """The last member never leads for long, and only its store is on the disk."""
+    """Starts a cluster in which one follower has its store on a loop device, but not its log.
+
+    Returns the cluster, that follower and the device.
+    """
     site = drill.site()
     node = site.nodes[2]
     disk = site.give_disk(node)
@@ -57,6 +64,7 @@ def _start_with_separate_wal(drill: Drill) -> tuple[Site, Node, Disk]:
 
 
 def _is_not_applying(node: Node) -> bool:
+    """Whether the store lags by more than the few entries that may be in progress."""
     return (
         node.metric("etcd_server_proposals_committed_total")
         > node.metric("etcd_server_proposals_applied_total") + 3
@@ -75,7 +83,7 @@ def the_disk_of_a_store_is_full(drill: Drill) -> None:
     drill.wait("the store applies nothing", is_stalled, poll_seconds=0)
 
     drill.wait_for_finding("disk-full", node)
-    drill.wait_for_output("df -h DIR", fill={"DIR": node.data}, pattern=FULL)
+    drill.wait_for_output("df -h DIR", fill={"DIR": node.data}, pattern=FULL_IN_DF)
 
     disk.free()
     drill.wait_until_healthy()

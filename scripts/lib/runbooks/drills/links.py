@@ -14,8 +14,9 @@ from ..drill import Drill
 
 @dataclass(frozen=True)
 class BurstLoss(LinkImpairment):
-    """TCP makes up for single packets in time, so heartbeats fail only if all are lost for more
-    than 1.5 s.
+    """Drops all packets in two of every three seconds.
+
+    TCP resends single packets in time, so heartbeats fail only if all are lost for more than 1.5 s.
     """
 
     def drops(self, packet: bytes) -> bool:
@@ -67,7 +68,7 @@ def a_link_loses_packets(drill: Drill) -> None:
     site.own_flags[node] = {"leader-priority": 0}
     site.start_all()
     drill.wait("another member leads", lambda: site.leader() is not node)
-    to = node.member_id()
+    to_id = node.member_id()
 
     # On both links, or else the leader would hand over to the member with the healthy one.
     for source in site.nodes[:2]:
@@ -75,11 +76,11 @@ def a_link_loses_packets(drill: Drill) -> None:
     failures = "etcd_network_peer_sent_failures_total"
     drill.wait(
         "heartbeats fail",
-        lambda: any(sender.metric(failures, f'To="{to}"') >= 2 for sender in site.nodes[:2]),
+        lambda: any(sender.metric(failures, f'To="{to_id}"') >= 2 for sender in site.nodes[:2]),
     )
 
-    drill.wait_for_output("quorate member list", pattern=f"{to} .* {node.name} ")
-    # On the leader's machine.
+    drill.wait_for_output("quorate member list", pattern=f"{to_id} .* {node.name} ")
+    # The ping runs in the leader's network namespace, which stands for its machine.
     ping = {"ping": " ".join([*site.wrappers[site.leader()], "ping"]), "HOST": node.host}
     drill.wait_for_output("ping -c 25 -i 0.2 HOST", fill=ping, pattern=r" [1-9][\d.]*% packet loss")
     drill.run("quorate status")
@@ -102,6 +103,7 @@ def leaders_lose_their_link_or_pause(drill: Drill) -> None:
     site.repair()
     site.wait_until_ready()
 
+    # The alert fires above four changes of the leader.
     while first.metric("etcd_server_leader_changes_seen_total") <= 4:
         _pause_leader(drill, site)
 
@@ -115,7 +117,7 @@ def leaders_lose_their_link_or_pause(drill: Drill) -> None:
 
 
 def _pause_leader(drill: Drill, site: Site) -> None:
-    """As on a machine without CPU time."""
+    """Suspends the leader until another is elected, as on a machine without CPU time."""
     leader, followers = site.leader(), site.followers()
     leader.process.send(signal.SIGSTOP)
     drill.wait("another member leads", lambda: any(node.is_leader() for node in followers))
