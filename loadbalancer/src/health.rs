@@ -102,7 +102,7 @@ pub(crate) struct Health {
     /// Check results in a row that contradict `is_healthy`.
     contradicting_checks: u32,
     breaker: Breaker,
-    /// The last failed request.
+    /// How the last failed request failed. `None` if none has failed yet.
     last_failure: Option<FailureKind>,
     state: State,
     state_since: Instant,
@@ -133,6 +133,7 @@ impl Health {
     /// The state at `now`, and when it began.
     pub(crate) fn state(&mut self, now: Instant) -> (State, Instant) {
         if self.state == State::Ejected && self.breaker.circuit(now) == Circuit::HalfOpen {
+            // It has been half open since the ejection ended, which can be long before `now`.
             self.update_state(self.breaker.admits_from().unwrap_or(now));
         }
         (self.state, self.state_since)
@@ -144,7 +145,8 @@ impl Health {
         self.breaker.circuit(now)
     }
 
-    /// When an ejected or half open backend may get its next request.
+    /// When an ejected or half open backend may get its next request. `None` if the circuit is
+    /// closed.
     #[must_use]
     pub(crate) fn next_admission_at(&self) -> Option<Instant> {
         self.breaker.admits_from()
@@ -165,9 +167,11 @@ impl Health {
         match self.is_healthy {
             Some(current) if current == passed => self.contradicting_checks = 0,
             Some(_) if self.contradicting_checks + 1 < threshold => self.contradicting_checks += 1,
+            // This is the first check, or the one that reaches the threshold.
             previous => {
                 self.contradicting_checks = 0;
                 self.is_healthy = Some(passed);
+                // Going from `Down` to `Up` ends an ejection.
                 if passed && previous.is_some() {
                     self.breaker.succeeded();
                 }
@@ -181,7 +185,8 @@ impl Health {
         self.update_state(now)
     }
 
-    /// Records that a request has ended, with or without an outcome.
+    /// Records that a request has ended, with or without an outcome, so that a half open circuit
+    /// can admit the next trial.
     pub(crate) fn record_request_end(&mut self) {
         self.breaker.trial_ended();
     }
@@ -333,6 +338,7 @@ mod tests {
             (FailureKind::Request, State::Ejected),
         ] {
             let mut health = healthy_since(start);
+            // By default, five failures in a row eject a backend.
             for _ in 0..5 {
                 health.record_failure(failure, start);
             }

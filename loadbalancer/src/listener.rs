@@ -14,11 +14,11 @@ use crate::client_info::ClientInfo;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
 
-/// How long streams continue after their port has closed. In that time, a call for a free lock
-/// finishes, and clients of HTTP/2 learn that they must resume on another connection.
+/// How long streams continue after their port has closed. In that time, a `Lock` call that does not
+/// have to wait finishes, and HTTP/2 clients learn that they must resume on another connection.
 const STREAM_GRACE: Duration = Duration::from_millis(50);
 /// How long clients of the store have to read their last responses and disconnect. A frozen client
-/// never does, and the site stays closed until the balancer has exited.
+/// never does, and waiting for it would prolong the downtime of the web port, which closes first.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -71,12 +71,14 @@ impl ProxyListener {
         self.proxy.end_streams();
         let finished = tokio::select! {
             finished = &mut self.task => return finished.unwrap_or(false),
+            // All requests to the store have ended, but some clients have not disconnected.
             () = wait_until_idle(&self.pool), if self.pool.kind == Kind::Node => true,
             () = sleep_until(deadline) => false,
         };
 
         tracing::warn!(finished, "closing the remaining connections");
         self.task.abort();
+        // The task has a result of its own only if it ended just before it was aborted.
         self.task.await.unwrap_or(finished)
     }
 }

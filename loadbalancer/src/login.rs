@@ -24,13 +24,14 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Login {
     /// Obtains the tokens. `None` without `--user`.
     client: Option<Client>,
+    /// When a login last failed.
     failed_at: Mutex<Option<Instant>>,
-    /// Whether a rejection has been logged.
+    /// Whether a rejection has been logged since the last successful request.
     has_warned: AtomicBool,
 }
 
 impl Login {
-    /// Uses the tokens of this client.
+    /// Uses the tokens of this client. With `None`, requests are sent without a token.
     #[must_use]
     pub fn new(client: Option<Client>) -> Login {
         Login {
@@ -86,6 +87,8 @@ impl Login {
         Ok(result?.into_inner())
     }
 
+    /// The token for a request. `None` if the balancer has no user, if authentication is disabled,
+    /// or if the login fails or has failed recently.
     async fn token(&self) -> Option<MetadataValue<tonic::metadata::Ascii>> {
         let client = self.client.as_ref()?;
         if self
@@ -120,7 +123,8 @@ impl Login {
     }
 }
 
-/// Whether a node rejected the request for lack of valid credentials.
+/// Whether a node rejected the request for lack of valid credentials. Like etcd, nodes answer a
+/// request without a token with `InvalidArgument`.
 pub(crate) fn is_auth_error(status: &Status) -> bool {
     matches!(
         status.code(),

@@ -43,7 +43,8 @@ pub(crate) struct MemberSource {
 }
 
 impl MemberSource {
-    /// Uses this node. Connects with the first request.
+    /// A source that connects to the node with its first request. `None` if the node's address does
+    /// not form a valid URL.
     #[must_use]
     pub(crate) fn new(dial: &Dialer, timeout: Duration) -> Option<Self> {
         Some(MemberSource {
@@ -67,7 +68,7 @@ impl MemberSource {
     }
 
     /// Like [`MemberSource::fetch_members`], but without a login, which would need a quorum. The
-    /// header has the node's own ids.
+    /// header has the node's own ids. `None` if the request fails.
     pub(crate) async fn fetch_members_without_login(self) -> Option<(ResponseHeader, Vec<Member>)> {
         let request = MemberListRequest {
             linearizable: false,

@@ -91,13 +91,14 @@ pub(crate) struct Pool {
     /// Counters.
     pub totals: PoolCounters,
     /// Clients of the listener. Together they can have as many requests in flight as the backends
-    /// accept.
+    /// accept. `None` for the pool of a service with a path.
     pub clients: Option<Clients>,
     /// Limits retries.
     pub retry_budget: RetryBudget,
     /// Keeps a failing page from ejecting healthy backends.
     pub failing_paths: FailingPaths,
-    /// Maximum number of requests in flight to all backends together.
+    /// Maximum number of requests in flight to all backends together. It is `usize::MAX` for the
+    /// pool of a listener, where `clients` enforces the limit.
     in_flight_max: usize,
     /// How the clients share that limit.
     shares: ClientShares,
@@ -146,7 +147,7 @@ impl Pool {
         }
     }
 
-    /// Sets how long the service may take to respond.
+    /// Sets how long the service may take to respond. `None` selects the balancer's default.
     pub(crate) fn set_response_timeout(&self, timeout: Option<Duration>) {
         let ms = timeout.map_or(0, |timeout| timeout.as_millis().max(1));
         self.response_timeout_ms
@@ -163,7 +164,8 @@ impl Pool {
             "discovery limits the number of backends"
         );
 
-        // If none is usable, requests are sent to the others.
+        // If no backend is usable, the unhealthy ones get the requests, so the previous limit
+        // stays.
         if let Some(clients) = &self.clients
             && backends.iter().any(|backend| backend.is_usable())
         {
@@ -190,7 +192,8 @@ impl Pool {
     }
 
     /// The circuit to the service as a whole. It is open if requests fail at once, because every
-    /// backend is ejected and none is tried anyway.
+    /// backend is ejected and none is tried anyway. A pool without ejected backends, even an empty
+    /// one, counts as closed.
     #[must_use]
     pub(crate) fn circuit(&self) -> Circuit {
         let backends = self.backends.load();
@@ -228,7 +231,7 @@ impl Pool {
     }
 
     /// Counts a request against its client's share of the limit. `None` for the pool of a listener,
-    /// which does that itself.
+    /// because the listener limits its clients itself.
     ///
     /// # Errors
     /// [`ProxyError::Full`] if the client has used up its share.
@@ -244,7 +247,7 @@ impl Pool {
             .ok_or(ProxyError::Full)
     }
 
-    /// Starts to choose backends for this request.
+    /// Counts a new request, which adds to the retry budget, and starts to choose backends for it.
     #[must_use]
     pub(crate) fn picker_for(
         &self,
@@ -312,6 +315,8 @@ impl BackendPicker<'_> {
                     PickError::Exhausted
                 });
             };
+            // A half open backend takes one request at a time. A last resort is tried whatever the
+            // state of its circuit.
             if usable != 0 && !self.backends[index].try_pass_circuit() {
                 self.on_trial_mask |= 1 << index;
                 continue;
@@ -325,7 +330,8 @@ impl BackendPicker<'_> {
         }
     }
 
-    /// Forgets which backends have been tried, and continues with the current list.
+    /// Forgets which backends have been tried, and continues with the current list at the next
+    /// position in the round-robin order.
     pub(crate) fn restart(&mut self) {
         self.backends = self.pool.backends.load_full();
         self.position = self.position.wrapping_add(1);
@@ -393,6 +399,8 @@ mod tests {
         pool
     }
 
+    /// A backend for each entry of `up`, which is the result of its first health check. Backend `i`
+    /// has the port `1000 + i`.
     fn checked_backends(kind: Kind, up: &[bool], in_flight_max: usize) -> Vec<Arc<Backend>> {
         let limits = Limits {
             in_flight_max,
@@ -495,6 +503,7 @@ mod tests {
             let pool = Pool::for_service(10);
             pool.publish(checked_backends(Kind::Web, &[true, true], 10));
             for backend in pool.backends().iter() {
+                // By default, five failures in a row eject a backend.
                 for _ in 0..5 {
                     backend.record_failure(fault, &"failed");
                 }

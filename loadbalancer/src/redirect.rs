@@ -61,7 +61,7 @@ fn https_location(host: &[u8], uri: &Uri, port: Option<u16>) -> Option<HeaderVal
     let authority = authority.rsplit('@').next()?;
 
     let path = uri.path_and_query().map(|path| path.as_str());
-    // `OPTIONS *` has none.
+    // The target of `OPTIONS *` is not a path.
     let path = path.filter(|path| path.starts_with('/')).unwrap_or("/");
     HeaderValue::from_str(&format!("https://{authority}{path}")).ok()
 }

@@ -25,8 +25,8 @@ pub(crate) const REPLAY_BYTES_MAX: usize = 2 << 20;
 /// retried.
 const KEPT_BYTES_MAX: usize = 128 << 20;
 static KEPT_BYTES: AtomicUsize = AtomicUsize::new(0);
-/// Smaller parts are copied, except for the first: each belongs to a buffer of at least this size,
-/// which would stay in memory.
+/// Smaller parts are copied, because sharing one would keep its whole read buffer, of at least this
+/// size, in memory. The first part of a body is always shared.
 const SHARED_BYTES_MIN: usize = 8 << 10;
 
 /// Errors of a forwarded body.
@@ -47,6 +47,7 @@ struct ReplayState<B> {
     source: B,
     kept_frames: Vec<KeptFrame>,
     kept_bytes: usize,
+    /// False once a limit on kept bytes is exceeded, or `commit` has ruled out another attempt.
     replayable: bool,
     progress: UploadProgress,
     is_http2: bool,
@@ -145,8 +146,8 @@ impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
         self.0.lock().is_http2
     }
 
-    /// Waits for something that the backend does once it has the request. `None` after `limit`,
-    /// which restarts with each part of the body.
+    /// Waits for `future`, such as the backend's response. `None` if `limit` passes without its
+    /// result and without a new part of the body, so a slow upload does not time out.
     pub(crate) async fn with_idle_timeout<F: Future>(
         &self,
         limit: Duration,
@@ -171,6 +172,7 @@ impl<B: Body<Data = Bytes> + Unpin> ReplayBuffer<B> {
     pub(crate) fn commit(&self) {
         let mut shared = self.0.lock();
         shared.replayable = false;
+        // Without another reference, no attempt can still need the kept frames.
         if Arc::strong_count(&self.0) == 1 {
             shared.clear_frames();
         }
@@ -187,7 +189,8 @@ impl<B> ReplayBody<B> {
 
 impl<B> Drop for ReplayBody<B> {
     fn drop(&mut self) {
-        // The response can last much longer.
+        // Free the frames when the last attempt ends, because the shared state lives as long as the
+        // response, which can be much longer.
         let mut shared = self.shared.lock();
         if !shared.replayable && shared.attempt == self.attempt {
             shared.clear_frames();
@@ -266,6 +269,7 @@ where
                 KeptFrame::Trailers(trailers) => Frame::trailers(trailers),
             })));
         }
+        // This is the last attempt, and it has now sent all kept frames.
         if !shared.replayable && !shared.kept_frames.is_empty() {
             shared.clear_frames();
             this.next_frame = 0;
@@ -364,6 +368,7 @@ mod tests {
         let replay = replay_buffer(&[1; 200]);
         let all: Vec<u8> = (0..200).collect();
         assert_eq!(read_to_end(replay.next_attempt().unwrap()).await, all);
+        // The first part is shared, and all others are joined.
         assert_eq!(replay.0.lock().kept_frames.len(), 2);
         assert_eq!(read_to_end(replay.next_attempt().unwrap()).await, all);
     }

@@ -111,6 +111,7 @@ pub(crate) fn without_dot_segments(path: &str) -> String {
         }
     }
 
+    // A path that ends in a dot segment names a directory: `/a/b/..` is `/a/`.
     if is_dot_segment {
         resolved.push('/');
     }

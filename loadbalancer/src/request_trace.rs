@@ -1,7 +1,7 @@
 //! The span and the ID of a request on the web listener.
 //!
-//! `traceparent` is written only for spans that are recorded. Backends follow its flag, so a
-//! made-up one would overrule their samplers.
+//! `traceparent` is written only for spans that are recorded. Backends follow its `sampled` flag,
+//! so a made-up header would overrule their own sampling.
 
 use http::header::CONNECTION;
 use http::{HeaderMap, HeaderValue, Request, Response};

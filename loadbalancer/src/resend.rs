@@ -1,8 +1,9 @@
 //! Writes that their service has declared safe to send twice, such as a form with a unique ticket.
 //!
 //! The declaration is the query parameter `quorate-resend=NAME`, because a form cannot set headers.
-//! If an earlier attempt may have been executed, the balancer adds `NAME=1`, so that the service
-//! does not report that nothing has changed.
+//! If an earlier attempt may have been executed, the balancer adds the marker `NAME=1` to the
+//! query. The service then knows that the write may be a repetition, and does not report that
+//! nothing has changed.
 
 use std::time::Duration;
 
@@ -25,13 +26,15 @@ pub(crate) fn is_allowed(uri: &Uri) -> bool {
     marker_name(uri).is_some()
 }
 
+/// The `NAME` in `quorate-resend=NAME`.
 fn marker_name(uri: &Uri) -> Option<&str> {
     let mut parameters = uri.query()?.split('&');
     let name = parameters.find_map(|parameter| parameter.strip_prefix("quorate-resend="))?;
     (!name.is_empty()).then_some(name)
 }
 
-/// The URI for an attempt after one with an unknown outcome. `None` if it stays the same.
+/// The URI with the marker, for an attempt after one with an unknown outcome. `None` if the request
+/// is not declared safe to send twice, or already has the marker.
 pub(crate) fn add_marker(uri: &Uri) -> Option<Uri> {
     let marker = format!("{}=1", marker_name(uri)?);
     let query = uri.query()?;
@@ -53,7 +56,8 @@ pub(crate) struct SavedForm {
 }
 
 impl SavedForm {
-    /// Reads the form of a request, if it is safe to send again.
+    /// Reads the form of a request, if it is safe to send again. If the request `may_be_executed`
+    /// already, the saved query gets the marker.
     pub(crate) async fn read(
         request: &Parts,
         body: &ReplayBuffer,
@@ -83,7 +87,8 @@ impl SavedForm {
     }
 }
 
-/// `None` if a field is not UTF-8, because the error page would then send other bytes.
+/// `None` if a field has no `=` or is not UTF-8, because the error page would then send other
+/// bytes.
 fn parse_fields(body: &str) -> Option<Vec<(String, String)>> {
     let mut fields = Vec::new();
     for field in body.split_terminator('&') {

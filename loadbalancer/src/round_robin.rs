@@ -68,7 +68,8 @@ impl RoundRobin {
 
 /// Whether a browser will show the response as a page.
 fn is_navigation(headers: &HeaderMap) -> bool {
-    // Browsers name the destination only to localhost and over HTTPS.
+    // Browsers send `Sec-Fetch-Dest` only to localhost and over HTTPS. Elsewhere,
+    // `Upgrade-Insecure-Requests` is the best sign, because they send it only when they navigate.
     let is_document = match headers.get("sec-fetch-dest") {
         Some(destination) => destination == "document",
         None => headers.contains_key(UPGRADE_INSECURE_REQUESTS),

@@ -89,7 +89,7 @@ pub(crate) fn paths_below<'a, T>(
     map: &'a BTreeMap<Path, T>,
     path: &Path,
 ) -> impl Iterator<Item = &'a Path> + use<'a, T> {
-    // '0' follows '/'.
+    // '0' is the character after '/', so the range has exactly the keys that begin with `first`.
     let first = format!("{}/", path.0);
     let end = format!("{}0", path.0);
     map.range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*end)))

@@ -29,7 +29,7 @@ impl Seed {
         })
     }
 
-    /// The address with its scheme.
+    /// The address with its scheme. `Display` shows the scheme only for TLS.
     pub(crate) fn url(&self) -> String {
         if self.tls {
             self.to_string()

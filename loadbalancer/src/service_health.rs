@@ -56,7 +56,8 @@ impl ServiceHealth {
     }
 }
 
-/// FNV-1a. Without HTTPS, browsers offer pages no hash function.
+/// The FNV-1a hash of an announcement's key. The console computes it too, and browsers offer their
+/// own hash functions only over HTTPS.
 fn instance_tag(key: &[u8]) -> u32 {
     const OFFSET_BASIS: u32 = 0x811c_9dc5;
     const PRIME: u32 = 0x0100_0193;

@@ -57,6 +57,7 @@ mod tests {
         let shares = ClientShares::default();
         let mut guards = Vec::new();
 
+        // There are 16 slots. `expected` is the number that all clients hold together afterwards.
         for (client, expected) in [(1, 8), (2, 12), (3, 14), (1, 14)] {
             while let Some(share) = shares.try_acquire([10, 0, 0, client].into(), 16 - guards.len())
             {

@@ -78,6 +78,7 @@ impl DiscoveryTasks {
         };
 
         let (sender, instances) = watch::channel(Announcements::new());
+        // The instances of this service are backends of the listener's own pool, beside the seeds.
         if let Some(service) = config.service {
             let changes =
                 self.follow_announcements(format!("{SERVICES_PREFIX}{service}/"), &context, stop);

@@ -1,4 +1,5 @@
-//! Tells the served cluster from a copy that has the same cluster and member IDs. No I/O.
+//! Tells the served cluster, to which the balancer sends requests, from a *copy*: a separate
+//! cluster that has the same cluster and member IDs. No I/O.
 //!
 //! Each leader draws an ID for its term, which nodes report in their health checks. A successful
 //! check includes a linearizable read, and a cluster never serves such a read in an earlier term
@@ -30,11 +31,15 @@ enum ClusterMembership {
 #[derive(Debug, Clone, Copy)]
 struct ObservedTerm {
     id: u64,
+    /// When the first successful check in this term ended.
     first_response: Instant,
+    /// When the latest successful check in this term began.
     last_request: Instant,
 }
 
 impl ObservedTerm {
+    /// Whether each term served a check that began after the other term had answered one. Then
+    /// neither can have ended before the other began.
     fn overlaps(&self, other: &ObservedTerm) -> bool {
         self.last_request > other.first_response && other.last_request > self.first_response
     }
@@ -46,12 +51,13 @@ struct NodeState {
     /// `None` if its last check has failed.
     term: Option<ObservedTerm>,
     /// Since when it has been served without a sign of a restart. After a restart, it may have
-    /// other data.
+    /// other data. While this is `None`, other nodes are not compared with it.
     served_since: Option<Instant>,
 }
 
 impl NodeState {
     fn record(&mut self, check: &LastCheck) {
+        // The node did not respond, or follows no leader, so it may have restarted.
         if check.term_id.is_none() {
             self.served_since = None;
         }
@@ -77,15 +83,17 @@ pub(crate) struct TermTracker {
 }
 
 impl TermTracker {
-    /// Records a health check, and judges the node if it has passed. `has_other_members` is whether
-    /// its member list excludes it.
+    /// Records a health check, and judges the node if it has passed. `has_other_members` is true if
+    /// the node's member list has no member in common with that of the served cluster.
     pub(crate) fn record(&mut self, addr: SocketAddr, check: &LastCheck, has_other_members: bool) {
+        // A healthy node that reports no term cannot be compared.
         if check.passed && check.term_id.is_none() {
             return self.remove(addr);
         }
 
         let node = self.nodes.entry(addr).or_default();
         node.record(check);
+        // The node has left the served cluster, so others must not be compared with it.
         if has_other_members && node.membership == ClusterMembership::Served {
             node.membership = ClusterMembership::Undecided;
             node.served_since = None;
@@ -95,10 +103,14 @@ impl TermTracker {
         let membership = match self.served_term() {
             Some(served) if served.id == term.id => ClusterMembership::Served,
             Some(served) if served.overlaps(&term) => ClusterMembership::Copy,
+            // An election may explain the other term. Later checks will tell.
             Some(_) => return,
+            // In the remaining cases, there is no healthy served node to compare with.
             None if self.has_served_node() && self.belongs_to_copy(addr, term.id) => {
                 ClusterMembership::Copy
             }
+            // Other members do not prove a copy. `ClusterSelector` excludes such a node by its
+            // member list, and decides whether it takes over.
             None if has_other_members => ClusterMembership::Undecided,
             None => ClusterMembership::Served,
         };
@@ -136,11 +148,13 @@ impl TermTracker {
         self.nodes.remove(&addr);
     }
 
-    /// Forgets all other nodes.
+    /// Forgets the nodes that are not in `addrs`.
     pub(crate) fn retain(&mut self, addrs: &[SocketAddr]) {
         self.nodes.retain(|addr, _| addrs.contains(addr));
     }
 
+    /// The term of the healthy node that has been served for the longest time. `None` if there is
+    /// no such node.
     fn served_term(&self) -> Option<ObservedTerm> {
         let healthy = self
             .nodes
@@ -157,8 +171,8 @@ impl TermTracker {
             .any(|node| node.membership == ClusterMembership::Served)
     }
 
-    /// Whether a node is a proven copy, or follows the leader of one. A served node that does so
-    /// has been moved there on purpose.
+    /// Whether a node belongs to a proven copy, or follows the leader of one. False for a served
+    /// node: if it follows that leader, it has been moved there on purpose.
     fn belongs_to_copy(&self, addr: SocketAddr, term_id: u64) -> bool {
         let copies = self
             .nodes

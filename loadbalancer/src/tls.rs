@@ -91,6 +91,7 @@ impl ClientRestrictions {
             }),
         };
 
+        // A flag that restricts clients, or `None` if no such flag is set.
         let given = match &allowed.revoked {
             Some(file) => Some(file.flag),
             None if allowed.is_everybody() => None,
@@ -145,6 +146,8 @@ impl TlsArgs {
         let allowed = restrictions.into_allowed(self.trusted_ca_file.is_some())?;
         let cert = self.cert_file.as_ref();
         let key = self.key_file.as_ref();
+        // The balancer has no `--client-cert-auth`: `--trusted-ca-file` alone makes client
+        // certificates mandatory.
         let client_cert_auth = false;
         let files = ServerFiles::of_flags(
             LISTENER_FLAGS,
@@ -157,6 +160,7 @@ impl TlsArgs {
             return Ok([None, None]);
         };
 
+        // Clients of the web apps never need a certificate.
         let web_files = ServerFiles {
             trusted_ca: None,
             ..files.clone()

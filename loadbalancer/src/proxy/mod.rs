@@ -53,7 +53,7 @@ pub(crate) struct Proxy {
     /// Trusted proxies in front of the balancer.
     trusted_proxies: Vec<AddressRange>,
     /// Whether clients that use plain HTTP are redirected to HTTPS.
-    is_secure: bool,
+    requires_https: bool,
     /// Marks the requests that this balancer has forwarded.
     id: HeaderValue,
     /// Only for nodes.
@@ -69,7 +69,7 @@ impl Proxy {
         kind: Kind,
         routes: Arc<Routes>,
         log: Option<Arc<AccessLog>>,
-        is_secure: bool,
+        requires_https: bool,
     ) -> Self {
         let id = HeaderValue::from_str(&format!("quorate-{:016x}", rand::random::<u64>()));
         Proxy {
@@ -78,7 +78,7 @@ impl Proxy {
             log: log.filter(|_| kind == Kind::Web),
             cache: None,
             trusted_proxies: Vec::new(),
-            is_secure,
+            requires_https,
             id: id.expect("visible characters"),
             service_health: None,
             startup: StartupPeriod::start(),
@@ -127,8 +127,9 @@ impl Proxy {
     ) -> Response<LoggedBody<RecordingBody<ProxyBody>>> {
         let client = peer.forwarded_client(request.headers(), &self.trusted_proxies);
         if self.kind == Kind::Node {
-            // Nodes take the last address for the client's, and their clients do not follow
-            // redirects.
+            // Nodes treat the last address in `X-Forwarded-For` as the client, so the chain of
+            // proxies is left out. Their clients do not follow redirects, so only the direct
+            // connection decides whether the request counts as secure.
             let client = client.map(|client| ClientInfo::new(client.ip, peer.is_secure));
             return self
                 .route_request(request, client.as_ref().unwrap_or(peer))
@@ -172,7 +173,7 @@ impl Proxy {
         let (mut parts, body) = request.into_parts();
         let format = ErrorFormat::from_request(&parts);
 
-        // Before the path is normalized, which depends on the routes too.
+        // Wait for the routes first, because normalizing the path depends on them too.
         if self.kind == Kind::Web && !self.startup.is_over() {
             let waiting = self
                 .startup
@@ -204,7 +205,8 @@ impl Proxy {
 
         let response = match result {
             Ok(response) => response,
-            // A client would take status 404 to mean that its order, for example, does not exist.
+            // The path may belong to a service whose route is not loaded yet. A client would take
+            // status 404 to mean that its order, for example, does not exist.
             Err(ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed)
                 if is_loading =>
             {
@@ -222,15 +224,16 @@ impl Proxy {
         response.map(RecordingBody::passthrough)
     }
 
-    /// The response to a request that is not routed. Any other one on the web listener has a
-    /// normalized path afterwards.
+    /// Returns a redirect or an error if the request must not be routed. Otherwise returns `None`,
+    /// and on the web listener normalizes the path in `parts`.
     fn reject_or_normalize(
         &self,
         parts: &mut Parts,
         format: ErrorFormat,
         visitor: &ClientInfo,
     ) -> Option<Response<ProxyBody>> {
-        if self.is_secure && !visitor.is_secure {
+        if self.requires_https && !visitor.is_secure {
+            // This listener accepts both HTTP and HTTPS, so the port stays the same.
             let https_port = None;
             return Some(match visitor.forwarded_host() {
                 Some(host) => redirect_to_https_host(Some(host.as_bytes()), &parts.uri, https_port),
@@ -261,6 +264,7 @@ impl Proxy {
         if self.kind == Kind::Node && headers::is_event_source(parts) {
             return event_source_error_response(error);
         }
+        // Only browsers get a page, and a body that could not be read cannot be sent again.
         if format != ErrorFormat::Html || error == ProxyError::BadBody {
             return error_response(error, self.kind, format);
         }
@@ -293,6 +297,8 @@ impl Proxy {
             visitor,
         };
         let cache = self.cache.as_ref().filter(|_| format != ErrorFormat::Grpc);
+        // The slot serves or stores a page, or invalidates it after a write. It is `None` if the
+        // request does not concern the cache.
         let mut slot = cache.and_then(|cache| cache.slot(lookup, !body.is_end_stream()));
         if let Some(response) = slot.as_mut().and_then(CacheSlot::get) {
             pool.totals.requests.fetch_add(1, Relaxed);

@@ -25,7 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(super) struct StartupPeriod {
     started_at: Instant,
-    /// Spares later requests a reading of the clock.
+    /// Set by the first request that finds `STARTUP_WAIT_MAX` over, so that later ones need not
+    /// read the clock.
     is_over: AtomicBool,
 }
 
@@ -62,7 +63,8 @@ impl StartupPeriod {
     }
 }
 
-/// Whether a backend is usable, or all have had their first health check.
+/// Whether a backend is usable, or all have had their first health check. An empty pool is still
+/// waiting for discovery.
 fn has_finished_first_checks(pool: &Pool) -> bool {
     let backends = pool.backends();
     let are_checked = backends.iter().all(|backend| {

@@ -1,4 +1,6 @@
-//! Decides which service owns a path that several claim.
+//! Decides which service owns a path that several claim. An instance claims a path by listing it in
+//! its announcement, the key `services/NAME/INSTANCE`. The key `services/NAME` reserves paths for
+//! the service.
 //!
 //! A path belongs to the service for which it is reserved. A reservation also covers the paths
 //! below it, except those reserved for another service: otherwise any service could claim a longer
@@ -65,9 +67,10 @@ impl PathClaims {
     }
 
     /// Decides whose reservation of a path applies. Returns whether that has changed.
+    /// `current_owner` is the service that the path is routed to, or `None` if it has no route yet.
     pub(super) fn update_reservation(&mut self, path: &Path, current_owner: Option<&str>) -> bool {
-        // A reservation is an announcement without an address (`seed`).
-        // The reservation comes first, because its key is the shortest.
+        // A reservation is an announcement without an address (`seed`). If a service has one, it
+        // sorts first, because its key is a prefix of those of the instances.
         let reservations = self
             .claimants(path)
             .filter_map(|(_, announcements)| announcements.values().next())

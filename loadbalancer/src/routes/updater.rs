@@ -37,9 +37,10 @@ pub(crate) struct RouteUpdater {
     create_pool: PoolFactory,
     claims: PathClaims,
     active: BTreeMap<Path, ActiveRoute>,
-    /// Paths that get a route once there is room.
+    /// Paths that get a route once there are fewer than `ROUTES_MAX`. The `Rejection` lists a path
+    /// on the stats page, and is `None` until the path has been reported.
     waiting: BTreeMap<Path, Option<Rejection>>,
-    /// Claims to paths of other services.
+    /// Claims to paths of other services. They stay on the stats page until they are dropped.
     rejected_claims: BTreeMap<Path, Vec<Rejection>>,
     /// Whether `active` has paths that differ from the published ones.
     is_table_stale: bool,
@@ -98,6 +99,7 @@ impl RouteUpdater {
                 self.routes.set_loading(false);
                 self
             });
+            // There is no result if the runtime is shutting down.
             let Some(updater) = update.await else {
                 return;
             };
@@ -116,7 +118,6 @@ impl RouteUpdater {
             }
         }
 
-        // A changed reservation also affects the paths below it.
         let expired = self
             .active
             .iter()
@@ -124,6 +125,7 @@ impl RouteUpdater {
         let mut affected: BTreeSet<Path> = expired.map(|(path, _)| path.clone()).collect();
         for path in changed_paths {
             let current_owner = self.active.get(path).map(|route| &*route.service);
+            // A changed reservation also affects the paths below it.
             if self.claims.update_reservation(path, current_owner) {
                 affected.extend(
                     self.claims
@@ -161,6 +163,8 @@ impl RouteUpdater {
                 route.unclaimed_since = Some(now);
             }
 
+            // An unclaimed route stays until it expires, unless its path is reserved for another
+            // service.
             let next_owner = owner.or_else(|| self.claims.reserving_service(path));
             if !route.is_expired(now) && next_owner.is_none_or(|service| service == route.service) {
                 return route.set_announcements(self.claims.announcements(path, &route.service));
@@ -270,7 +274,8 @@ impl ActiveRoute {
     /// Updates the announcements of this service that claim this path.
     fn set_announcements(&self, announcements: Option<&Announcements>) {
         let announcements = announcements.cloned().unwrap_or_default();
-        // The reservation comes first, because its key is the shortest.
+        // A timeout in the reservation overrides those of the instances. It sorts first, because
+        // its key is a prefix of theirs.
         let timeout = announcements
             .values()
             .find_map(|instance| instance.response_timeout);

@@ -40,6 +40,8 @@ pub(super) async fn find_since_last_put(
     request.keys = KEYS_PER_REVISION_MAX;
     let history = serializable_history(client, &request).await?;
 
+    // The newest revision comes first. Stop at the last put, or where compaction has removed the
+    // values from before an expiry.
     let expiries: Vec<_> = history
         .revisions
         .iter()

@@ -23,7 +23,7 @@ use crate::protocol::Protocol;
 const BYTES_MAX: usize = 2 << 20;
 /// Maximum number of unknown fields that are reported for one announcement.
 const UNKNOWN_FIELDS_MAX: usize = 16;
-/// Number of characters of an unknown field that are reported.
+/// Number of characters of an unknown field or protocol that are reported.
 const UNKNOWN_CHARS_MAX: usize = 64;
 const NAME_CHARS_MAX: usize = 128;
 const HEALTH_BYTES_MAX: usize = 1024;
@@ -151,7 +151,8 @@ pub(crate) enum FieldsError {
     Type(&'static str, &'static str),
 }
 
-/// The fields with any type, because serde's errors would not name the field.
+/// The fields whose faults make the announcement invalid. They accept any JSON value and are
+/// checked later, because serde's type errors would not name the field.
 #[derive(serde::Deserialize)]
 #[serde(expecting = "an object")]
 struct UntypedFields {
@@ -176,7 +177,8 @@ impl AnnouncementFields {
             return Err(FieldsError::TooLarge);
         }
 
-        // Only after a byte order mark: fields that have no effect need not be UTF-8.
+        // Decode the text only if it begins with a byte order mark (UTF-8 or UTF-16). Otherwise
+        // invalid UTF-8 in a field that has no effect would make the whole announcement invalid.
         let json: Cow<'_, [u8]> = match value {
             [0xef | 0xfe | 0xff, ..] => kv_input::decode(value)?.into_bytes().into(),
             _ => value.into(),
@@ -226,6 +228,7 @@ impl AnnouncementFields {
             OptionalFields::default()
         });
 
+        // `host` is only the fallback for `name`. It causes no warning if it is not a string.
         let host = optional.host.filter(Value::is_string);
         self.name = self
             .read_field("name", optional.name, parse_name)
@@ -302,7 +305,8 @@ fn unknown_field_warnings(json: &str) -> Vec<String> {
     warnings
 }
 
-/// The field that was probably meant.
+/// The field that was probably meant: `unknown` is one of its aliases, contains it as a word, or
+/// has at most one typo for every three of its characters.
 fn suggest_field(unknown: &str) -> Option<&'static str> {
     let name = unknown.trim().to_lowercase();
 

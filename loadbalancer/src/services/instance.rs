@@ -32,7 +32,7 @@ pub(crate) struct Instance {
     pub seed: Option<Seed>,
     /// Paths under which clients reach the service, sorted and without duplicates.
     pub paths: Vec<Path>,
-    /// How long the service may take to respond.
+    /// How long the service may take to respond. `None` if this key sets no timeout.
     pub response_timeout: Option<Duration>,
     /// The revision at which it was announced.
     pub create_revision: i64,
@@ -40,7 +40,7 @@ pub(crate) struct Instance {
     pub has_lease: bool,
     /// The display name: the field `name`, or else `host`.
     pub name: Option<String>,
-    /// The path of its health check.
+    /// The path of its health check. `None` for the default check of its protocol.
     pub health: Option<HealthPath>,
     /// The protocol that the instance speaks.
     pub protocol: Protocol,
@@ -92,6 +92,7 @@ pub(super) fn service_name_from_key(key: &str) -> Option<&str> {
 pub(crate) fn parse_announcement(kv: &KeyValue) -> Result<Instance, ParseError> {
     let key = std::str::from_utf8(&kv.key).map_err(|_| ParseError::Key)?;
     let service = service_name_from_key(key).ok_or(ParseError::Key)?;
+    // The key of a reservation ends with the name of the service.
     let is_instance = key.len() > SERVICES_PREFIX.len() + service.len();
 
     let fields = AnnouncementFields::parse(&kv.value)?;

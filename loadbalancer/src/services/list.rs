@@ -4,6 +4,9 @@
 //! address, once parsed, is a `Seed`. A *reservation* is a key without an address, which only
 //! claims URL paths for the service. A `Rejection` keeps an invalid key or field listed in the
 //! balancer's statistics until it is dropped.
+//!
+//! An announcement is *retained* if it stays in effect although the store has lost its key, in a
+//! restore or by expiry while the store accepts no writes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -29,7 +32,9 @@ pub(crate) type Announcements = BTreeMap<Bytes, Arc<Instance>>;
 #[derive(Debug)]
 pub(crate) struct AnnouncementChange {
     pub key: Bytes,
+    /// `None` if the key is new, or was rejected before.
     pub old: Option<Arc<Instance>>,
+    /// `None` if the key is gone, or is rejected now.
     pub new: Option<Arc<Instance>>,
 }
 
@@ -39,8 +44,8 @@ pub(super) enum ListUpdate {
     All(Vec<KeyValue>),
     /// All keys of a restored store. Missing instances that had a lease are retained.
     Restored(Vec<KeyValue>),
-    /// All keys as read without a quorum, or first read with one after that. Only `expired` are
-    /// retained, because the previous list is not reliable.
+    /// All keys, read without a quorum, or read with one when the previous list had none. Only
+    /// `expired` are retained, because the previous list is not reliable.
     Reset {
         kvs: Vec<KeyValue>,
         expired: Vec<KeyValue>,
@@ -61,7 +66,9 @@ pub(crate) struct AnnouncementList {
     retained: BTreeSet<Bytes>,
     /// Number of instances of each service.
     instance_counts: HashMap<String, usize>,
+    /// Where rejections are reported.
     rejections: Arc<Rejections>,
+    /// The current rejections of each key, or of its fields.
     rejected: HashMap<Bytes, Vec<Rejection>>,
 }
 
@@ -98,6 +105,7 @@ impl AnnouncementList {
     }
 
     fn replace_after_restore(&mut self, kvs: &[KeyValue]) -> Vec<AnnouncementChange> {
+        // Mark all leased keys as retained. `replace` then unmarks those that the store still has.
         let leased = self
             .accepted
             .iter()
@@ -119,6 +127,8 @@ impl AnnouncementList {
         changes
     }
 
+    /// Puts an expired announcement back into effect. `None` if the key is in effect already, or is
+    /// rejected.
     fn retain_expired(&mut self, mut kv: KeyValue) -> Option<AnnouncementChange> {
         if self.accepted.contains_key(&kv.key) || parse_announcement(&kv).is_err() {
             return None;
@@ -132,8 +142,9 @@ impl AnnouncementList {
         Some(change)
     }
 
-    /// The retained keys whose addresses the store has under other keys. They would outlast the
-    /// withdrawal of those, or lead to another service.
+    /// The retained keys whose address is also announced by a key in the store. If they stayed, the
+    /// address would get requests after that key is withdrawn, or for a service that it no longer
+    /// belongs to.
     fn superseded_keys(&self) -> BTreeSet<Bytes> {
         if self.retained.is_empty() {
             return BTreeSet::new();
@@ -224,7 +235,8 @@ impl AnnouncementList {
         self.set(&kv.key, instance)
     }
 
-    /// The limit that an announcement exceeds, and the service if the limit is its own.
+    /// Why a new announcement exceeds a limit, and its service if the limit is the one per service.
+    /// `None` if there is room, as there always is for a key that is already accepted.
     fn exceeded_limit<'a>(
         &self,
         key: &Bytes,
@@ -244,10 +256,12 @@ impl AnnouncementList {
         }
     }
 
+    /// Stores the announcement of a key, or removes it if `new` is `None`. Either way, the key is
+    /// no longer retained. Returns `None` if nothing has changed.
     fn set(&mut self, key: &Bytes, new: Option<Arc<Instance>>) -> Option<AnnouncementChange> {
         self.retained.remove(key);
 
-        // The key shares its memory with the whole response of the store.
+        // Copy the key, which would otherwise keep the store's whole response in memory.
         let key = Bytes::copy_from_slice(key);
         let old = match &new {
             Some(new) => self.accepted.insert(key.clone(), Arc::clone(new)),
@@ -407,6 +421,7 @@ mod tests {
         );
     }
 
+    /// The key of an instance of the service `web`. A `lease` of 0 means none.
     fn announcement(instance: &str, host: &str, lease: i64) -> KeyValue {
         KeyValue {
             key: format!("services/web/{instance}").into(),

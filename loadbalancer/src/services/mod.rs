@@ -43,6 +43,8 @@ pub(crate) async fn follow_announcements(
     }
 }
 
+/// Applies what the reader has learned to the list, and sends the resulting changes, until either
+/// channel is closed.
 async fn apply_updates(
     mut updates: mpsc::Receiver<ListUpdate>,
     prefix: &str,
@@ -57,6 +59,7 @@ async fn apply_updates(
         if let ListUpdate::All(kvs) | ListUpdate::Restored(kvs) | ListUpdate::Reset { kvs, .. } =
             &update
         {
+            // A read returns at most `KEYS_MAX` keys, so a list of that length counts as truncated.
             _truncation_rejection = (kvs.len() == KEYS_MAX as usize).then(|| {
                 let service = None;
                 rejections.report(

@@ -60,6 +60,7 @@ pub(super) struct AnnouncementReader {
     sources: AnnouncementSources,
     prefix: String,
     updates: mpsc::Sender<ListUpdate>,
+    /// `None` until the first list has been sent.
     position: Mutex<Option<ListPosition>>,
     /// Whether the list may contain announcements that the store lacks.
     is_retaining: AtomicBool,
@@ -144,6 +145,8 @@ impl AnnouncementReader {
         }
     }
 
+    /// Passes on the events of the watch, and notifies `deleted` of deletions. Any other item, such
+    /// as an interruption, ends it, so that the list is read again.
     async fn send_events(&self, mut watch: Watch, deleted: &Notify) -> Result<(), Error> {
         while let Some(WatchItem::Events { events, revision }) = watch.next().await.transpose()? {
             if let Some(position) = &mut *self.position.lock() {
@@ -165,6 +168,7 @@ impl AnnouncementReader {
     /// Never returns. It runs beside the watch, so that a withdrawal never waits for its requests.
     async fn manage_retention(&self, client: &Client, deleted: &Notify) {
         let mut writable_since = Instant::now();
+        // Whether keys may have expired since the history was last searched for them.
         let mut needs_search = true;
 
         loop {
@@ -175,7 +179,9 @@ impl AnnouncementReader {
                         needs_search = false;
                     }
                 }
+                // The store is unavailable, so instances cannot announce themselves either.
                 Err(error) if !error.is_refusal() => writable_since = Instant::now(),
+                // A refusal, such as a missing permission, is permanent, so it counts as no alarm.
                 Ok(false) | Err(_) => needs_search = false,
             }
 
@@ -191,7 +197,8 @@ impl AnnouncementReader {
         }
     }
 
-    /// Finds the expired announcements and retains them. Returns false if that should be retried.
+    /// Finds the expired announcements and retains them. Returns false if that should be retried,
+    /// which is pointless after a refusal such as a missing permission.
     async fn retain_expired(&self, client: &Client) -> bool {
         match self.find_expired(client).await {
             Ok(kvs) => {
@@ -220,6 +227,7 @@ impl AnnouncementReader {
             .is_none_or(|position| !position.is_linearizable)
         {
             let candidates = self.sources.candidates();
+            // A usable node has a quorum, so `follow_any_node` will get a linearizable list.
             if candidates.is_empty() || self.sources.has_usable_node() {
                 sleep(NODE_POLL_INTERVAL).await;
                 continue;
@@ -240,6 +248,7 @@ impl AnnouncementReader {
             ..prefix_range_request(&self.prefix)
         };
 
+        // A login would need a quorum.
         let client = without_login(&source.client);
         let is_linearizable = false;
         match client.range(request).await {
@@ -315,7 +324,8 @@ impl AnnouncementReader {
 }
 
 impl ListPosition {
-    /// Whether a list at this position should replace the known one.
+    /// Whether a list at this position should replace the known one. `served_cluster` is `None` if
+    /// the balancer has not chosen a cluster.
     fn should_replace(self, current: Option<ListPosition>, served_cluster: Option<u64>) -> bool {
         if served_cluster.is_some_and(|id| id != self.cluster_id) {
             return false;
@@ -323,18 +333,21 @@ impl ListPosition {
 
         match current {
             None => true,
+            // A linearizable list always wins, even with a lower revision, as after a restore.
             Some(current) if self.is_linearizable || current.is_linearizable => {
                 self.is_linearizable
             }
             Some(current) if current.cluster_id == self.cluster_id => {
                 self.revision > current.revision
             }
+            // The revisions of two clusters cannot be compared. Switch only to the served one.
             Some(_) => served_cluster.is_some(),
         }
     }
 
-    /// Nothing is carried over from a list that was read without a quorum: it may have come from a
-    /// lagging node, or from a stray node of another cluster.
+    /// Whether the previous list was read without a quorum or, if this is the first, whether this
+    /// one was. Nothing is carried over from such a list: it may have come from a lagging node, or
+    /// from a stray node of another cluster.
     fn needs_reset(self, old: Option<ListPosition>) -> bool {
         !old.unwrap_or(self).is_linearizable
     }

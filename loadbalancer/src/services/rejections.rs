@@ -205,8 +205,8 @@ fn log_rejection(cause: &RejectionCause, subject: &str) {
     }
 }
 
-/// Without control characters, and without the middle if it is long: errors quote the input first
-/// and explain it then.
+/// Escapes control characters, and cuts out the middle of a long text. The end is kept, because
+/// errors quote the input first and give the reason last.
 fn sanitize(text: impl Display) -> String {
     let text = plain(text);
     if text.chars().nth(TEXT_CHARS_MAX).is_none() {

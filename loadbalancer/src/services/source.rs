@@ -41,11 +41,12 @@ pub(crate) struct AnnouncementSources {
 /// A node to read from.
 pub(super) struct SourceNode {
     pub client: Client,
+    /// `None` if the client chooses among its own endpoints.
     backend: Option<Arc<Backend>>,
 }
 
 impl AnnouncementSources {
-    /// The usable nodes or, if there are none, those that have failed a health check.
+    /// The usable nodes or, if there are none, all that have been checked and are not excluded.
     pub(super) fn candidates(&self) -> Vec<SourceNode> {
         let Some(nodes) = &self.nodes else {
             let client = self.store.clone();
@@ -68,7 +69,9 @@ impl AnnouncementSources {
             .collect()
     }
 
+    /// Creates a client that connects only to this backend.
     fn create_source(&self, backend: Arc<Backend>) -> Option<SourceNode> {
+        // Only a backend with TLS has a name, for which its certificate must be valid.
         let name = backend.dial.server_name();
         let seed = Seed {
             host: name.map_or_else(|| backend.addr.ip().to_string(), str::to_owned),
@@ -98,7 +101,8 @@ impl AnnouncementSources {
         self.cluster_id().is_some_and(|served| served != cluster_id)
     }
 
-    /// Resolves once another node should be used.
+    /// Resolves once another node should be used: this one is excluded, or it is unusable while
+    /// another is usable.
     pub(super) async fn wait_until_superseded(&self, source: &SourceNode) {
         let Some(backend) = &source.backend else {
             return std::future::pending().await;

@@ -27,12 +27,13 @@ pub(crate) struct Certificates {
 /// The state of the certificates at one point in time.
 #[derive(Debug)]
 pub(super) struct CertificateReport {
-    /// By flag.
+    /// The validity period that ends first, for each flag that names certificates.
     pub validities: BTreeMap<&'static str, Validity>,
     pub findings: Vec<Finding>,
 }
 
-/// Only the log names clients and files, because the stats listener requires no login.
+/// A problem with a certificate. Only the log names clients and files, because the stats listener
+/// requires no login.
 #[derive(Debug)]
 pub(super) struct Finding {
     pub code: &'static str,
@@ -40,7 +41,8 @@ pub(super) struct Finding {
 }
 
 impl Certificates {
-    /// Also starts the listeners' warnings in the log. [`ClientTls`] starts its own.
+    /// Collects the certificates in `settings`, and starts the expiry warnings in the log for those
+    /// of the listeners. [`ClientTls`] starts its own.
     pub(crate) fn monitor(settings: &Settings) -> Certificates {
         let pools = settings.nodes.iter().chain(&settings.web);
         let listeners: Vec<_> = pools.filter_map(|pool| pool.tls.clone()).collect();
@@ -89,6 +91,8 @@ impl Certificates {
         }
     }
 
+    /// Reports the next expiry among the certificates of recent clients. `None` if none of them is
+    /// overdue for renewal.
     fn client_finding(&self, now_s: i64) -> Option<Finding> {
         let expiry_s = self.listeners.iter().filter_map(next_client_expiry).min()?;
         let remaining = duration(expiry_s.abs_diff(now_s).saturating_mul(1000));

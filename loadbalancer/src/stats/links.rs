@@ -4,7 +4,8 @@
 use super::snapshot::PoolSnapshot;
 use crate::backend::Kind;
 
-/// The ports that are forwarded to the listeners, if there are any.
+/// The ports at which browsers reach the console (on the listener of the nodes) and the site.
+/// `None` stands for the port that the listener is bound to.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PublishedPorts {
     pub(crate) console: Option<u16>,

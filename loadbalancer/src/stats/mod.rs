@@ -65,7 +65,7 @@ impl Stats {
         }
     }
 
-    /// The pools.
+    /// The client listeners, each with its own pool.
     #[must_use]
     pub(crate) fn pools(&self) -> &[MonitoredListener] {
         &self.pools
@@ -152,13 +152,15 @@ impl Stats {
             return Some("draining: the balancer will stop soon\n".into());
         }
 
+        // A listener that only serves announced paths has no backends of its own to wait for.
         let (available, unavailable): (Vec<_>, Vec<_>) = self
             .pools
             .iter()
             .filter(|pool| pool.routes.has_default_pool())
             .partition(|pool| pool.pool.usable_count() > 0);
-        // Clients of the nodes must not lose every balancer because the web apps are down, and the
-        // web apps can still say that the nodes are.
+        // After `ALL_POOLS_TIMEOUT`, one kind of backend is enough. Clients of the nodes must not
+        // lose every balancer because the web apps are down. If the nodes are down, the web apps
+        // can still tell their visitors so.
         if unavailable.is_empty()
             || (!available.is_empty() && self.started.elapsed() > ALL_POOLS_TIMEOUT)
         {

@@ -1,7 +1,7 @@
 //! The snapshot in Prometheus's text format. The text is written by the library that the nodes use.
 //!
-//! The library does not count: it cannot take over counts from a histogram, and would store every
-//! duration until the next scrape.
+//! The library only formats the values. Its recorder is not used, because it cannot import the
+//! bucket counts of a histogram, and would store every duration until the next scrape.
 //!
 //! The snapshot is the balancer's statistics at one moment. A *pool* is a group of interchangeable
 //! backends, and a *finding* is a problem that the balancer has detected.
@@ -98,7 +98,7 @@ const POOL_METRICS: [(&str, &str, &str, PoolValue); 14] = [
         |p| Some(p.all_down_picks),
     ),
     ("usable_backends", "gauge", "Usable backends.", |p| {
-        p.has_backends.then_some(p.usable as u64)
+        p.can_have_backends.then_some(p.usable as u64)
     }),
     (
         "rejected_announcements",

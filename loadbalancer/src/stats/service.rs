@@ -82,7 +82,8 @@ impl<'a> ServiceStats<'a> {
             .count()
     }
 
-    /// The most relevant of the instances' last checks: a failed one if there is any.
+    /// The most relevant of the instances' last checks: a failed one if there is any. Draining
+    /// instances come last, because they get no more requests.
     pub(super) fn last_check(&self) -> Option<(&InstanceStats<'a>, &'a CheckSnapshot)> {
         let checks = self
             .instances
@@ -97,6 +98,7 @@ impl<'a> ServiceStats<'a> {
 }
 
 impl<'a> InstanceStats<'a> {
+    /// Combines the backends that have the same address. `None` if there are none.
     fn new(backends: &[(&'a PoolSnapshot, &'a BackendSnapshot)]) -> Option<InstanceStats<'a>> {
         let (pool, worst) = backends
             .iter()
@@ -131,7 +133,8 @@ impl<'a> InstanceStats<'a> {
     }
 }
 
-/// An instance that only gives up one of its paths is not draining as a whole.
+/// How bad a state is; higher is worse. `Draining` ranks lowest, because an instance that only
+/// gives up one of its paths is not draining as a whole.
 fn severity(state: State) -> u8 {
     match state {
         State::Draining => 0,

@@ -93,7 +93,8 @@ pub struct PoolSnapshot {
     pub(super) pathless: Vec<String>,
     /// Whether it can have backends. False if the listener serves only services with a path.
     #[serde(skip)]
-    pub(super) has_backends: bool,
+    pub(super) can_have_backends: bool,
+    /// Whether clients use TLS. It is set only for the pool of a listener.
     #[serde(skip)]
     pub(super) is_secure: bool,
     /// The histogram of request durations: cumulative bucket counts, and the sum in microseconds.
@@ -177,7 +178,7 @@ pub struct CheckSnapshot {
 /// The pool of a listener, followed by those of its services.
 pub(super) fn listener_snapshot(listener: &MonitoredListener) -> Vec<PoolSnapshot> {
     let default_pool = PoolSnapshot {
-        has_backends: listener.routes.has_default_pool(),
+        can_have_backends: listener.routes.has_default_pool(),
         is_secure: listener.is_secure,
         pathless: listener.routes.pathless_services(),
         rejections: (listener.pool.kind == Kind::Web)
@@ -196,6 +197,8 @@ pub(super) fn listener_snapshot(listener: &MonitoredListener) -> Vec<PoolSnapsho
     std::iter::once(default_pool).chain(services).collect()
 }
 
+/// The state of a pool alone. The caller fills in the fields that describe its route or its
+/// listener.
 pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
     let totals = &pool.totals;
     let clients = pool.clients.as_ref();
@@ -223,7 +226,7 @@ pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
         rejected: totals.rejected.load(Relaxed) + clients.map_or(0, Clients::requests_refused),
         all_down_picks: totals.all_down_picks.load(Relaxed),
         usable: pool.usable_count(),
-        has_backends: true,
+        can_have_backends: true,
         is_secure: false,
         names: backends
             .iter()
@@ -254,7 +257,8 @@ fn backend_snapshot(backend: &Backend) -> BackendSnapshot {
         errors: counters.errors.load(Relaxed),
         retries: counters.retries.load(Relaxed),
         ejections: counters.ejections.load(Relaxed),
-        // The second pool gives an unresponsive node a grace period.
+        // `http2_with_grace` has separate connections for calls that wait longer for an
+        // unresponsive node.
         connections: backend.http2.connections()
             + backend.http2_with_grace.connections()
             + backend.http1.connections(),

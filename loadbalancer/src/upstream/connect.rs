@@ -65,8 +65,8 @@ impl Dialer {
         alpn: Alpn,
         timeout: Duration,
     ) -> Result<Stream, ConnectError> {
-        // Every request has room for this future, which is large because of the TLS handshake. Few
-        // requests need it.
+        // In a box, because every request would otherwise need room for this future. It is large
+        // because of the TLS handshake, and few requests have to connect.
         let attempt = Box::pin(async {
             let stream = self
                 .connect_tcp()

@@ -25,7 +25,7 @@ use crate::replay::{ReplayBody, ReplayBuffer};
 /// Maximum size of the head of a response.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// A request that cannot be repeated only gets a connection that has been idle for less than this.
-/// Servers count their timeouts in seconds.
+/// Servers set their idle timeouts in whole seconds, so none is about to close it.
 const IDLE_MAX_FOR_WRITES: Duration = Duration::from_millis(500);
 
 /// The HTTP/1.1 connections to one backend.
@@ -34,7 +34,7 @@ pub(crate) struct Http1Pool {
     dialer: Dialer,
     limits: Limits,
     idle: Mutex<Vec<Connection>>,
-    /// Each connection has a reference to this.
+    /// Each connection has a reference to this, so the references besides this one count them.
     count_token: Arc<()>,
 }
 
@@ -47,7 +47,7 @@ struct Connection {
     /// the client took to read.
     last_response_at: Instant,
     /// For how long after that it may be reused.
-    idle_max: Duration,
+    reusable_for: Duration,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Http1Connection {
 
 impl Connection {
     fn is_usable(&self) -> bool {
-        self.sender.is_ready() && self.last_response_at.elapsed() < self.idle_max
+        self.sender.is_ready() && self.last_response_at.elapsed() < self.reusable_for
     }
 }
 
@@ -87,7 +87,8 @@ impl Http1Pool {
         self.idle.lock().retain(Connection::is_usable);
     }
 
-    /// Sends a request whose body comes from `replay`, and waits for the head of its response.
+    /// Sends a request whose body comes from `replay`, and waits for the head of its response. If
+    /// `timeout` is `None`, the default in `Limits` applies.
     ///
     /// # Errors
     /// [`UpstreamError`], which says whether the backend may have executed the request.
@@ -122,7 +123,7 @@ impl Http1Pool {
         };
 
         connection.last_response_at = Instant::now();
-        connection.idle_max = if is_upgrade {
+        connection.reusable_for = if is_upgrade {
             // Some servers stop reading HTTP even if they refuse an upgrade.
             Duration::ZERO
         } else {
@@ -175,7 +176,7 @@ impl Http1Pool {
             sender,
             write_failed,
             last_response_at: Instant::now(),
-            idle_max: IDLE_MAX,
+            reusable_for: IDLE_MAX,
             _task: AbortOnDropHandle::new(task),
         })
     }
@@ -183,8 +184,8 @@ impl Http1Pool {
 
 impl Http1Connection {
     /// Ends the exchange, and keeps the connection for later requests if that is possible. If the
-    /// response `is_complete` but the request is not, this returns a future that waits for the rest
-    /// of it.
+    /// response `is_complete` but the connection is still busy, as with the rest of an upload, this
+    /// returns a future that waits until it can be kept. `None` if there is nothing to wait for.
     pub(crate) fn finish(
         mut self,
         is_complete: bool,
@@ -239,7 +240,9 @@ fn classify_error(
     match (is_unsent, may_be_stale) {
         (true, true) => UpstreamError::Closing(reason),
         (true, false) => UpstreamError::NotExecuted(reason),
+        // In hyper, a user error here is a failure of the request body.
         _ if error.is_user() || upload_interrupted => UpstreamError::Upload(reason),
+        // A malformed response shows that the backend had not closed the connection as idle.
         (false, true) if !error.is_parse() => UpstreamError::Stale(reason),
         (false, _) => UpstreamError::Broken(reason),
     }
@@ -247,8 +250,8 @@ fn classify_error(
 
 /// How long a connection may be idle after a response with these headers.
 fn idle_timeout(headers: &HeaderMap) -> Duration {
-    // If the backend meant the length, the rest of the response would reach the next client (RFC
-    // 9112, 6.3).
+    // The response is read as chunked. If the backend meant `Content-Length` instead, the rest of
+    // the response would reach the next client (RFC 9112, 6.3).
     if headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH) {
         return Duration::ZERO;
     }

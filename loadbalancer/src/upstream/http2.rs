@@ -31,8 +31,8 @@ const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 const STREAMS_MAX: usize = 4096;
 const _: () =
     assert!(STREAMS_MAX * (STREAM_WINDOW_BYTES as usize) < CONNECTION_WINDOW_BYTES as usize);
-/// Requests per connection to a web server, as in nginx. After one more, Hypercorn closes the
-/// connection with all requests in progress.
+/// Requests per connection to a web server, as in nginx. If Hypercorn gets more than this, it
+/// closes the connection with all requests in progress.
 const WEB_REQUESTS_MAX: usize = 1000;
 /// Size of the send buffer for each stream.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
@@ -59,7 +59,8 @@ const NODE_PINGS: PingConfig = PingConfig {
     probe_timeout: Duration::from_millis(500),
     min_gap: Duration::ZERO,
 };
-/// How long a silent node keeps the calls that nobody would repeat. It may only be busy.
+/// How long a node may leave a ping unanswered, on connections for calls that could fail if they
+/// were interrupted. The node may only be busy.
 const SILENCE_GRACE: Duration = NODE_PINGS.timeout;
 /// gRPC servers close a connection with `too_many_pings` if they get more than one in five minutes,
 /// and a service may be too busy to answer at once. These are gRPC's own times.
@@ -79,6 +80,7 @@ pub(crate) struct Http2Pool {
     /// Held while connecting, so that all waiting requests share one attempt. Holds the last
     /// failure and its time.
     connecting: tokio::sync::Mutex<Option<(ConnectError, Instant)>>,
+    /// Makes all connections with open streams send a ping at once.
     probe: Arc<Notify>,
     pings: PingConfig,
 }
@@ -88,6 +90,7 @@ pub(crate) struct Http2Pool {
 struct PooledConnection {
     sender: SendRequest<Bytes>,
     state: Arc<ConnectionState>,
+    /// How many more requests it may get. Only connections to web servers have a real limit.
     requests_left: usize,
     opened_at: Instant,
     /// When the connection got its last request.
@@ -108,7 +111,8 @@ struct ConnectionState {
 pub(crate) struct Http2Connection {
     pub(super) sender: SendRequest<Bytes>,
     pub(super) stream_guard: StreamGuard,
-    /// When the connection was taken, if it was idle until then.
+    /// When the connection was taken, if it was idle until then and the backend closes idle
+    /// connections.
     idle_ended_at: Option<Instant>,
 }
 
@@ -207,7 +211,8 @@ impl Http2Pool {
             .count()
     }
 
-    /// An open connection, or a new one.
+    /// An open connection, or a new one. With `must_be_new`, only a connection that is opened after
+    /// this call began is used.
     ///
     /// # Errors
     /// [`ConnectError`], also if another request made the failed attempt.
@@ -248,7 +253,8 @@ impl Http2Pool {
         Ok(connection)
     }
 
-    /// All the requests that a closing connection has turned away share its successor.
+    /// The newest connection, if it was opened after `time` and has room. This lets all the
+    /// requests that a closing connection has turned away share its successor.
     fn reuse_opened_after(&self, time: Instant) -> Option<Http2Connection> {
         let mut connections = self.open_connections.lock();
         let newest = connections
@@ -266,6 +272,7 @@ impl Http2Pool {
         // Web servers close idle connections soon, and not all of them send GOAWAY first.
         let may_close_idle = self.dialer.protocol == Protocol::Http2;
         let mut connections = self.open_connections.lock();
+        // Close idle connections before the backend does, or if there are more than needed.
         if may_close_idle || connections.len() > target_count {
             connections
                 .retain(|pooled| pooled.streams() > 0 || pooled.last_used_at.elapsed() < IDLE_MAX);
@@ -276,6 +283,7 @@ impl Http2Pool {
             let index = (0..count).min_by_key(|index| connections[*index].streams())?;
             let pooled = &mut connections[index];
             if pooled.accepts_requests() {
+                // Requests share a connection only once the pool has its target size.
                 let should_reuse =
                     pooled.streams() == 0 || (count >= target_count && pooled.has_capacity());
                 return should_reuse.then(|| pooled.reserve_stream(may_close_idle));

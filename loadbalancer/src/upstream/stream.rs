@@ -33,6 +33,7 @@ const EAGER_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct Http2Body {
     stream: RecvStream,
+    /// Sends the rest of the request body. `None` if the upload ended before the response began.
     _upload: Option<AbortOnDropHandle<()>>,
     _stream_guard: StreamGuard,
 }
@@ -98,14 +99,17 @@ impl Http2Connection {
     }
 }
 
-/// Decides by the error of a stream whether its request may have been executed.
+/// Decides by the error of a stream whether its request may have been executed. `may_be_stale`
+/// tells whether the backend may have closed the connection as idle.
 fn classify_error(error: &h2::Error, may_be_stale: bool) -> UpstreamError {
     let message = error.to_string();
     match error.reason() {
         // The backend has shut down the connection before it processed the request.
         _ if was_cut_off(error) => UpstreamError::Closing(message),
+        // The backend has reset the stream with `REFUSED_STREAM`.
         _ if was_refused(error) => UpstreamError::NotExecuted(message),
         Some(reason) if error.is_reset() && error.is_remote() => UpstreamError::Reset(reason),
+        // An error without an HTTP/2 reason comes from the connection itself.
         None if may_be_stale => UpstreamError::Stale(message),
         _ => UpstreamError::Broken(message),
     }
@@ -120,6 +124,8 @@ async fn send_body(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Optio
             Poll::Pending => stream.poll_reset(cx).map(|_| None),
             ready => ready.map(Some),
         });
+        // `?` returns if the backend has reset the stream. The arms are data, trailers, an error of
+        // the client's body, and its end.
         let data = match frame.await?.map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(data))) => data,
             Some(Ok(Err(frame))) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),

@@ -23,8 +23,8 @@ use super::UpstreamError;
 /// How long one direction stays open after the other has ended.
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
 
-/// Makes a backend's response with status 101 join its connection to that of the client, until
-/// `ended`.
+/// Prepares a backend's response with status 101: once it has been sent to the client, bytes are
+/// copied between the two connections until they close or `ended` resolves.
 ///
 /// # Errors
 /// If the connection has broken.
@@ -35,6 +35,7 @@ pub(crate) async fn open_tunnel(
     let backend = hyper::upgrade::on(&mut *response).await;
     let backend = backend.map_err(|error| UpstreamError::Broken(error.to_string()))?;
 
+    // `Upgrade` takes an `Fn`, which cannot consume what it has captured.
     let pending_tunnel = Mutex::new(Some((backend, ended)));
     response
         .extensions_mut()

@@ -43,6 +43,7 @@ async fn a_stream_flows_both_ways_and_keeps_its_trailers() {
             while let Some(Ok(frame)) = body.frame().await {
                 let _ = sender.send(Ok(frame)).await;
             }
+            // Any status that the balancer would not produce itself will do.
             let _ = sender.send(Ok(Frame::trailers(grpc_trailers("7")))).await;
         });
         Response::new(StreamBody::new(receiver).boxed_unsync())
@@ -225,6 +226,7 @@ async fn web_apps_take_turns_and_their_connections_are_reused() {
     for _ in 0..20 {
         sender.ready().await.unwrap();
         let response = sender.send_request(get_request("/")).await.unwrap();
+        // The body is "a:" or "b:".
         assert_eq!(
             response
                 .into_body()
@@ -242,6 +244,7 @@ async fn web_apps_take_turns_and_their_connections_are_reused() {
         [10, 10]
     );
     for app in &apps {
+        // A request can arrive just before the previous connection is back in the pool.
         let connections = fixture.backend(Kind::Web, app.addr).unwrap().connections;
         assert!(
             (1..=2).contains(&connections),
@@ -410,6 +413,7 @@ async fn reloaded_page_alternates_backends_regardless_of_subresources() {
         }
     }
 
+    // Each page is "a:" or "b:", so no backend has served two pages in a row.
     assert!(
         !page_bodies.contains("a:a:") && !page_bodies.contains("b:b:"),
         "{page_bodies}"

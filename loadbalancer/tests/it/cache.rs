@@ -25,7 +25,8 @@ fn request_with_method(method: Method, target: &str) -> Request<Body> {
     request
 }
 
-/// Answers `/STATUS/BYTES/chunked` and `/STATUS/BYTES/whole`.
+/// Answers `/STATUS/BYTES/chunked` and `/STATUS/BYTES/whole` with that status and that many bytes,
+/// without or with a `Content-Length`.
 async fn respond_by_path(request: Request<hyper::body::Incoming>) -> Response<Body> {
     let parts: Vec<&str> = request.uri().path().split('/').collect();
     let text = Bytes::from("x".repeat(parts[2].parse().unwrap()));
@@ -46,6 +47,7 @@ async fn only_cacheable_statuses_and_sizes_are_cached() {
     let backend = TestBackend::start(respond_by_path).await;
     let fixture = Fixture::with_apps(&[&backend]).await;
 
+    // The cache keeps bodies of up to 1 MiB.
     for (status, bytes, is_cached) in [
         (200, 0, true),
         (200, 1 << 20, true),
@@ -79,7 +81,7 @@ async fn head_and_conditional_requests_are_served_from_the_cache() {
     let fixture = Fixture::with_apps(&[&backend]).await;
     let page = "http://balancer.test/200/4/chunked";
 
-    // The response to HEAD is not the page.
+    // The response to HEAD has no body, so it must not be cached as the page.
     fixture
         .send_http1(Kind::Web, request_with_method(Method::HEAD, page))
         .await;
@@ -157,6 +159,7 @@ async fn streamed_response_is_not_delayed_and_not_cached_after_a_write() {
     drop(body_sender);
     body.collect().await.unwrap();
 
+    // The path is normalized to `/page`. Only responses from the cache have an `Age` header.
     for is_hit in [false, true] {
         let (response, text) = fixture
             .send_http1(Kind::Web, get_request("/other/../page"))

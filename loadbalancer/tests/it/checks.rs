@@ -159,6 +159,8 @@ async fn failing_backend_is_avoided_until_it_recovers_even_if_all_are_down() {
             fixture.send_http1(Kind::Web, post_request()).await;
         }
 
+        // A long ejection begins after five failures and outlasts the test. A short one ends, so
+        // the recovery is noticed.
         if ejection_time > TIMEOUT {
             assert_eq!((broken.request_count(), working.request_count()), (5, 25));
         } else {

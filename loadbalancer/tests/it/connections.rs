@@ -194,6 +194,7 @@ async fn a_response_ends_with_its_connection_only_if_it_has_no_length() {
         client.read_until("hi|").await;
 
         drop(backend);
+        // The balancer sends the final, empty chunk only if the response is complete.
         assert_eq!(
             client.read_until("").await.ends_with("0||"),
             is_complete,
@@ -298,6 +299,7 @@ async fn read_on_a_closing_connection_is_retried_on_a_new_one() {
     }
 
     let pool = scripted.fixture.pool(Kind::Web);
+    // The first request and ten more. Repeating one on a new connection counts as no retry.
     assert_eq!(
         (
             pool.retries,
@@ -316,7 +318,8 @@ async fn write_on_a_closing_connection_is_not_retried() {
     let (mut client, mut backend) = scripted.send_and_accept(POST).await;
     backend.read_until("||hi").await;
 
-    // A write only reuses a connection at once, so a busy machine may need several.
+    // Repeat until a write arrives on a reused connection. Writes get only connections that were
+    // used a moment ago, so a busy machine may need several tries.
     loop {
         backend.send(NO_CONTENT).await;
         client.read_until("||").await;
@@ -330,6 +333,7 @@ async fn write_on_a_closing_connection_is_not_retried() {
     }
 
     drop(backend);
+    // Read to the end of the JSON error.
     let response = client.read_until("}").await;
     assert!(
         response.starts_with("HTTP/1.1 502") && response.contains("unknown"),

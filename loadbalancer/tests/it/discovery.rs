@@ -18,7 +18,7 @@ const GRPC_UNAVAILABLE: &str = "14";
 /// The ID and the client URLs of each member.
 type MemberList = Arc<Mutex<Vec<(u64, Vec<String>)>>>;
 
-/// A node that reports its id and the members set by the test.
+/// A node that reports its id and the members set by the test, but no cluster id (0).
 async fn start_member(id: u64, members: &MemberList) -> TestBackend {
     start_cluster_member(0, id, members).await
 }
@@ -116,6 +116,7 @@ async fn a_name_that_fails_to_resolve_keeps_its_backends() {
     let fixture = Fixture::with_apps(&[&a]).await;
 
     fixture.resolver.remove("apps");
+    // Discovery has the same interval as checks, so it fails several times during this wait.
     let checks = fixture.pool(Kind::Web).backends[0].checks;
     fixture
         .wait_until(Kind::Web, "more checks", |pool| {
@@ -140,8 +141,10 @@ async fn member_list_adds_and_removes_nodes() {
         start_member(2, &members).await,
         start_member(3, &members).await,
     ];
-    let member_list = |ids: &[usize]| {
-        ids.iter()
+    // The member id of `nodes[i]` is `i + 1`.
+    let member_list = |indexes: &[usize]| {
+        indexes
+            .iter()
             .map(|i| (*i as u64 + 1, vec![url(nodes[*i].addr)]))
             .collect()
     };
@@ -369,11 +372,11 @@ async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
 #[tokio::test]
 async fn a_cluster_with_the_same_id_and_other_members_is_another_cluster() {
     let single_member = |id| MemberList::new(Mutex::new(vec![(id, Vec::new())]));
-    let moved = start_cluster_member(0xa, 4, &single_member(4)).await;
-    let wiped = start_cluster_member(0xa, 1, &single_member(1)).await;
-    let fixture = Fixture::with_nodes(&[&moved]).await;
+    let served = start_cluster_member(0xa, 4, &single_member(4)).await;
+    let other = start_cluster_member(0xa, 1, &single_member(1)).await;
+    let fixture = Fixture::with_nodes(&[&served]).await;
 
-    fixture.resolver.set("nodes", [wiped.addr, moved.addr]);
+    fixture.resolver.set("nodes", [other.addr, served.addr]);
     fixture
         .wait_until(Kind::Node, "one up, one wrong", |pool| {
             pool.usable == 1
@@ -391,12 +394,12 @@ async fn a_cluster_with_the_same_id_and_other_members_is_another_cluster() {
             GRPC_OK
         );
     }
-    assert_eq!(wiped.request_count(), 0);
+    assert_eq!(other.request_count(), 0);
 
-    moved.kill();
+    served.kill();
     fixture
         .wait_until(Kind::Node, "the other cluster takes over", |pool| {
-            let address = wiped.addr.to_string();
+            let address = other.addr.to_string();
             pool.backends
                 .iter()
                 .any(|backend| backend.address == address && backend.state == State::Up)

@@ -17,8 +17,8 @@ use crate::support::*;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// A server that passes each HTTP/2 connection to `serve`. It answers health checks until it
-/// `is_busy`.
+/// A server that passes each HTTP/2 connection to `serve`, and answers health checks. While it
+/// `is_busy`, new connections get no response at all.
 async fn start_node<F>(is_busy: Arc<AtomicBool>, serve: fn(TcpStream) -> F) -> SocketAddr
 where
     F: Future<Output = ()> + Send + 'static,
@@ -70,6 +70,7 @@ async fn stream_limit_opens_another_connection() {
     let fixture = start_balancer(node.await, test_config()).await;
     let client = fixture.connect_http2().await;
 
+    // More than fit on the usual two connections, with three streams each.
     let watches = (0..20).map(|_| client.send(grpc_request(WATCH, full_body("x"))));
     for response in futures::future::try_join_all(watches).await.unwrap() {
         assert!(
@@ -105,6 +106,8 @@ async fn cancelled_stream_does_not_eject_the_backend() {
 
 /// Sends a response without end on the first stream, and reads nothing more: not even pings.
 async fn send_without_reading(mut stream: TcpStream) {
+    // HTTP/2 frames: the length (3 bytes), type, flags and stream ID (4 bytes), then the payload.
+    // `0x88` is `:status: 200` in HPACK.
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     const STATUS_200: [u8; 10] = [0, 0, 1, 1, 4, 0, 0, 0, 1, 0x88];
     const DATA: [u8; 10] = [0, 0, 1, 0, 0, 0, 0, 0, 1, b'x'];
@@ -153,7 +156,8 @@ async fn connection_that_delivers_data_survives_missed_checks_and_pings() {
         .into_body();
 
     is_busy.store(true, SeqCst);
-    // At least twice as long as a check and a ping may take.
+    // At 5 ms a frame, this lasts at least twice as long as a check (300 ms) and a ping (500 ms)
+    // may take together.
     for _ in 0..320 {
         let frame = body.frame().await.unwrap().unwrap();
         assert!(frame.is_data(), "{frame:?}");

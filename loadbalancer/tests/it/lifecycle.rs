@@ -185,6 +185,7 @@ async fn the_store_stays_reachable_until_web_requests_have_finished() {
     let site = fixture.addr(Kind::Web);
     let store = fixture.addr(Kind::Node);
     let app = TestBackend::start(move |_| async move {
+        // Call the store only after the shutdown has closed the web port.
         while tokio::net::TcpStream::connect(site).await.is_ok() {
             tokio::task::yield_now().await;
         }
@@ -227,6 +228,7 @@ async fn a_frozen_client_of_the_store_does_not_use_up_the_drain_timeout() {
         .unwrap();
     let preface_and_settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     client.write_all(preface_and_settings).await.unwrap();
+    // The first byte shows that the balancer serves the connection. The client then stops reading.
     client.read_u8().await.unwrap();
 
     assert!(fixture.balancer.shutdown().await);

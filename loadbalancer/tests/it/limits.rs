@@ -52,6 +52,7 @@ async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
     let other =
         Http2Client::connect_from(Ipv4Addr::new(127, 0, 0, 2), fixture.addr(Kind::Node)).await;
     let mut pending_calls = Vec::new();
+    // A client gets at most half of the free slots: two of the four, and then one for the other.
     for client in [&greedy, &greedy, &other] {
         let client = client.clone();
         pending_calls.push(tokio::spawn(async move {
@@ -65,6 +66,7 @@ async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
     }
 
     let reply = greedy.call("/etcdserverpb.KV/Put", "x").await;
+    // RESOURCE_EXHAUSTED.
     assert_eq!(reply.status, "8");
     assert!(
         reply.message.contains("too many concurrent requests"),
@@ -117,6 +119,7 @@ async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
         assert_eq!(request.await.unwrap().0.status(), 200);
     }
 
+    // Idle connections fill the limit too, but are closed to make room for a new one.
     let _silent = [
         TcpStream::connect(addr).await.unwrap(),
         TcpStream::connect(addr).await.unwrap(),
@@ -203,6 +206,7 @@ async fn oversized_request_head_is_rejected() {
 
     let _ = stream.write_all(long.as_bytes()).await;
     let response = read_until_closed(&mut stream).await;
+    // Closing with unread input resets the connection, which can discard the response.
     assert!(
         response.is_empty() || response.starts_with("HTTP/1.1 431"),
         "{response}"
@@ -218,6 +222,7 @@ async fn grpc_needs_http2_on_both_sides() {
         .await
         .call("/shop.Cart/Add", "x")
         .await;
+    // UNIMPLEMENTED, with the advice to announce the service with the protocol `grpc`.
     assert_eq!((reply.status.as_str(), app.request_count()), ("12", 0));
     assert!(reply.message.ends_with("grpc"), "{}", reply.message);
 

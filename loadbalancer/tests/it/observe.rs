@@ -175,6 +175,7 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
     }
     assert_eq!(logged[1]["request_id"], id);
 
+    // As after a log rotation, the balancer must create the file again.
     std::fs::rename(&file, &moved).unwrap();
     while !file.exists() {
         fixture.send_http1(Kind::Web, get_request("/")).await;
@@ -182,7 +183,7 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
     assert!(!wait_for_log_lines(&file, 1).await.is_empty());
 }
 
-/// Reads are retried even if the connection broke.
+/// Both backends close the connection. A read is safe to repeat, so it is retried once.
 #[tokio::test]
 async fn a_request_that_fails_is_logged_with_its_last_backend() {
     let dir = tempfile::tempdir().unwrap();

@@ -18,6 +18,7 @@ const FORWARDING_HEADERS: [(&str, &str); 8] = [
     ("x-forwarded-prefix", "/shop"),
     ("forwarded", "for=192.0.2.2;proto=https"),
     ("x-real-ip", "192.0.2.1"),
+    // Some servers treat an underscore in a header name as a hyphen.
     ("x_forwarded-for", "192.0.2.3"),
 ];
 
@@ -107,7 +108,7 @@ async fn a_trusted_proxy_names_the_client() {
         .await;
     assert!(read_log().starts_with("192.0.2.2 "), "{}", read_log());
 
-    // Nodes limit logins by the last address.
+    // Nodes limit logins by the last address in the header, so they get only the client's.
     let (_, backend_headers) = fixture
         .send_http1(Kind::Node, request_with_headers(&FORWARDING_HEADERS))
         .await;
@@ -121,6 +122,7 @@ async fn a_trusted_proxy_names_the_client() {
 async fn cache_key_includes_forwarded_host_scheme_and_prefix() {
     let (fixture, _backend) = start_balancer(test_config(), &["127.0.0.1"]).await;
 
+    // Only responses from the cache have an `Age` header.
     for (name, value, is_hit) in [
         ("x-forwarded-for", "192.0.2.1", false),
         ("x-forwarded-for", "192.0.2.2", true),

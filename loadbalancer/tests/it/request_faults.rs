@@ -52,9 +52,11 @@ const LONG_EJECTION: Duration = Duration::from_secs(600);
 #[tokio::test]
 async fn a_slow_page_runs_once_and_ejects_no_instance() {
     let mut sites = [start_faulty_site().await, start_faulty_site().await];
+    // The balancer takes turns in the order of the addresses.
     sites.sort_by_key(|site| site.addr);
     let fixture = start_balancer(Kind::Web, &sites, LONG_EJECTION).await;
 
+    // Six timeouts for each instance. Five that count against it would eject it.
     for site in sites.iter().cycle().take(12) {
         assert_eq!(
             fixture
@@ -120,6 +122,7 @@ async fn error_responses_do_not_eject_a_node() {
     let nodes = [start_faulty_site().await];
     let fixture = start_balancer(Kind::Node, &nodes, LONG_EJECTION).await;
 
+    // More than the five failures that eject a web app, each on another page.
     for page in 'a'..='f' {
         assert_eq!(
             fixture
@@ -137,6 +140,7 @@ async fn assert_recovery_after_five_timeouts(ejection_time: Duration, state: Sta
     let sites = [start_faulty_site().await];
     let fixture = start_balancer(Kind::Web, &sites, ejection_time).await;
 
+    // Each request is for another page, because repeated failures of one page count only once.
     for page in 'a'..='e' {
         fixture
             .send_and_time_out(&sites[0], get_request(&format!("/slow/{page}")))

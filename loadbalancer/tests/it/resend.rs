@@ -48,6 +48,7 @@ async fn resendable_form_is_retried_on_another_instance_with_its_marker() {
     fixture.wait_until_usable(Kind::Web, 2).await;
     fixture.wait_until_usable(Kind::Node, 2).await;
 
+    // Round-robin sends one form to each backend first.
     let mut received = Vec::new();
     for _ in 0..2 {
         received.push(
@@ -95,6 +96,7 @@ async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
     let mut config = test_config();
     config.check.timeout = Duration::from_millis(500);
     let fixture = Fixture::start(config).await;
+    // Keep the healthy instance down until the form has reached the other one.
     healthy.readyz_status.store(503, SeqCst);
     fixture.resolver.set("apps", [frozen.addr, healthy.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
@@ -118,6 +120,7 @@ async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
             .unwrap()
             .checks_failed
     };
+    // Two missed checks mark it down. Two more leave the balancer time to resend the form.
     let before = failed_checks();
     fixture
         .wait_until(Kind::Web, "four missed checks", |_| {

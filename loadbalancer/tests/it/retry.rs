@@ -3,6 +3,7 @@
 //! A `Fixture` is a running balancer. It finds its storage nodes (`Kind::Node`) by resolving the
 //! name `nodes`, and its web apps (`Kind::Web`) by resolving `apps`. An echo backend responds with
 //! its name and the request body. An ejected backend is avoided for a while after failures.
+//! The gRPC status "0" is `OK`, and "14" is `UNAVAILABLE`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -54,6 +55,7 @@ async fn refused_connection_is_retried_on_another_backend() {
     dead.kill();
 
     let client = fixture.connect_http2().await;
+    // Almost etcd's limit for a request, which must still fit into the buffer for retries.
     let body = Bytes::from(vec![7u8; 1_500_000]);
     for _ in 0..4 {
         let reply = client.call(PUT, body.clone()).await;
@@ -85,7 +87,7 @@ async fn refused_connection_is_retried_on_another_backend() {
 }
 
 /// A server that closes each connection once it has received a request, which leaves the outcome
-/// unknown.
+/// unknown. Returns its address and its count of requests.
 pub(crate) async fn start_closing_server() -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     start_closing_server_with_goaway(None).await
 }
@@ -127,11 +129,12 @@ async fn close_after_request(
         return;
     }
 
-    let mut preface = [0u8; 20];
-    stream.read_exact(&mut preface).await.unwrap();
+    let mut rest_of_preface = [0u8; 20];
+    stream.read_exact(&mut rest_of_preface).await.unwrap();
     stream.write_all(&EMPTY_SETTINGS_FRAME).await.unwrap();
 
     let headers = loop {
+        // A frame header starts with the length (3 bytes) and the type.
         let mut frame = [0u8; 9];
         stream.read_exact(&mut frame).await.unwrap();
         let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
@@ -158,6 +161,7 @@ async fn start_with_closing_and_healthy_backend() -> (Fixture, Arc<AtomicUsize>,
     let good = TestBackend::echo("good").await;
 
     let mut config = test_config();
+    // So high that the closing backend is never ejected.
     config.thresholds.eject_after = 1000;
     let fixture = Fixture::start(config).await;
     fixture.resolver.set("nodes", [addr, good.addr]);
@@ -169,7 +173,7 @@ async fn start_with_closing_and_healthy_backend() -> (Fixture, Arc<AtomicUsize>,
 
 #[tokio::test]
 async fn a_write_whose_connection_broke_is_not_sent_twice() {
-    let (fixture, broken, good) = start_with_closing_and_healthy_backend().await;
+    let (fixture, closed_requests, good) = start_with_closing_and_healthy_backend().await;
     let client = fixture.connect_http2().await;
 
     let mut unknown = 0;
@@ -188,12 +192,12 @@ async fn a_write_whose_connection_broke_is_not_sent_twice() {
     assert_eq!((unknown, good.request_count()), (5, 5));
     let counted_as_unknown = fixture.pool(Kind::Node).broken;
     assert_eq!(counted_as_unknown, 5);
-    assert!(broken.load(SeqCst) > 0);
+    assert!(closed_requests.load(SeqCst) > 0);
 }
 
 #[tokio::test]
 async fn read_on_a_broken_connection_is_retried_on_another_backend() {
-    let (fixture, broken, good) = start_with_closing_and_healthy_backend().await;
+    let (fixture, closed_requests, good) = start_with_closing_and_healthy_backend().await;
     let client = fixture.connect_http2().await;
 
     for _ in 0..10 {
@@ -204,7 +208,7 @@ async fn read_on_a_broken_connection_is_retried_on_another_backend() {
         );
     }
     assert_eq!(good.request_count(), 10);
-    assert!(broken.load(SeqCst) > 0);
+    assert!(closed_requests.load(SeqCst) > 0);
 
     for _ in 0..4 {
         assert_eq!(
@@ -552,7 +556,8 @@ async fn response_timeout_returns_504_without_a_retry() {
     assert_eq!(app.request_count(), 1);
 }
 
-/// A stopped node (SIGSTOP) keeps its connections but answers nothing, not even pings.
+/// A node that never answers calls or pings. Once `true` is sent on the returned channel, it
+/// ignores health checks too, like a stopped process (SIGSTOP).
 pub(crate) async fn start_freezable_node()
 -> (std::net::SocketAddr, tokio::sync::watch::Sender<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -622,6 +627,7 @@ async fn reads_on_a_frozen_node_are_retried_on_another() {
     let mut writes = statuses[2..].to_vec();
     writes.sort();
     assert!(writes.iter().all(|status| status == "0" || status == "14"));
+    // Each of the four calls has either reached the healthy node once, or failed as a write.
     assert_eq!(
         good.request_count() + writes.iter().filter(|status| *status == "14").count(),
         4

@@ -56,6 +56,7 @@ pub(crate) fn grpc_ok(data: impl Into<Bytes>) -> Response<Body> {
 /// A message with gRPC's length prefix.
 pub(crate) fn grpc_frame(message: &impl prost::Message) -> Bytes {
     let mut out = BytesMut::new();
+    // The message is not compressed.
     out.put_u8(0);
     out.put_u32(u32::try_from(message.encoded_len()).unwrap());
     message.encode(&mut out).unwrap();
@@ -65,7 +66,8 @@ pub(crate) fn grpc_frame(message: &impl prost::Message) -> Bytes {
 /// In place of a status: no response.
 pub(crate) const NO_RESPONSE: u16 = 0;
 
-/// A server behind the balancer. Requests for /readyz get `readyz_status`, and are not counted.
+/// A server behind the balancer. Requests for /readyz get `readyz_status`. They are not counted,
+/// and neither are the balancer's requests for the member list.
 pub(crate) struct TestBackend {
     pub(crate) addr: SocketAddr,
     pub(crate) readyz_status: Arc<AtomicU16>,
@@ -210,6 +212,7 @@ fn unique_loopback() -> Ipv4Addr {
         .parse()
         .unwrap();
     let [_, high, middle, low] = id.to_be_bytes();
+    // Thread IDs have at most 22 bits. The extra bit keeps the address away from 127.0.0.x.
     Ipv4Addr::new(127, 128 | high, middle, low)
 }
 
@@ -253,6 +256,7 @@ impl Resolve for FakeResolver {
 /// A configuration with short intervals. Its seeds are the host names `nodes` and `apps`.
 pub(crate) fn test_config() -> Config {
     let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
+    // The port has no effect, because `FakeResolver` has complete addresses for these names.
     let default_port = 1;
     let pool = |flag, name: &str| PoolConfig {
         flag,
@@ -374,6 +378,7 @@ impl Fixture {
             .await;
     }
 
+    /// Connects to the listener of the storage nodes.
     pub(crate) async fn connect_http2(&self) -> Http2Client {
         Http2Client::connect(self.addr(Kind::Node)).await
     }
@@ -411,6 +416,8 @@ impl Fixture {
 /// A response timeout that only expires in [`Fixture::send_and_time_out`].
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Sends a request over a new HTTP/1.1 connection, and returns the head and the body of the
+/// response.
 pub(crate) async fn send_http1(addr: SocketAddr, request: Request<Body>) -> (Response<()>, String) {
     let stream = TcpStream::connect(addr).await.unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
@@ -483,6 +490,7 @@ impl Http2Client {
             .unwrap()
     }
 
+    /// Makes a gRPC call with this raw body, and reads the response to its end.
     pub(crate) async fn call(&self, path: &str, body: impl Into<Bytes>) -> GrpcResponse {
         let response = self
             .send(grpc_request(path, full_body(body)))
@@ -496,6 +504,7 @@ impl Http2Client {
             .unwrap()
             .unwrap();
 
+        // A gRPC response without a body has its status in the headers.
         let metadata = collected.trailers().cloned().unwrap_or(parts.headers);
         let metadata_value = |name| {
             metadata

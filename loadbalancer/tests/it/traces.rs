@@ -36,12 +36,15 @@ async fn backend_and_client_get_the_same_valid_request_id() {
 
     let first = request_id_for(&fixture, &[]).await;
     let second = request_id_for(&fixture, &[]).await;
+    // A generated ID is a trace ID, which has 32 hexadecimal digits.
     assert!(first != second && first.len() == 32, "{first} {second}");
 
     let parent = format!("00-{TRACE}-00f067aa0ba902b7-00");
     let parent = ("traceparent", parent.as_str());
     assert_eq!(request_id_for(&fixture, &[parent]).await, TRACE);
 
+    // An ID is kept if it is safe to log and has at most 128 characters. Otherwise the trace ID
+    // replaces it.
     for kept in [
         "f47ac10b-58cc-4372-a567-0e02b2c3d479",
         "a/b+c==",
@@ -71,6 +74,7 @@ async fn backend_and_client_get_the_same_valid_request_id() {
     let duplicate_ids = [parent, ("x-request-id", "a"), ("x-request-id", "b")];
     assert_eq!(request_id_for(&fixture, &duplicate_ids).await, TRACE);
 
+    // A proxy removes the headers that `Connection` lists, but the ID must reach the backend.
     for list in ["x-request-id", "close, X-Request-ID"] {
         assert_eq!(
             request_id_for(&fixture, &[parent, ("connection", list)]).await,

@@ -29,6 +29,8 @@ async fn files_are_served_below_their_path() {
     fixture.resolver.set("apps", [backend.addr]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
+    // "app:" comes from the backend, which gets all paths that are outside `/assets` once
+    // normalized.
     for (path, status, text) in [
         ("/assets/", 200, "<h1>Hello</h1>"),
         ("/assets/a%20b.txt", 200, "text"),
@@ -140,7 +142,7 @@ async fn shared_response_is_cached_per_url_and_vary_header() {
     assert_eq!((pool.requests, pool.cached), (5, 2));
 }
 
-/// Search engines expect their queries there.
+/// Search servers such as Elasticsearch take their queries in the body of a GET.
 #[tokio::test]
 async fn a_get_can_have_a_body() {
     let backend = TestBackend::echo("app").await;
@@ -180,6 +182,7 @@ async fn unknown_path_returns_503_until_routes_are_loaded() {
     let web = config.web.as_mut().unwrap();
     web.has_routes = true;
     web.seeds = Vec::new();
+    // The store is unreachable, so the routes are never loaded.
     let store = kv_client::Config::new([format!("http://{}", unused_addresses()[0])]);
     config.store = Some(kv_client::Client::new(store).unwrap());
 

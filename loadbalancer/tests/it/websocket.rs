@@ -90,6 +90,7 @@ async fn a_socket_counts_as_a_request_and_is_logged_when_it_ends() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
     let mut config = test_config();
+    // A client gets at most half of this, so its second socket is rejected.
     config.limits.in_flight_max = 2;
     config.access_log = Some(Arc::new(AccessLog::open(&file, Format::Combined).unwrap()));
     let mut scripted = ScriptedBackend::with_config(config).await;
@@ -175,6 +176,8 @@ async fn no_other_protocol_is_offered_or_accepted() {
 async fn a_balancer_that_stops_waits_for_open_sockets() {
     let mut scripted = ScriptedBackend::new().await;
     let (mut client, mut backend) = open_websocket(&mut scripted).await;
+    // The balancer rejects CONNECT with a JSON error, which leaves an idle connection. The closing
+    // of that connection shows that the shutdown has begun.
     let mut idle = scripted.connect_and_send("CONNECT a:1 HTTP/1.1||").await;
     idle.read_until("}").await;
 

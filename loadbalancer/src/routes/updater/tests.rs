@@ -33,8 +33,8 @@ impl Fixture {
         }
     }
 
-    /// Replaces all announcements. Each is given as service, paths and revision; revision 0 stands
-    /// for a reservation.
+    /// Replaces all announcements. Each is given as its service, its paths separated by spaces, and
+    /// its create revision; revision 0 stands for a reservation.
     fn announce(&mut self, announcements: &[(&str, &str, i64)]) {
         let mut kvs = Vec::new();
         for (index, (service, paths, revision)) in announcements.iter().enumerate() {
@@ -256,6 +256,7 @@ fn expected_routes(
             .filter(|claim| claim.path == *path && is_allowed(claim.service));
 
         let winner = allowed.clone().min_by_key(|claim| rank(claim));
+        // No time passes in the test, so a path without a claim keeps its route.
         let previous_owner = before
             .get(path)
             .map(|(owner, _)| owner.as_str())

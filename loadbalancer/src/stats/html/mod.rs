@@ -24,7 +24,7 @@ const REFRESH_S: u32 = 2;
 /// The logo is inline, because the page's security policy allows no images.
 const ICON: &str = include_str!("icon.svg");
 
-/// Renders the page.
+/// Renders the page of `service`, or the overview if that is `None`.
 pub(super) fn render_page(
     snapshot: &Snapshot,
     findings: &[Finding],
@@ -127,10 +127,11 @@ fn write_overview(out: &mut String, snapshot: &Snapshot, links: Links<'_>) {
 
     let services = group_by_service(&snapshot.pools);
     for pool in snapshot.pools.iter().filter(|pool| pool.route.is_none()) {
-        if pool.has_backends {
+        if pool.can_have_backends {
             write_listener_section(out, pool, links);
         }
-        if pool.kind == Kind::Web && !(pool.has_backends && services.is_empty()) {
+        // An empty list of services is shown only if the listener serves nothing else.
+        if pool.kind == Kind::Web && !(pool.can_have_backends && services.is_empty()) {
             write_services_section(out, pool, &services, links);
         }
     }
@@ -149,7 +150,8 @@ fn write_services_section(
     links: Links<'_>,
 ) {
     open_section(out, "Services", pool, links);
-    if !pool.has_backends {
+    // Otherwise the section of the listener's own backends has these figures.
+    if !pool.can_have_backends {
         write_client_figures(out, pool);
     }
     out.push_str("</dl>\n");
@@ -163,8 +165,8 @@ fn write_services_section(
     out.push_str("</section>\n");
 }
 
-/// The backends of a listener itself: the nodes, or the web apps that get all requests without a
-/// path.
+/// The backends of a listener itself: the nodes, or the web apps that get all requests that match
+/// no announced path.
 fn write_listener_section(out: &mut String, pool: &PoolSnapshot, links: Links<'_>) {
     let (title, name_heading) = match pool.kind {
         Kind::Node => ("Storage nodes", "node"),
@@ -360,7 +362,7 @@ mod tests {
     #[test]
     fn service_totals_cover_all_paths_and_text_is_escaped() {
         let listener = PoolSnapshot {
-            has_backends: false,
+            can_have_backends: false,
             ..pool_snapshot(
                 &Pool::for_service(IN_FLIGHT_MAX),
                 SocketAddr::from(([127, 0, 0, 1], 80)),

@@ -69,7 +69,8 @@ fn write_rate_cell(out: &mut String, per_second: &[u32]) {
     out.push_str("</td>");
 }
 
-/// `instance` names the instance, in a row that stands for several.
+/// Writes the result of a health check. In a row that stands for several instances, `instance`
+/// names the one that was checked.
 fn write_check_cell(out: &mut String, check: Option<&CheckSnapshot>, instance: Option<&str>) {
     out.push_str("<td class=\"check\" data-label=\"last check\">");
     match check {
@@ -174,6 +175,7 @@ fn write_service_state(out: &mut String, service: &ServiceStats<'_>) {
         (up, total) => write!(out, "<span class=\"state good\">{up} of {total} up</span>"),
     };
 
+    // Show the worst circuit among the service's paths: open is worse than half open.
     let tripped = service.pools.iter().filter(|pool| pool.circuit != "closed");
     if let Some(pool) = tripped.max_by_key(|pool| pool.circuit == "open") {
         let _ = write!(out, "<small class=\"bad\">circuit {}</small>", pool.circuit);

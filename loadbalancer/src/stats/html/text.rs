@@ -46,6 +46,7 @@ pub(super) fn write_rate_chart(out: &mut String, per_second: &[u32]) {
     let first_second = history::WINDOW_SECONDS.saturating_sub(per_second.len());
     for (i, value) in per_second.iter().enumerate() {
         let x = (first_second + i) as f64 * step;
+        // The y axis points down. A margin of one pixel above and below keeps the line visible.
         let y =
             f64::from(height - 1) - f64::from(*value) / f64::from(scale) * f64::from(height - 2);
         let _ = write!(out, "{x:.1},{y:.1} ");
@@ -73,7 +74,7 @@ pub(super) fn format_count(n: u64) -> String {
     out
 }
 
-/// A time span in a suitable unit.
+/// A time span, rounded down. It uses minutes, hours or days once there are at least two of them.
 pub(super) fn format_duration(ms: u64) -> String {
     match ms / 1000 {
         0 => "now".into(),
