@@ -62,6 +62,7 @@ impl ServicesPage {
         }
     }
 
+    /// Writes the key `services/NAME`.
     async fn put(&self, name: &str, value: impl Into<Vec<u8>>, lease: i64) {
         self.client
             .put(announcement_request(name, value, lease))
@@ -69,7 +70,7 @@ impl ServicesPage {
             .unwrap();
     }
 
-    /// Waits until a script returns this.
+    /// Waits until `script` returns `expected`.
     async fn wait_for_value(&self, script: &str, expected: Value) {
         eventually("the page", || async {
             match self.browser.run(script).await {
@@ -218,6 +219,8 @@ async fn check_invalid_announcements(page: &ServicesPage) {
         .await;
 
     page.browser.resize(360, 800).await;
+    // The announcements must not inject an image or a link, reveal the password in an address, or
+    // make the page wider than a narrow window.
     let safety_script = "const { scrollWidth, clientWidth } = document.documentElement;
         const foreign = document.querySelectorAll('main img, main a:not([href^=\"#/keys/\"])');
         return [foreign.length, document.body.textContent.includes('secret'), scrollWidth - clientWidth]";
@@ -308,7 +311,7 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
     page.wait_for_value(SERVICE_ROWS, web.clone()).await;
 
     enable_auth_with_restricted_user(&page.client).await;
-    // Another page, so that the console is loaded again.
+    // Leave the console first, so that it is loaded again and asks for a login.
     browser.go("about:blank").await;
     browser.go(&page.url).await;
     for (field, text) in [("name", "ann"), ("password", "secret")] {

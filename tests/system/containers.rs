@@ -46,7 +46,8 @@ fn docker(args: &[&str]) -> String {
         .to_owned()
 }
 
-/// The names of the nodes' containers, which their members have too.
+/// The names of the nodes' containers, which are also their member names. `nodes` has the container
+/// ID and the client endpoint of each node. The template removes the slash before Docker's names.
 fn sorted_names(nodes: &[(String, String)]) -> Vec<String> {
     let mut names: Vec<String> = nodes
         .iter()
@@ -120,13 +121,18 @@ impl ComposeVersion {
 /// A Compose project with a unique name, image and ports. Dropping it removes everything, including
 /// volumes and image.
 struct ComposeProject {
+    /// The directory of the Compose file, relative to the repository. Empty for its root.
     dir: &'static str,
     name: String,
     image: String,
+    /// The command that runs Compose, such as `["docker", "compose"]`.
     compose: Vec<String>,
+    /// The balancer's port for browsers. The next two are its ports for key-value clients and for
+    /// its stats page.
     http_port: u16,
     reap_after: &'static str,
-    /// Projects take turns, because the end of one removes what the build of another one may use.
+    /// Only one project exists at a time, because its cleanup removes images that the build of
+    /// another one may be using.
     _lock: File,
 }
 
@@ -163,8 +169,8 @@ impl ComposeProject {
         }
         let compose = compose?;
 
-        // The directory itself, because a file in it would belong to the first user who runs the
-        // tests.
+        // Lock the directory itself, because a lock file in it would belong to the first user who
+        // runs the tests.
         let lock_file = File::open(std::env::temp_dir()).unwrap();
         lock_file.lock().unwrap();
 
@@ -285,7 +291,8 @@ impl ComposeProject {
         self.wait_for_voter_names(nodes, &sorted_names(nodes)).await;
     }
 
-    /// Like [`ComposeProject::wait_for_voters`], also for containers that have been removed.
+    /// Like [`ComposeProject::wait_for_voters`], but takes the names, because Docker no longer
+    /// knows those of removed containers.
     async fn wait_for_voter_names(&self, nodes: &[(String, String)], expected: &[String]) {
         let client = Client::new(Config::new(
             nodes.iter().map(|(_, endpoint)| endpoint.clone()),
@@ -350,6 +357,7 @@ impl ComposeProject {
         .await;
     }
 
+    /// Waits for a leader, and returns the ID of its container.
     async fn wait_for_leader(&self) -> String {
         let nodes = self.nodes();
         let client = Client::new(Config::new(
@@ -419,6 +427,7 @@ impl Drop for ComposeProject {
 
         let mut remove = Command::new("docker");
         remove.args(["image", "rm", "-f", &self.image]);
+        // The Dockerfile puts this label on the images of its build stages.
         let mut prune = Command::new("docker");
         prune.args([
             "image",
@@ -595,6 +604,7 @@ async fn assert_replaces_etcd_image(image: &str) {
             docker(&[&etcdctl_with_timeouts[..], &["get", "missing"]].concat()),
             ""
         );
+        // This lease does not exist, and the error must show in the exit code.
         assert!(!etcdctl_succeeds(&["lease", "revoke", "1"]));
         docker(&["exec", &container.0, "test", "-d", "/tmp/etcd/wal"]);
     }
@@ -628,6 +638,7 @@ async fn register_with_retries(browser: &Browser, name: &str) {
         async move {
             match browser.register(name).await {
                 Outcome::Registered => Ok(()),
+                // An earlier attempt may have succeeded although it reported a failure.
                 Outcome::Taken if is_retry => Ok(()),
                 Outcome::Taken => panic!("{name:?} is already registered before the first attempt"),
                 Outcome::TryAgain(reason) => Err(reason),
@@ -649,7 +660,8 @@ fn assert_scaling_web_apps_keeps_nodes(project: &ComposeProject) {
     assert_eq!(project.containers("kv-node"), nodes);
 }
 
-/// A compressed backup is unpacked into a temporary file.
+/// Checks that commands can create temporary files although the root file system is read-only.
+/// `snapshot status` needs one to unpack a compressed backup.
 fn assert_commands_have_temp_dir(project: &ComposeProject) {
     let node = &project.containers("kv-node")[0];
     let save =
@@ -760,7 +772,8 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
 const EXAMPLE_BINARIES: &[&str] = &["quorate", "shop", "library"];
 const NO_TOKEN: &str = "";
 
-/// Sends a request to the web port, until it has a response with this status.
+/// Sends a request to the web port, until it has a response with this status. The request is a
+/// POST if it has a `body`, and otherwise a GET. Returns the JSON of the response, or null.
 async fn request_until_status(
     project: &ComposeProject,
     status: u16,
@@ -832,7 +845,7 @@ async fn the_shop_sells_in_containers() {
     eventually("pages come from five storefronts", || async {
         let mut hosts = BTreeSet::new();
         for _ in 0..20 {
-            // The balancer keeps pages for visitors without a cookie.
+            // Send a cookie, because the balancer caches the pages of visitors without one.
             let request = http.get(&url).header("cookie", "cart=");
             let response = request.send().await.map_err(|error| error.to_string())?;
             let page = response.text().await.map_err(|error| error.to_string())?;
@@ -846,6 +859,7 @@ async fn the_shop_sells_in_containers() {
     })
     .await;
 
+    // Each service can read only its own password.
     for service in [
         "balancer",
         "storefront",

@@ -16,7 +16,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-/// Number of ports from the base port on that a demo with up to five nodes uses.
+/// The number of ports that a demo with up to five nodes needs. The balancer serves key-value
+/// clients on the base port, and browsers on the next one. Node N serves clients on the base port
+/// plus 10 * N, and peers on the next one.
 pub(crate) const PORT_COUNT: u16 = 52;
 /// Clients that write while nodes are restarted, and the minimum number of writes for a meaningful
 /// result.
@@ -215,7 +217,7 @@ async fn data_persists_after_the_demo_is_killed() {
     let data = dir.path().join("quorate-data");
     // No file is accessible to other users.
     assert_eq!(open_to_others(&data), [] as [&Path; 0]);
-    // Earlier releases did not restrict access.
+    // Earlier releases did not restrict access, so the demo must correct the permissions.
     open_to_all(&data);
     let mut demo = Demo::start(dir.path(), base_port, &[]);
     demo.wait_until_ready().await;
@@ -252,6 +254,7 @@ async fn nodes_added_in_the_console_persist_across_restarts() {
 
     let mut demo = Demo::start(dir.path(), base_port, &["--no-web-apps"]);
     let address = demo.wait_for_line(&["#demo="]).await;
+    // The console's address ends with `#demo=PORT.TOKEN`, for the API that controls the demo.
     let (_, control) = address.split_once("#demo=").unwrap();
     let (port, token) = control.split_once('.').unwrap();
 
@@ -283,6 +286,7 @@ async fn tls_demo_serves_clients_and_requires_certificates() {
     let base_port = free_ports(PORT_COUNT);
     let mut demo = Demo::start(dir.path(), base_port, &["--tls"]);
     demo.wait_until_ready().await;
+    // This panics unless the demo has found out which node is the leader.
     demo.leader();
 
     let export = demo

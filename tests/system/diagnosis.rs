@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 const WINDOW_WIDTH: u32 = 1280;
 const HAS_SCRIPTS: bool = true;
 
-/// Both outputs of `quorate WORDS`, whatever its exit code.
+/// Runs `quorate ARGS`, and returns its standard output and error, whatever its exit code.
 async fn run_client(dir: &Path, endpoint: &str, args: &str) -> String {
     let mut command = quorate();
     command
@@ -23,7 +23,8 @@ async fn run_client(dir: &Path, endpoint: &str, args: &str) -> String {
     command.current_dir(dir).run_async().await.text()
 }
 
-/// Waits until `quorate status --check` exits with a code.
+/// Waits until `quorate status --check` exits with `code`: 0 if the cluster is healthy, 1 for a
+/// warning, and 2 for an error.
 async fn wait_for_check_exit_code(code: i32, endpoint: &str) {
     eventually(&format!("exit code {code}"), || async {
         let mut command = quorate();
@@ -69,6 +70,7 @@ async fn get(url: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_majority_is_reported_as_lost_data() {
+    // The nodes use `--join` and `--bootstrap-expect=3` instead of a static member list.
     let mut cluster = Launcher::new(3).joining(3).start().await;
     wait_for_status(
         &cluster,
@@ -163,6 +165,7 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     let kept = std::fs::read_to_string(cluster.dir().join("report.json")).unwrap();
     assert_eq!(kept, report, "{failed}");
 
+    // Remove `--max-txn-ops`, so that the settings no longer differ.
     cluster.nodes[2].program().arguments.pop();
     cluster.nodes[2].start_again();
     wait_for_text(
@@ -214,9 +217,11 @@ async fn expiring_certificate_and_client_on_peer_port_are_reported() {
         run_client(dir.path(), &format!("https://127.0.0.1:{port}"), &args).await
     };
 
+    // Only the first digit of the remaining hours is matched.
     let expected = ["[certificate-expires]", "n1, --cert-file: expires in 2"];
     wait_for_text(&expected, async || run_on_port(client, "status").await).await;
     wait_for_text(&["certificate-expires"], async || node.log()).await;
+    // Only the first digit of the Unix time is matched.
     let expiry = r#"quorate_certificate_expiry_timestamp_seconds{flag="--cert-file"} 1"#;
     let metrics = format!("http://127.0.0.1:{metrics}/metrics");
     wait_for_text(&[expiry], async || get(&metrics).await).await;
@@ -329,7 +334,7 @@ async fn inject_faults(cluster: &Cluster, index: usize, faults: Value) {
     assert!(response.status().is_success(), "{response:?}");
 }
 
-/// Waits until the labels of faults in the picture are these.
+/// Waits until the console's picture of the cluster shows exactly these labels of faults.
 async fn wait_for_fault_labels(browser: &Browser, labels: Value) {
     let script = "return [...document.querySelectorAll('svg .fault text')].map((label) => label.textContent)";
     eventually("the picture", || async {
@@ -357,7 +362,8 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
         .await;
     browser.wait_for_text("can lose 1 node").await;
 
-    // The leader reaches both, but neither could follow it.
+    // Cut the link between the followers. The leader reaches both, but if it failed, they could
+    // not elect another one.
     for (from, to) in [
         (first_follower, second_follower),
         (second_follower, first_follower),
@@ -385,6 +391,7 @@ async fn the_console_of_a_balancer_shows_the_health_of_services() {
     }
 
     let system = System::start(1).await;
+    // Announce a third web app, at a port on which nothing listens.
     let announcement = format!(
         r#"put services/webapp/gone {{"address":"127.0.0.1:{}"}}"#,
         free_ports(1)

@@ -56,6 +56,8 @@ async fn stale_document_updates_are_rejected() {
 
     // A transaction changes both documents or none.
     let tie = product("Tie", 5);
+    // `as_read` holds if a document is unchanged, or with `None` if it does not exist. `change_if`
+    // returns the new revision, or `None` if a condition does not hold.
     let replace = async |hat: Option<&Document<Product>>| {
         let conditions = vec![products.as_read("hat", hat), products.as_read("tie", None)];
         let changes = vec![products.put("tie", &tie).unwrap(), products.remove("hat")];
@@ -79,6 +81,7 @@ async fn documents_are_listed_in_pages() {
     for name in ["b", "a", "a/1", "c"] {
         products.create(name, product(name, 1)).await.unwrap();
     }
+    // These keys are just outside the prefix, and must not be listed.
     for key in ["products", "products0"] {
         put(&client, key, "").await.unwrap();
     }

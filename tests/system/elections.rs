@@ -27,7 +27,7 @@ fn count_leader_lost_messages(cluster: &Cluster, term: u64) -> usize {
 }
 
 /// Applies `fault` to the leader, and waits until another one accepts writes. Returns the index of
-/// the old leader, and whether a node has considered it dead.
+/// the old leader, and whether a node has considered it dead before the election timeout.
 async fn force_failover(cluster: &mut Cluster, fault: impl FnOnce(&mut Process)) -> (usize, bool) {
     let leader = cluster.agreed_leader().await;
     let client = cluster.client_of((0..3).filter(|i| *i != leader));
@@ -61,7 +61,7 @@ async fn killed_leader_is_detected_before_the_election_timeout_but_paused_one_is
     assert!(!is_dead, "the others did not wait for the election timeout");
 }
 
-/// etcd's call only works at the leader.
+/// In etcd, only the leader accepts `move-leader`. Here it is sent to a follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_can_move_the_leader() {
     let cluster = Launcher::new(3).start().await;

@@ -63,10 +63,12 @@ async fn commands_end_when_their_output_is_closed() {
         assert_exits_successfully(args, child).await;
     }
 
-    // As with `| true`, and without anything to print.
+    // As with `| true`. The watches must notice the closed output without printing anything.
     for args in ["watch key", "watch -i", "elect --listen nobody", "repl"] {
         let mut child = run(args).stdin(Stdio::piped()).spawn().unwrap();
         drop(child.stdout.take());
+        // Keep the input open until the command exits, so that its end is not the cause. `repl`
+        // gets a command, so that it has something to print.
         let input = child.stdin.take();
         if args == "repl" {
             let mut input = input.unwrap();
@@ -233,6 +235,7 @@ async fn nodes_that_stop_under_load_log_no_error() {
         );
     };
 
+    // Restart the leader and a follower in turn.
     for offset_from_leader in [0, 1, 0, 2] {
         let index = (system.cluster.leader().await + offset_from_leader) % 3;
         stop(&mut system.cluster.nodes[index]).await;

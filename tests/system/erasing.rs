@@ -9,10 +9,11 @@ use quorate_harness::{Cluster, Execute, Launcher, client_command, eventually, pu
 use regex::bytes::Regex;
 
 const PASSWORD_PATTERN: &str = "pw-[0-9a-f]{16}";
-/// zstd's magic number.
+/// The magic number at the start of a zstd dictionary.
 const DICTIONARY_PATTERN: &str = r"(?-u)\x37\xa4\x30\xec";
 
-/// A file that a running node deletes meanwhile contains nothing.
+/// Searches a file or directory recursively. A file that a running node deletes meanwhile counts as
+/// empty.
 fn any_file_matches(path: &Path, pattern: &str) -> bool {
     match fs::read_dir(path) {
         Ok(mut entries) => entries.any(|entry| any_file_matches(&entry.unwrap().path(), pattern)),
@@ -20,6 +21,7 @@ fn any_file_matches(path: &Path, pattern: &str) -> bool {
     }
 }
 
+/// Random hexadecimal digits, 16 for each of `words`.
 fn random_hex(words: usize) -> String {
     let random = std::hash::RandomState::new();
     let words: Vec<_> = (0..words)
@@ -47,6 +49,7 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     let client = cluster.client_of([0]);
     let store = cluster.members[0].data_dir.join("store");
 
+    // All values share this long text, which makes a dictionary worthwhile.
     let issuer = random_hex(300);
     for number in 0..300 {
         let password = format!("pw-{} {issuer}", random_hex(1));

@@ -66,7 +66,8 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
     let lease = client.lease(TTL_S).await.unwrap();
     let lock = client.lock(&lease, b"only-one").await.unwrap();
 
-    let watch = watch_from(&client, 0).await;
+    let from_now = 0;
+    let watch = watch_from(&client, from_now).await;
     let start_revision = watch.next_revision();
     let watcher = tokio::spawn(collect_events(watch));
     for value in 0..WRITES {
@@ -74,6 +75,7 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
         if KILL_AFTER.contains(&(value + 1)) {
             let leader = system.cluster.leader().await;
             system.cluster.nodes[leader].kill();
+            // Repeating the write waits for a new leader before the old one returns.
             write_with_retries(&client, value).await;
             system.cluster.nodes[leader].start_again();
             system.ready().await;

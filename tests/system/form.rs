@@ -209,6 +209,7 @@ async fn name_row_tolerates_a_wrong_browser_clock_and_stacked_accents() {
     }
 
     let (system, browser) = open_form().await;
+    // Set the browser's clock more than a year ahead.
     browser
         .add_init_script("{ const now = Date.now; Date.now = () => now() + 4e10; }")
         .await;
@@ -224,6 +225,7 @@ async fn name_row_tolerates_a_wrong_browser_clock_and_stacked_accents() {
         .await;
     assert!(!age.as_str().unwrap().contains("year"), "{age}");
 
+    // The cell must clip the accents, so that they do not cover other rows.
     let clip = "return getComputedStyle(document.querySelector('td.name')).clipPath";
     assert_eq!(browser.run(clip).await, "inset(1px 0px)");
 }

@@ -20,6 +20,7 @@ impl<'a> Cli<'a> {
         Self { endpoint, user }
     }
 
+    /// Runs a command that may fail.
     fn output(&self, line: &str) -> Finished {
         let mut command = client_command(self.endpoint, line);
         if !self.user.is_empty() {
@@ -28,6 +29,7 @@ impl<'a> Cli<'a> {
         command.env("TZ", "UTC").run()
     }
 
+    /// Runs a command that must succeed, and returns its standard output.
     fn run(&self, line: &str) -> String {
         self.output(line).assert_success()
     }
@@ -161,6 +163,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
         "{notes}"
     );
 
+    // The compaction has removed the author and the time of the older of the two revisions.
     let remaining = root.history("app/00 --prefix");
     assert_eq!(
         (
@@ -313,6 +316,7 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         .iter()
         .map(|size| (&*size.prefix, size.keys, size.bytes))
         .collect();
+    // The key and its value have 17 bytes together.
     assert_eq!(largest, [("app/", 1, 17), ("app/large/", 1, 17)]);
     assert!(Cli::new(&url, "").run("top --once").contains("app/large/"));
 

@@ -44,7 +44,8 @@ const NEWER_ETCD_FLAGS: [&str; 6] = [
     "tls-min-version",
 ];
 
-/// A configuration file of etcd replaces its flags, but none of ours.
+/// A node accepts every flag in etcd's help. As in etcd, a configuration file replaces these flags,
+/// but flags that only Quorate has must still apply.
 #[test]
 fn all_flags_of_etcd_are_known() {
     if !oracle::is_installed() {
@@ -64,6 +65,7 @@ fn all_flags_of_etcd_are_known() {
                 .next()
         })
         .collect();
+    // Guards against a change in the layout of the help, after which no flags would be found.
     assert!(flags.len() > 80, "{help}");
 
     let node = kv_node::cli::Args::augment_args(clap::Command::new("node"));
@@ -98,6 +100,7 @@ fn all_flags_of_etcd_are_known() {
         // Merge the command line with an empty environment and a configuration file, as a node
         // does.
         let rewritten = rewrite(&node, line, |_| None, |_| Ok("name: n1".to_owned())).unwrap();
+        // The result must have `--name` from the file, and this flag.
         assert_eq!(
             rewritten.len(),
             2,
@@ -209,7 +212,7 @@ async fn kubeadm_static_pod_starts_and_passes_its_probes() {
         wait_for_status(&format!("http://{metrics}/{probe}"), 200).await;
     }
 
-    // No certificate is needed there, so there are no data either.
+    // The metrics port requires no certificate, so it must serve no data.
     for path in ["v1/kv/?limit=1", "v1/cluster", "console/"] {
         assert_eq!(
             http_status(&format!("http://{metrics}/{path}")).await,

@@ -29,6 +29,7 @@ async fn open_key(console: &ConsoleFixture, key: &str, values: &[&[u8]]) {
 }
 
 async fn check_views(console: &ConsoleFixture) {
+    // Parsing and serializing this JSON would change its numbers, escapes, order and duplicate key.
     let stored = br#"{"id":9007199254740993,"2":1.0,"1":[1e3,-0,{}],"id":"\u00e9\/\", \\"}"#;
     let formatted = r#"{
   "id": 9007199254740993,
@@ -88,6 +89,7 @@ async fn check_diffs(console: &ConsoleFixture) {
 
 async fn check_editor(console: &ConsoleFixture) {
     let browser = &console.browser;
+    // The typed line break must be stored with the line ending that the value already uses.
     for (key, value, added) in [
         ("windows", "\u{feff}a\r\nb", "\r\nc"),
         ("unix", "\n1.0\0\u{a0}\u{202e} ", "\nc"),
@@ -109,6 +111,7 @@ async fn check_editor(console: &ConsoleFixture) {
         assert_eq!(stored.value, format!("{value}{added}"));
     }
 
+    // A text area cannot preserve mixed line endings or bytes that are not UTF-8.
     for (key, value) in [("mixed", &b"a\r\nb\n"[..]), ("latin", b"caf\xe9")] {
         open_key(console, key, &[value]).await;
         browser.press("Edit").await;

@@ -19,7 +19,8 @@ fn start_project() -> Option<ComposeProject> {
     )
 }
 
-/// Injects a fault once, and checks the exit code and the output.
+/// Injects a fault once, and checks the exit code and the output. The code is 0 if the run has
+/// passed, and 2 if it could not finish.
 fn assert_chaos_run(project: &ComposeProject, fault: &str, exit_code: i32, expected_text: &str) {
     let out = tempfile::tempdir().unwrap();
     let compose = project.command(&[]);
@@ -81,7 +82,8 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
     assert_chaos_run(&project, "add-node", 2, "run `docker start ");
     assert_eq!(project.containers("kv-node"), containers);
 
-    // A new container would now continue as the removed container's member.
+    // The run must still refuse: a new container would take over the data directory of the removed
+    // one, instead of adding a member.
     docker(&["rm", &containers[0]]);
     assert_chaos_run(&project, "add-node", 2, "is not among the running nodes");
     project.wait_for_voter_names(&nodes, &names).await;

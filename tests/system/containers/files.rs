@@ -77,6 +77,7 @@ fn services_share_one_build_and_are_otherwise_independent() {
         let project: Value =
             serde_json::from_str(&compose_config(&compose, dir, "--format=json")).unwrap();
         let mut services = project["services"].as_object().unwrap().clone();
+        // The service named `image` pulls or builds the image that all the others use.
         let image = services.remove("image").unwrap();
         assert!(image["build"].is_object());
         assert!(
@@ -98,6 +99,7 @@ fn check_service(service: &Value) {
     );
     assert_eq!(service["pull_policy"], "never");
 
+    // Scaling a service resets those that it depends on to their configured number of replicas.
     let dependencies: Vec<&String> = service["depends_on"].as_object().unwrap().keys().collect();
     assert!(
         dependencies == ["image"] || dependencies == ["setup"],
@@ -111,6 +113,7 @@ fn check_service(service: &Value) {
         );
     }
 
+    // Temporary files can be as large as a backup, which is too much for a tmpfs.
     if service["read_only"] == true {
         let mounts = service["volumes"].as_array().unwrap();
         let tmp = mounts.iter().find(|mount| mount["target"] == "/tmp");

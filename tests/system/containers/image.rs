@@ -82,6 +82,7 @@ fn an_edit_keeps_the_dependencies_and_old_sources_replace_the_skeleton() {
         "cargo generate-lockfile; sh deploy/docker/build skeleton ../layer",
     );
 
+    // Editing and adding source files must not change the skeleton.
     write_old_executable(&sources.join("member/src/lib.rs"), "mod b; pub use b::B;");
     write_old_executable(&sources.join("member/src/b.rs"), "pub const B: u8 = 7;");
     run_shell(
@@ -92,6 +93,9 @@ fn an_edit_keeps_the_dependencies_and_old_sources_replace_the_skeleton() {
     let log = run_shell(&layer, "sh deploy/docker/build release");
     assert!(log.contains("Compiling patched"), "{log}");
 
+    // Like the Dockerfile's COPY, this keeps the old modification times. The sources must be
+    // compiled although they look older than the skeleton, and `patched` must not be although it
+    // looks newer.
     run_shell(&layer, "cp -a ../sources/. .; touch patched/src/lib.rs");
     let log = run_shell(&layer, "sh deploy/docker/build release");
     assert!(!log.contains("Compiling patched"), "{log}");
@@ -138,6 +142,8 @@ fn run_image_script_as_macos(binary: &str) -> Finished {
 
 #[test]
 fn only_a_linux_binary_is_packaged_and_never_under_the_name_of_the_release() {
+    // Without a binary, the script must build from source, because a local build would not run on
+    // Linux.
     for (binary, is_packaged) in [("", false), (quorate_path(), true)] {
         let finished = run_image_script_as_macos(binary);
         let calls = finished.stderr_text();

@@ -9,8 +9,8 @@ use super::{ComposeProject, ComposeVersion, INSPECT_INTERVAL, ROOT};
 
 const README: &str = include_str!("../../../README.md");
 
-/// Both spellings run the project's Compose. Instead of sleeping, the test repeats the last
-/// command.
+/// Makes both `docker compose` and `docker-compose` run the Compose under test, which the shell
+/// gets as its arguments. `sleep` does nothing, because the test repeats the last command instead.
 const SHELL_FUNCTIONS: &str = r#"
 compose=("$@")
 docker-compose() { command "${compose[@]}" "$@"; }

@@ -20,10 +20,10 @@ use super::{ComposeProject, ComposeVersion, REAP_AFTER, register_with_retries};
 const ROUNDS: usize = 5;
 /// The number of nodes in docker-compose.yml.
 const REPLICAS: usize = 3;
-/// With more, the nodes that a plain `up` starts after a `kill` may be no quorum.
+/// With more nodes, the `REPLICAS` that a plain `up` starts after a `kill` may not be a quorum.
 const REPLICAS_MAX: usize = 5;
-/// The commands between two starts. Those with `kill` are more frequent, because no node can leave
-/// the cluster then.
+/// The commands between two starts. Those with `kill` are more frequent, because killed nodes have
+/// no chance to leave the cluster, as stopped nodes do.
 const INTERRUPTIONS: [&[&str]; 6] = [
     &[],
     &["stop"],

@@ -52,6 +52,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     site.run(&format!(
         "revert app/b --prefix --to {time} --from {url} --identity {identity} --yes"
     ));
+    // The five keys below `app/b` are back, beside `held` and `other0`.
     assert_eq!(site.keys_at(CURRENT_REVISION).await.len(), 5 + 2);
     site.wait_until_archived(last_revision + 1).await;
 
@@ -72,6 +73,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
 
     let mut other = env.prepare_site("other", ONE_NODE);
     other.start(NO_NEW_FLAGS).await;
+    // The unrelated cluster is first behind the archive's last revision, and then ahead of it.
     for (keys, message) in [(1, "the cluster has revision"), (20, "the cluster differs")] {
         other.write_keys("other", keys).await;
         let verify = format!("archive verify {url} --against-cluster --identity {identity}");
@@ -133,6 +135,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
         ]
     );
 
+    // The bumped revision must exceed `last_revision + 1`, the highest of any timeline.
     for (bump, is_too_small) in [
         (last_revision + 1 - target_revision, true),
         (last_revision + 2 - target_revision, false),
@@ -230,6 +233,7 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
     }
     site.destroy();
 
+    // Only the owner may access the archive.
     assert_eq!(
         fs::metadata(env.path("archive"))
             .unwrap()
@@ -246,6 +250,7 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
         files
     };
     let restore = format!("snapshot restore {url} --data-dir {}", env.path("restored"));
+    // The segment before the last one has revision 3.
     let segment = files("archive/0001/log").into_iter().rev().nth(1).unwrap();
     let backup = files("archive/0001/backup").remove(0);
 
@@ -269,7 +274,7 @@ async fn corrupt_archive_error_names_the_file_and_last_restorable_point() {
 
             env.assert_fails(&restore, &[name, reason, hint]);
             env.assert_fails(&format!("archive verify {url}"), &[name, reason]);
-            // Only the mark is left that keeps a node from starting there.
+            // The failed restore leaves only a marker file, which keeps a node from starting there.
             let marker = PathBuf::from(env.path("restored/restore.quorate.part"));
             assert_eq!(files("restored"), [marker]);
         }
@@ -293,6 +298,7 @@ async fn rotated_encryption_key_restores_the_latest_revision() {
         .await;
 
     site.kill();
+    // Remove the `--encrypt-to` flag with the old key.
     site.cluster.nodes[0].program().arguments.pop();
     site.start(&format!("--encrypt-to={new}")).await;
     site.wait_until_archived(site.write_keys("b", 1).await)
@@ -336,6 +342,7 @@ async fn backups_support_urls_and_encryption() {
 
     site.run(&format!("snapshot save {url}"));
     site.run(&format!("snapshot save file://{}", env.path("local")));
+    // Only the owner may access the backup.
     assert_eq!(
         fs::metadata(env.path("local"))
             .unwrap()
@@ -366,6 +373,7 @@ async fn backups_support_urls_and_encryption() {
     .await;
     site.destroy();
 
+    // Every value that `write_keys` writes begins with this text.
     assert!(!String::from_utf8_lossy(&scheduled).contains("the value of"));
     fs::write(env.path("copy"), scheduled).unwrap();
     let restore = format!(

@@ -175,6 +175,8 @@ async fn unarchived_revisions_are_dropped_before_the_quota_is_full() {
 
     env.break_archive();
     site.start(NO_FLAGS).await;
+    // All versions of this value together exceed the quota, so the node cannot keep them until the
+    // archive is back.
     let value = "x".repeat(400_000);
     for _ in 0..12 {
         let revision = put_eventually(&site.client, "large", &value).await;
@@ -192,7 +194,7 @@ async fn practice_restore_neither_becomes_the_default_nor_fences_production() {
     let mut practice = env.prepare_site("practice", NODE_COUNT);
     production.archive_key_and_kill(NO_FLAGS).await;
 
-    // As many revisions as a forced promotion skips.
+    // Skip as many revisions as a forced promotion does, so that the restore looks like one.
     env.run(&format!(
         "{} --bump-revision 1000000000000",
         practice.restore_command()
@@ -211,6 +213,7 @@ async fn practice_restore_neither_becomes_the_default_nor_fences_production() {
     production
         .wait_until_archived(production.write_keys("later/", 1).await)
         .await;
+    // This file would fence the cluster that writes timeline 1.
     assert!(!fs::exists(env.path("archive/0001/successor")).unwrap());
 }
 

@@ -26,6 +26,7 @@ impl Site<'_> {
         self.start_with(flags).await;
     }
 
+    /// Like `start`, but first removes `--archive` and `--encrypt-to` from the earlier flags.
     pub(super) async fn start_with(&mut self, flags: &str) {
         for node in &mut self.cluster.nodes {
             node.program().arguments.retain(|flag| {
@@ -46,7 +47,7 @@ impl Site<'_> {
         self.start("").await;
     }
 
-    /// Stops a single node, and puts such a copy back.
+    /// Stops a single node, and replaces its data directory with a copy from `copy_disk`.
     pub(super) async fn restore_disk(&mut self, from: &str) {
         self.stop().await;
         let dir = &self.cluster.members[0].data_dir;
@@ -74,7 +75,7 @@ impl Site<'_> {
 }
 
 impl TestEnvironment {
-    /// The names in a folder of the first timeline of a `file://` archive.
+    /// The sorted paths in a folder of the first timeline of a `file://` archive.
     fn archive_objects(&self, dir: &str) -> Vec<std::path::PathBuf> {
         let entries = std::fs::read_dir(self.path(&format!("archive/0001/{dir}"))).unwrap();
         let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
@@ -154,6 +155,7 @@ async fn a_standby_keeps_its_data_when_the_primary_continues_from_an_older_disk(
             west.kill();
         }
 
+        // This is the current revision: the disk was copied at revision 2, and each put adds one.
         east.run(&format!("compact {}", 2 + keys.len()));
         west.start("").await;
         west.wait_for_warning("another history").await;
@@ -313,6 +315,7 @@ async fn writes_that_an_archive_is_known_to_lack_are_reported() {
     env.run(&format!("{verify} --timeline 1"));
 
     std::fs::remove_dir_all(env.path("archive/0002")).unwrap();
+    // The fence of a forced promotion. Messages show cluster ID 10 in hexadecimal, as `a`.
     let forced = r#"{"forced":{"cluster_id":10,"revision":1000000000000}}"#;
     std::fs::write(env.path("archive/0001/successor"), forced).unwrap();
     for line in [&verify, &restore("replaced")] {
@@ -370,6 +373,7 @@ async fn missing_archive_flags_are_reported_until_set_to_none() {
     })
     .await;
     east.restart_with("--archive=none").await;
+    // `history` is the ID of the cluster's lineage, which it keeps without an archive.
     east.wait_for_status("no archive", |copies| {
         copies.archive.is_none() && copies.history.is_some()
     })
@@ -486,7 +490,8 @@ async fn standby_keeps_its_data_when_the_primary_is_wiped() {
             .contains("It could not copy any more writes: the source has another history"),
         "{promoted:?}"
     );
-    assert_eq!(west.keys_at(0).await, expected_keys);
+    let current_revision = 0;
+    assert_eq!(west.keys_at(current_revision).await, expected_keys);
     let min_revision = 0;
     east.wait_for_standby_state("diverged", min_revision).await;
 }

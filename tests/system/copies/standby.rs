@@ -163,8 +163,8 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
     assert_caught_up(&west, &east, east.write_keys("f", 5).await).await;
 }
 
-/// The primary follows its successor from the moment at which it is fenced, so a second before that
-/// has its last writes.
+/// The primary follows its successor as soon as it is fenced. The successor reads the archive, and
+/// so still lacks the primary's last writes for a moment.
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_primary_copies_nothing_from_a_lagging_successor() {
     let env = TestEnvironment::without_s3();
@@ -181,7 +181,8 @@ async fn fenced_primary_copies_nothing_from_a_lagging_successor() {
     assert_caught_up(&west, &east, east.write_keys("a", 1).await).await;
 
     switch_over_during_role_adds(&east, &west, "first").await;
-    // No revision separates this from the role's creation, which the archive still has.
+    // The deletion has the same revision as the role's creation, which the archive still has. The
+    // role must not come back from there.
     west.run("role delete first0");
     east.wait_for_standby_state("following", ANY_REVISION).await;
     switch_over_during_role_adds(&west, &east, "second").await;
@@ -215,7 +216,8 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
         .await;
     assert_caught_up(&west, &east, east.write_keys("a", 1).await).await;
 
-    // The standby has fenced the primary, and then reaches it no more.
+    // Simulate a standby that has fenced the primary and then cannot reach it: replace its last
+    // flag, `--standby-of`, with a cluster that is never started, and send the fence directly.
     west.kill();
     west.cluster.nodes[0].program().arguments.pop();
     west.start(&format!(
@@ -246,6 +248,7 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
         &east.with_endpoints("standby promote"),
         &["not promoted", "promote that one", "add --force here"],
     );
+    // The lag keeps growing while the successor does not take over.
     east.wait_for_status("a lag since the fence", |copies| {
         copies
             .standby
@@ -548,6 +551,7 @@ async fn standby_watch_behind_the_compacted_revision_fails() {
         .await;
     assert_caught_up(&west, &east, east.write_keys("a", 1).await).await;
 
+    // Overwrite `a0` twice, so that the compaction removes an event that the standby has not seen.
     west.kill();
     east.write_keys("a", 1).await;
     east.write_keys("a", 1).await;

@@ -28,7 +28,8 @@ async fn start_primary_and_standby(env: &TestEnvironment) -> (Site<'_>, Site<'_>
     (east, west)
 }
 
-/// Passes `revision`, and erases all evidence of what was written up to it.
+/// Writes until the site is a few revisions past `revision`, and compacts there. Its history then
+/// no longer shows what it wrote at `revision`.
 pub(super) async fn write_past_and_compact(site: &Site<'_>, revision: i64) {
     while site.write_keys("heartbeat", 1).await < revision + 3 {}
     site.run(&format!("compact --physical {}", revision + 3));
@@ -116,6 +117,8 @@ fn restore_backup(site: &mut Site<'_>, arguments: &str) {
     ));
 }
 
+/// A forced promotion skips to the next epoch, which is a range of revisions. `--bump-revision`
+/// gets there without a promotion.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_practice_restore_in_a_later_epoch_does_not_fence_production() {
     let env = TestEnvironment::without_s3();
@@ -223,6 +226,7 @@ async fn a_rolled_back_primary_learns_of_its_handover_from_the_archive() {
     east.restore_disk(&env.path("older")).await;
     east.start(NO_NEW_FLAGS).await;
     east.wait_for_standby_state("diverged", ANY_REVISION).await;
+    // The fenced primary must not begin a second timeline in the archive.
     assert!(!std::fs::exists(env.path("archive/0002")).unwrap());
     west.run("put a 1");
 }

@@ -38,6 +38,7 @@ struct Proxy {
     upstream: String,
     client: reqwest::Client,
     fault: Arc<Mutex<Fault>>,
+    /// The environment variables with which a program uses the proxy instead of MinIO.
     variables: Vec<(String, String)>,
 }
 
@@ -75,6 +76,7 @@ impl Proxy {
         };
     }
 
+    /// Throttles so many requests that only a client with more attempts than a leader succeeds.
     fn throttle(&self, method: Method, url_part: &'static str) {
         self.reject(
             method,
@@ -92,6 +94,7 @@ impl Proxy {
         output.stderr_text()
     }
 
+    /// Returns the status with which to reject a request, or `None` to forward it.
     fn take_rejection(&self, request: &Request) -> Option<StatusCode> {
         let mut fault = self.fault.lock();
         if request.method() != fault.method || !request.uri().to_string().contains(fault.url_part) {
@@ -111,6 +114,7 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
         Some(status @ StatusCode::SERVICE_UNAVAILABLE) => {
             return (status, SLOW_DOWN).into_response();
         }
+        // S3 reports an idle upload with status 400. Only the body shows that a retry can help.
         Some(status @ StatusCode::BAD_REQUEST) if head.method == Method::PUT => {
             return (status, REQUEST_TIMEOUT).into_response();
         }
@@ -175,7 +179,8 @@ async fn commands_retry_throttling_but_not_configuration_errors() {
         (StatusCode::BAD_REQUEST, 1),
         (StatusCode::FORBIDDEN, 1),
         (StatusCode::NOT_IMPLEMENTED, 1),
-        // A proxy that has never reached the endpoint.
+        // This may come from a proxy that never reaches the endpoint, so it gets only a few
+        // attempts.
         (StatusCode::BAD_GATEWAY, 3),
     ] {
         proxy.reject(Method::GET, "", status, usize::MAX);

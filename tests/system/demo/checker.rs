@@ -20,7 +20,7 @@ struct CheckerFixture {
     client: Client,
     events: reqwest::Response,
     event_buffer: String,
-    /// The prefixes of the rounds that the test has picked.
+    /// The prefixes of the rounds from which `wait_for_key_of_new_round` has returned a key.
     rounds: Vec<Vec<u8>>,
     _dir: TempDir,
 }
@@ -34,6 +34,7 @@ impl CheckerFixture {
             &["--no-web-apps", "--nodes=1"],
         );
         let address = demo.wait_for_line(&["#demo="]).await;
+        // The console's address ends with `#demo=PORT.TOKEN`, for the API that controls the demo.
         let (_, control) = address.split_once("#demo=").unwrap();
         let (port, token) = control.split_once('.').unwrap();
 
@@ -50,7 +51,8 @@ impl CheckerFixture {
         }
     }
 
-    /// Waits for a key in this folder of a round that has not been picked before.
+    /// Waits for a key that contains `folder`, such as `/set/`, in a round that is not yet in
+    /// `rounds`.
     async fn wait_for_key_of_new_round(&mut self, folder: &str) -> KeyValue {
         let round_prefix = |kv: &KeyValue| kv.key[.."chaos/demo/01234567/".len()].to_vec();
         let found = eventually("a new round", || async {
@@ -72,6 +74,7 @@ impl CheckerFixture {
         found
     }
 
+    /// Reads the next server-sent event, which is a report of the checker.
     async fn next_report(&mut self) -> Value {
         while !self.event_buffer.contains("\n\n") {
             let chunk = self.events.chunk().await.unwrap().unwrap();
@@ -164,6 +167,7 @@ async fn external_changes_are_reported_but_are_not_violations() {
 async fn compaction_invalidates_one_round_and_later_loss_is_still_detected() {
     let mut fixture = CheckerFixture::start().await;
     let element = fixture.wait_for_key_of_new_round("/set/").await;
+    // Compact at the following put, so that the history no longer shows who deleted the key.
     let revision = delete(&fixture.client, &element.key).await + 1;
     put(&fixture.client, "greeting", "hello").await.unwrap();
     let compaction = CompactionRequest {

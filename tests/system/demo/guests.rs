@@ -95,6 +95,7 @@ impl DemoFixture {
     }
 }
 
+/// Waits for a chaos run to end. Its exit code is 0 if it has passed, and 2 if it could not finish.
 async fn assert_exits_with(run: Child, code: i32, expected: &str) {
     let output = run.wait_with_output().await.unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -108,6 +109,7 @@ async fn assert_exits_with(run: Child, code: i32, expected: &str) {
 async fn chaos_keeps_the_members_and_keys_of_a_demo() {
     let mut fixture = DemoFixture::start(&["--no-web-apps"]).await;
     let before = fixture.members().await;
+    // The runs delete their own keys below `chaos/`, but must keep this one.
     put(&fixture.client, "chaos/theory", "").await.unwrap();
 
     assert_exits_with(
@@ -160,6 +162,8 @@ async fn interrupted_chaos_run_leaves_no_added_members() {
     let mut fixture = DemoFixture::start(&["--no-web-apps"]).await;
     let before = fixture.members().await;
 
+    // With 100 rounds, a run lasts until it is interrupted. `remove-node` first adds the node that
+    // it removes.
     let run = fixture.spawn_chaos("remove-node", "100");
     fixture.wait_for_voters(4).await;
     send_signal(run.id().unwrap(), Signal::INT);

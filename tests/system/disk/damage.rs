@@ -27,7 +27,8 @@ pub(super) enum NodeState {
 
 pub(super) struct CorruptionCase {
     pub(super) node_state: NodeState,
-    /// For the first members, a kind of file and what happens to it.
+    /// For each member in order, the kind of file that is damaged, and how. Members beyond the end
+    /// stay intact. A kind is a path with `N` in place of each number.
     pub(super) corruptions: Vec<(String, Corruption)>,
 }
 
@@ -54,8 +55,8 @@ impl fmt::Display for CorruptionCase {
     }
 }
 
-/// Whether the loss of a file or directory is one of values. Everything else in the store has a
-/// second copy.
+/// Whether `kind` is a value file or a directory that contains them. Everything else in the store
+/// has a second copy on the same node.
 fn has_values(kind: &str) -> bool {
     VALUE_FILE.starts_with(kind)
 }
@@ -74,7 +75,7 @@ pub(super) async fn list_cases(
         .map(|path| (file_kind(path), image.is_directory(path)))
         .collect();
 
-    let mut singles = Vec::new();
+    let mut single_corruptions = Vec::new();
     for (kind, is_directory) in &kinds {
         // After a kill, a single node's log has the only copy of the last writes, and
         // `damaged_keys` cannot name those.
@@ -83,9 +84,10 @@ pub(super) async fn list_cases(
             NodeState::Killed => !is_single_node || kind.starts_with("store"),
             NodeState::Running => kind.starts_with("store"),
         };
+        // A single node that has lost its whole store has no values left to serve.
         let destroys_whole_store = is_single_node && "store/generation-N".starts_with(kind);
         if is_swept && !destroys_whole_store {
-            singles.extend(
+            single_corruptions.extend(
                 applicable_corruptions(kind, *is_directory, node_state)
                     .into_iter()
                     .map(|corruption| (kind.as_str(), corruption)),
@@ -93,12 +95,12 @@ pub(super) async fn list_cases(
         }
     }
 
-    let mut cases: Vec<_> = singles
+    let mut cases: Vec<_> = single_corruptions
         .iter()
         .map(|single| CorruptionCase::new(node_state, &[*single]))
         .collect();
     if !is_single_node {
-        for (kind, corruption) in singles
+        for (kind, corruption) in single_corruptions
             .into_iter()
             .filter(|(kind, _)| kind.starts_with("store"))
         {
@@ -113,6 +115,7 @@ pub(super) async fn list_cases(
                     (VALUE_FILE, Corruption::Value(9 + number)),
                 ],
             ));
+            // Each member can rebuild such a file itself, so all three may lose it at once.
             if !has_values(kind) {
                 cases.push(CorruptionCase::new(node_state, &[(kind, corruption); 3]));
             }
@@ -127,6 +130,7 @@ fn applicable_corruptions(
     node_state: NodeState,
 ) -> Vec<Corruption> {
     let mut corruptions = Vec::new();
+    // Only the existence of these files matters.
     let is_marker = kind.ends_with("LOCK") || kind.ends_with("COMPLETE");
     if node_state != NodeState::Running {
         corruptions.push(Corruption::Missing);
@@ -151,11 +155,13 @@ fn applicable_corruptions(
     }
 
     if [VALUE_FILE, LOG_FILE].contains(&kind) {
+        // These files contain values. The number selects one of the large values.
         corruptions.push(Corruption::Value(12));
     }
     corruptions
 }
 
+/// Resets the cluster, applies the corruptions of a case, and checks how the nodes recover.
 pub(super) async fn run(fixture: &mut SweepFixture, case: &CorruptionCase) -> CaseResult<Outcome> {
     let older = fixture.get_or_prepare(BaseState::Older).await?;
     let base = if case.node_state == NodeState::Killed {
@@ -203,7 +209,8 @@ pub(super) async fn run(fixture: &mut SweepFixture, case: &CorruptionCase) -> Ca
     .await
 }
 
-/// The second start shows that the repair lasts.
+/// Checks that three nodes serve everything after `kind` was damaged on the first one. They are
+/// started twice, to show that the repair lasts.
 async fn check_cluster_repair(sweep_cluster: &mut SweepCluster, kind: &str) -> CaseResult<Outcome> {
     for _ in 0..2 {
         sweep_cluster.start(&sweep_cluster.all_nodes());
@@ -222,14 +229,20 @@ async fn check_cluster_repair(sweep_cluster: &mut SweepCluster, kind: &str) -> C
     Ok(Outcome::Whole)
 }
 
+/// Checks that a single node either serves the intact keys or refuses to run, and that `salvage`
+/// recovers them unless the node serves everything.
+///
+/// `damaged` has the keys that may be lost. `stored` has those whose values were still in the files
+/// after the damage, and which the node must not destroy.
 async fn check_single_node_recovery(
     sweep_cluster: &mut SweepCluster,
     kind: &str,
     damaged: &BTreeSet<Item>,
     stored: &BTreeSet<String>,
 ) -> CaseResult<Outcome> {
+    // `None` if the node refuses to run.
     let mut served = None;
-    // A supervisor starts it again, whatever has happened.
+    // Start the node twice, because a supervisor would restart it after any failure.
     for _ in 0..2 {
         sweep_cluster.start(&[0]);
         served = check_served_keys(sweep_cluster, damaged).await?;

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use super::image::{DirImage, file_kind, list_recursively, read_used_bytes, remove_path};
 use super::ledger::{Item, LARGE_VALUE_BYTES, Ledger, VALUE_PREFIX_BYTES, find_value_prefixes};
 
-/// A record shares its checksum only with bytes that are at most so far from its value.
+/// An upper bound on how far a block extends before and after a value in it. A block has one
+/// checksum, so damage within this distance can make the value unreadable.
 const BLOCK_BYTES: usize = 10 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +32,8 @@ pub(super) enum Corruption {
 
 impl Corruption {
     /// Applies the corruption to the largest file of a kind, or the one with the value. Returns
-    /// false if there is none, or if it has no such place.
+    /// false if there is no such file, or if it lacks the bytes, the value or the older copy that
+    /// the corruption needs.
     pub(super) fn apply(self, dir: &Path, kind: &str, older: &DirImage, ledger: &Ledger) -> bool {
         let paths = list_recursively(dir)
             .into_iter()
@@ -68,6 +70,7 @@ impl Corruption {
                     .paths()
                     .into_iter()
                     .filter(|path| file_kind(path) == kind);
+                // Prefer the copy with the same name, but take any of this kind.
                 let Some(copy) = copies.max_by_key(|copy| *copy == name) else {
                     return false;
                 };
@@ -84,6 +87,7 @@ impl Corruption {
                 let Some(offset) = find_value(&bytes) else {
                     return false;
                 };
+                // Stay clear of the first bytes, which locate the value.
                 flip_bit(offset + 100);
             }
         }
@@ -106,6 +110,7 @@ pub(super) fn damaged_keys(
         .filter(|(path, file)| after.get(*path) != Some(*file))
     {
         let offsets: BTreeMap<_, _> = find_value_prefixes(file).collect();
+        // A large value that is not found in this file is in another one.
         let is_damaged = |value: &[u8]| {
             offsets.get(&value[..VALUE_PREFIX_BYTES]).map_or(
                 value.len() < LARGE_VALUE_BYTES,

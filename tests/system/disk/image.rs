@@ -10,7 +10,7 @@ const PAGE_BYTES: usize = 4096;
 #[derive(PartialEq, Eq)]
 enum Entry {
     Directory,
-    /// Without pages of zeros, which are most of a log.
+    /// `pages` has offsets and contents. It omits pages of zeros, which are most of a log.
     File {
         length: u64,
         pages: Vec<(u64, Vec<u8>)>,
@@ -22,7 +22,8 @@ pub(super) struct DirImage(BTreeMap<PathBuf, Entry>);
 
 impl DirImage {
     pub(super) fn capture(dir: &Path) -> DirImage {
-        // A node with little space keeps this large file without contents.
+        // Skip the large file with which a node reserves space on a nearly full disk. It has no
+        // data.
         let paths = list_recursively(dir)
             .into_iter()
             .filter(|path| !path.ends_with("store.reserve"));
@@ -48,12 +49,14 @@ impl DirImage {
         self.restore_part(Path::new(""), dir);
     }
 
-    /// Writes a file or directory of the copy to a place that is free.
+    /// Writes the file or directory `part` of the copy to `destination`. An empty `part` selects
+    /// all entries, and `destination` must then be an empty directory.
     pub(super) fn restore_part(&self, part: &Path, destination: &Path) {
         for (path, entry) in &self.0 {
             let Ok(relative) = path.strip_prefix(part) else {
                 continue;
             };
+            // `join` would append a slash if `relative` is empty.
             let path: PathBuf = destination.iter().chain(relative).collect();
             match entry {
                 Entry::Directory => fs::create_dir(path).unwrap(),
@@ -120,7 +123,8 @@ pub(super) fn read_value_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-/// The path with N in place of each number, as in a [`Point`](quorate_harness::Point).
+/// The path with N in place of each number, as in a [`Point`](quorate_harness::Point). A number
+/// begins with a decimal digit, and may continue with hexadecimal ones.
 pub(super) fn file_kind(path: &Path) -> String {
     let mut kind = String::new();
     let mut is_number = false;

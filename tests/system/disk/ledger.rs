@@ -24,12 +24,13 @@ pub(super) enum Item {
     User(String),
 }
 
-/// For leases and users, this is the default.
+/// The state of a key. Leases and users have the default state, because only their existence is
+/// checked.
 #[derive(Clone, Default)]
 pub(super) struct ItemState {
     value: Bytes,
     lease: i64,
-    /// Unknown for a write without an answer.
+    /// The revision of the last write. `None` allows any, as after a write without a response.
     revision: Option<i64>,
 }
 
@@ -46,8 +47,10 @@ pub(super) type Contents = BTreeMap<Item, ItemState>;
 /// The expected contents of the store, according to the writes so far.
 #[derive(Clone, Default)]
 pub(super) struct Ledger {
-    /// One state after an acknowledged write, and two after any other. `None` stands for absence.
+    /// The states that each item may have: one after an acknowledged write, and one more for each
+    /// write without a response. `None` means that the item does not exist.
     allowed: BTreeMap<Item, Vec<Option<ItemState>>>,
+    /// The number of writes that `write` has attempted.
     steps: i64,
 }
 
@@ -62,6 +65,9 @@ impl Ledger {
             let exists =
                 |item| matches!(self.allowed.get(&item).map(Vec::as_slice), Some([Some(_)]));
 
+            // Each cycle of ten steps grants a lease, attaches a key to it, adds a user, overwrites
+            // one large value of the previous cycle and deletes another. The other steps write
+            // large values.
             match step % 10 {
                 1 => self.grant_lease(client, step).await?,
                 2 if exists(Item::Lease(step - 1)) => {
@@ -127,7 +133,8 @@ impl Ledger {
 
     async fn grant_lease(&mut self, client: &Client, id: i64) -> Result<(), Error> {
         let allowed = self.record_pending_write(Item::Lease(id), Some(ItemState::default()));
-        client.lease_grant(1_000_000, id).await?;
+        let ttl_beyond_any_test_s = 1_000_000;
+        client.lease_grant(ttl_beyond_any_test_s, id).await?;
         allowed.retain(Option::is_some);
         Ok(())
     }
@@ -147,6 +154,8 @@ impl Ledger {
         Ok(())
     }
 
+    /// Allows `state` in addition to the earlier states of an item, and returns all of them. The
+    /// caller removes the earlier ones once the write is acknowledged.
     fn record_pending_write(
         &mut self,
         item: Item,

@@ -37,10 +37,11 @@ impl Case {
         }
     }
 
-    /// Repetitions come last, above all those of reads, so that a sweep that is cut short has seen
-    /// as many kinds as it could.
+    /// Orders the cases so that a sweep that is cut short has covered as many kinds of operations
+    /// as possible. Repetitions of an operation come later, and those of reads much later.
     fn sort_key(&self) -> (usize, usize) {
         let nth = match &self.kind {
+            // Kills apply only to operations that change files, so the next arm has the reads.
             CaseKind::Operation(_, point) if Fault::Kill.applies_to(&point.operation) => point.nth,
             CaseKind::Operation(_, point) => point.nth.pow(3),
             CaseKind::Damage(_) => 1,
@@ -52,6 +53,7 @@ impl Case {
         match &self.kind {
             CaseKind::Operation(phase, point) => {
                 // The second fault hits the next start, which has about this many operations.
+                // Only I/O errors also apply to reads.
                 let operations = if point.fault == Fault::Io { 200 } else { 30 };
                 let (any_operation, any_file) = ("*", "*");
                 let second_fault = Point::new(
@@ -60,6 +62,8 @@ impl Case {
                     any_file,
                     1 + seeded_random(self.name()) % operations,
                 );
+                // `None` selects the default waits, which are short because a fault may never
+                // occur.
                 let grace_period = None;
                 Box::pin(operations::run(
                     fixture,
@@ -75,6 +79,7 @@ impl Case {
     }
 }
 
+/// The regular expression in a variable of the sweep. The default matches everything.
 fn filter_pattern(name: &str) -> Regex {
     sweep_env_var(name).unwrap_or_else(|| Regex::new("").unwrap())
 }
@@ -119,6 +124,7 @@ struct Sweep {
     /// The cases that have not run yet. The next one is at the end.
     pending: RefCell<Vec<Case>>,
     summary: RefCell<Summary>,
+    /// No case starts after this time. With `None`, all cases run.
     deadline: Option<Instant>,
 }
 

@@ -25,17 +25,17 @@ mod summary;
 /// The outcome of a case that violated no guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// This run did not have the operation or the file.
+    /// The fault was not injected, because its operation or its file did not occur in this run.
     NotReached,
     /// All nodes serve everything.
     Whole,
     /// All nodes serve everything after a second fault during the recovery.
     WholeAfterTwo,
-    /// All nodes serve everything, but one has got over an I/O error without showing it.
+    /// All nodes serve everything, but none has exited or reported the I/O error in its metrics.
     WholeUnreported,
     /// A single node serves all but the damaged records.
     ServesRest,
-    /// A single node refuses to run, and `salvage` has got everything.
+    /// A single node refuses to run, and `salvage` recovers everything.
     SalvagedAll,
     /// A single node refuses to run, and `salvage` recovers all but the damaged records.
     SalvagedRest,

@@ -15,7 +15,8 @@ use super::prepared::SweepFixture;
 use super::rig::SweepCluster;
 use super::{CaseResult, Outcome};
 
-/// A phase includes the next commit of the store, which comes within a second.
+/// How long after the end of a phase a file operation still counts as part of it. This covers the
+/// next commit of the store, which comes within a second.
 const GRACE_PERIOD: Duration = Duration::from_millis(1200);
 /// How long a fault lasts, during which the other members can reach it too. No verdict depends on
 /// it.
@@ -41,7 +42,7 @@ pub(super) async fn discover_fault_points(
 
     let mut points = Vec::new();
     for ((operation, file), count) in disk.operations() {
-        // The log clears a segment page by page.
+        // The log clears a segment page by page, so two of these many operations are enough.
         let count = if operation == "zero" {
             count.min(2)
         } else {
@@ -57,8 +58,11 @@ pub(super) async fn discover_fault_points(
     Ok(points)
 }
 
-/// `recovery_point` is a point of the next start. Each point may come up to `grace_period` after
-/// the end of its phase.
+/// Runs `phase` with a fault at `point`, restarts the nodes with a fault at `recovery_point`, and
+/// checks that they have all data after one more restart.
+///
+/// Each fault may occur up to `grace_period` after the end of its phase. `None` allows
+/// `GRACE_PERIOD` for the first fault, and no extra time for the second.
 pub(super) async fn run(
     fixture: &mut SweepFixture,
     phase: Phase,
@@ -81,6 +85,7 @@ pub(super) async fn run(
         phase.run(sweep_cluster),
     )
     .await?;
+    // After a kill or a stop, the nodes are not expected to keep serving.
     if point.fault != Fault::Kill && phase != Phase::Stop {
         check_after_error(sweep_cluster)
             .await
@@ -122,7 +127,7 @@ pub(super) async fn run(
 }
 
 /// Runs `work` on disks that fail at `point`, and then clears the fault. Returns the operation that
-/// failed.
+/// failed, or `None` if the point was not reached.
 async fn run_with_fault(
     disks: &[FaultyDisk],
     point: &Point,
@@ -147,8 +152,10 @@ async fn run_with_fault(
         () = async { wait_for_fault().await; sleep(FAULT_DURATION).await } => Ok(()),
     };
     if timeout(grace_period, wait_for_fault()).await.is_err() {
+        // No fault has occurred, so the work must have succeeded.
         result?;
     } else if disks.iter().any(|disk| disk.hit().is_none()) {
+        // Give the other members time to reach the fault as well.
         sleep(FAULT_DURATION).await;
     }
 
@@ -165,13 +172,15 @@ async fn check_after_error(sweep_cluster: &mut SweepCluster) -> CaseResult {
 
     let check = async {
         sweep_cluster.wait_until_ready().await?;
-        let write_count = 22;
-        sweep_cluster.write(write_count).await?;
+        // With `--snapshot-count=10`, this spans two snapshots.
+        let writes_to_purge_log = 22;
+        sweep_cluster.write(writes_to_purge_log).await?;
         sweep_cluster.find_mismatch().await
     };
     match Box::pin(check).await {
         Ok(Some(mismatch)) => Err(mismatch),
         Err(error) if sweep_cluster.cluster.running() == sweep_cluster.all_nodes() => Err(error),
+        // Either the check has passed, or it has failed because a node has exited, which it may.
         _ => Ok(()),
     }
 }

@@ -14,11 +14,11 @@ use super::rig::{SweepCluster, error_text};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// After a kill.
+    /// A start after a kill.
     Start,
     /// Enough writes for the store to be synced and the log to be purged.
     Flush,
-    /// With `defrag`.
+    /// A compaction, followed by `defrag`.
     Compact,
     /// Like `Compact`, for a store with a compression dictionary.
     Recompress,
@@ -26,9 +26,9 @@ pub(super) enum Phase {
     SaveIndex,
     /// The upgrade from store format 3 to 4.
     Format,
-    /// The first start on a store as 0.1.2 leaves it.
+    /// The first start on a store without a manifest, as release 0.1.2 writes it.
     NoManifest,
-    /// From the start of the member that needs the snapshot.
+    /// The last member starts, and installs a snapshot because it is too far behind.
     Install,
     Stop,
 }
@@ -45,7 +45,8 @@ impl Phase {
         phases
     }
 
-    /// The nodes whose disks fail: all at once, so that no intact member can hide a loss.
+    /// The nodes whose disks fail: all at once, so that no intact member can hide a loss. For
+    /// `Install`, it is only the member that receives the snapshot.
     pub(super) fn faulty_nodes(self, sweep_cluster: &SweepCluster) -> Vec<usize> {
         if self == Phase::Install {
             vec![2]
@@ -68,7 +69,8 @@ impl Phase {
 
         let sweep_cluster = &mut fixture.sweep_cluster;
         match self {
-            // The format changes by itself, so the test could be too late for it after the start.
+            // `run` starts the nodes for these phases. The format changes by itself after a start,
+            // so a fault that is set afterwards could miss the change.
             Phase::Start | Phase::Format => {}
             Phase::NoManifest => {
                 let dir = sweep_cluster.cluster.dir();
@@ -100,8 +102,9 @@ impl Phase {
                 start_and_wait_for_log(sweep_cluster, &faulty_nodes, "snapshot installed").await
             }
             Phase::Flush => {
-                let write_count = 12;
-                sweep_cluster.write(write_count).await
+                // The nodes run with `--snapshot-count=10`.
+                let writes_for_snapshot = 12;
+                sweep_cluster.write(writes_for_snapshot).await
             }
             Phase::Compact | Phase::Recompress => compact(sweep_cluster).await,
             Phase::SaveIndex => save_index(sweep_cluster).await,
@@ -172,6 +175,7 @@ async fn save_index(sweep_cluster: &mut SweepCluster) -> CaseResult {
     };
     let expected_count = count_markers(sweep_cluster) + sweep_cluster.all_nodes().len();
 
+    // `BaseState::Large` is just short of the amount of writes after which a node saves its index.
     let padding_mib = 4;
     write_padding(sweep_cluster, padding_mib).await?;
     sweep_cluster

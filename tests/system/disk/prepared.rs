@@ -22,8 +22,9 @@ const FORMAT_3_FLAG: &str = "--compatible-with=0.1.1";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BaseState {
     Empty,
-    /// An earlier state, from which the next two bases are derived.
+    /// The state after the first few writes. All others but `Empty` and `Format3` continue from it.
     Older,
+    /// The nodes were stopped cleanly.
     Stopped,
     /// The last writes are only in the log.
     Killed,
@@ -60,7 +61,7 @@ impl SweepFixture {
         }
     }
 
-    /// Ends the nodes, and gives them these directories.
+    /// Kills the nodes, restores the data directories of `base`, and empties the nodes' output.
     pub(super) async fn reset(&mut self, base: BaseState) -> CaseResult {
         let prepared = self.get_or_prepare(base).await?;
         let sweep_cluster = &mut self.sweep_cluster;
@@ -73,8 +74,10 @@ impl SweepFixture {
         }
 
         sweep_cluster.ledger = prepared.ledger.clone();
+        // Hashing the large store takes seconds, also in the check at startup.
         sweep_cluster.compares_hashes = base != BaseState::Large;
         sweep_cluster.set_flag("--initial-corrupt-check=false", base == BaseState::Large);
+        // Without the flag, a store in format 3 is upgraded at the next start.
         let uses_format_3 = false;
         sweep_cluster.set_flag(FORMAT_3_FLAG, uses_format_3);
         Ok(())
@@ -113,6 +116,7 @@ impl SweepFixture {
     }
 }
 
+/// Starts the nodes, makes the writes that lead to `base`, and stops or kills them.
 async fn populate(sweep_cluster: &mut SweepCluster, base: BaseState) -> CaseResult {
     sweep_cluster.set_flag(FORMAT_3_FLAG, base == BaseState::Format3);
     let nodes = if base == BaseState::Behind {
@@ -134,7 +138,8 @@ async fn populate(sweep_cluster: &mut SweepCluster, base: BaseState) -> CaseResu
         BaseState::Compressed => write_compressible_values(sweep_cluster).await?,
         BaseState::Large => {
             put_unchecked(sweep_cluster, index_marker_key(), Bytes::new()).await?;
-            write_padding(sweep_cluster, 235).await?;
+            let mib_just_short_of_index_save = 235;
+            write_padding(sweep_cluster, mib_just_short_of_index_save).await?;
         }
         _ => {}
     }
@@ -150,7 +155,7 @@ async fn populate(sweep_cluster: &mut SweepCluster, base: BaseState) -> CaseResu
     if base == BaseState::Behind {
         purge_logs(sweep_cluster).await?;
     }
-    // A stop would save the index of keys.
+    // A clean stop would move the last writes into the store, and save the index of keys.
     if matches!(base, BaseState::Killed | BaseState::Large) {
         sweep_cluster.kill(&sweep_cluster.all_nodes());
     }
@@ -158,8 +163,8 @@ async fn populate(sweep_cluster: &mut SweepCluster, base: BaseState) -> CaseResu
     Ok(())
 }
 
-/// A leader puts off a purge while it tries to send those entries, so the first writes do not
-/// always make the last member need a snapshot.
+/// Writes until the first two members have purged entries that the last one needs. This can take
+/// several attempts, because a leader postpones a purge while it tries to send those entries.
 async fn purge_logs(sweep_cluster: &mut SweepCluster) -> CaseResult {
     let log_opened_pattern = Regex::new(r"log opened .*entries=(\d+)").unwrap();
     let check_logs_purged = async |sweep_cluster: &mut SweepCluster| {
@@ -167,6 +172,7 @@ async fn purge_logs(sweep_cluster: &mut SweepCluster) -> CaseResult {
         sweep_cluster.start(&[0, 1]);
         sweep_cluster.wait_until_ready().await?;
 
+        // The last member has missed at least 35 writes, so a log this short lacks some of them.
         let is_short = |index: usize| {
             let log = sweep_cluster.cluster.nodes[index].log();
             log_opened_pattern.captures_iter(&log).last().unwrap()[1]
@@ -184,6 +190,8 @@ async fn purge_logs(sweep_cluster: &mut SweepCluster) -> CaseResult {
     sweep_cluster.retry("purged logs", check_logs_purged).await
 }
 
+/// Writes values with a long common prefix, from which the store learns a dictionary, and deletes
+/// every eighth.
 async fn write_compressible_values(sweep_cluster: &mut SweepCluster) -> CaseResult {
     let client = sweep_cluster.long_timeout_client();
     let no_lease = 0;
@@ -224,6 +232,7 @@ pub(super) async fn write_padding(
     Ok(())
 }
 
+/// Writes a key without recording it in the ledger, so that no check reads it.
 async fn put_unchecked(sweep_cluster: &mut SweepCluster, key: Bytes, value: Bytes) -> CaseResult {
     let request = put_request(key, value);
     let client = sweep_cluster.long_timeout_client();

@@ -40,6 +40,7 @@ impl SweepCluster {
             .tempdir_in(fast_temp_dir())
             .unwrap();
 
+        // A few writes are then enough for a snapshot and a purge of the log.
         let flags = ["--snapshot-count=10"];
         let mut cluster = Launcher::new(size)
             .in_dir(dir.path())
@@ -209,7 +210,8 @@ impl SweepCluster {
         Ok(())
     }
 
-    /// Waits until each node that was started answers, and returns the first wrong answer.
+    /// Waits until each node that was started answers, and returns the first wrong answer. `None`
+    /// means that all of them agree with the ledger.
     pub(super) async fn find_mismatch(&mut self) -> CaseResult<Option<String>> {
         self.wait_until_ready().await?;
         for index in self.cluster.running() {
@@ -283,8 +285,8 @@ impl SweepCluster {
     }
 }
 
-/// Syncs cost nothing in memory, and no fault here depends on them. In containers, there is often
-/// little room.
+/// Prefers `/dev/shm`, where syncs cost nothing; no fault here depends on them. It must have more
+/// than 4 GiB free, which is often not the case in a container.
 fn fast_temp_dir() -> PathBuf {
     let memory = Path::new("/dev/shm");
     if rustix::fs::statvfs(memory).is_ok_and(|stats| stats.f_bavail * stats.f_frsize > 4 << 30) {

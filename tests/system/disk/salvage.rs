@@ -85,8 +85,9 @@ pub(super) async fn salvage_and_verify(
     Ok(Outcome::SalvagedRest)
 }
 
-/// The name of a key may be lost with it, but one that comes back with an earlier value can be
-/// named.
+/// Whether the report of `salvage` accounts for an item that differs from the ledger. A key that
+/// was restored in a wrong state must be listed as doubtful. A missing key need not be listed if
+/// the report says that the names of some lost keys are unknown. Leases and users must not differ.
 fn is_loss_reported(report: &Value, item: &Item, is_restored: bool) -> bool {
     let Item::Key(key) = item else { return false };
     let is_listed_in = |list: &str| {

@@ -41,7 +41,8 @@ async fn assert_survives_faults(cluster_size: usize, cases: &[(Phase, Fault, &st
     }
 }
 
-/// `damage::run` knows which outcomes each case may have.
+/// `damage::run` fails if a case violates a guarantee, so this only adds that the corruption must
+/// have been applied.
 async fn assert_survives_corruption(
     cluster_size: usize,
     cases: &[(NodeState, &[(&str, Corruption)])],

@@ -26,8 +26,8 @@ const SINGLE_CHILD_BACKUP: &str = concat!(
 );
 /// A value that leaves no space for another entry in its leaf.
 const LEAF_BYTES: usize = 4010;
-/// With the longest names, each role has a leaf, and three fill a branch. So ten have a remainder
-/// at two levels.
+/// A role with a name of the maximum length gets its own leaf, and three such leaves fill a branch.
+/// With ten roles, a single page is therefore left over at two levels of the tree.
 const ROLES: usize = 10;
 
 fn client(target: &Target) -> Client {
@@ -104,6 +104,8 @@ fn starts_with_revision(leaf: &[u8]) -> bool {
     let read_u32 =
         |offset: usize| u32::from_le_bytes(leaf[offset..offset + 4].try_into().unwrap()) as usize;
 
+    // The first element follows the header. It has four bytes each for its flags, the distance to
+    // its key, and the length of the key.
     let key_offset = PAGE_HEADER_BYTES + read_u32(20);
     let key_bytes = read_u32(24);
     key_bytes == 17 && leaf.get(key_offset + 8) == Some(&b'_')
@@ -165,8 +167,8 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
         for number in written + 1..leaves {
             put_of_size(&client, &format!("big{number:03}"), LEAF_BYTES).await;
         }
-        // A compaction leaves little of the last leaf, so bbolt merges it with a sibling. It is
-        // full, so that the next round begins with a new one.
+        // Two versions of `k` fill the last leaf, so that the next round begins with a new leaf. A
+        // compaction removes the large version, and bbolt then merges the leaf with a sibling.
         put_of_size(&client, "k", LEAF_BYTES - 60).await;
         put_of_size(&client, "k", 1).await;
         written = leaves;
@@ -203,7 +205,8 @@ async fn etcd_works_with_a_backup_whose_leaves_span_several_pages() {
     }
 
     let backup = work_dir.path().join("backup");
-    // No two of these values fit a page.
+    // No two of these values fit in a page, so fewer leaves than keys means that some leaves span
+    // several pages.
     assert!(save_and_count_leaves(&node, &backup) < KEYS);
     let etcd = Target::restore_etcd(&backup).await;
     assert_etcd_can_rewrite(&etcd, &read_all_keys(&client).await.kvs, work_dir.path()).await;
@@ -227,6 +230,7 @@ async fn an_old_backup_with_a_lone_child_is_restored_and_can_be_made_safe_for_et
 
     let node = Target::restore_node(&old).await;
     let restored = read_all_keys(&client(&node)).await.kvs;
+    // The backup has 123 keys that fill a leaf each, and a last key that was written twice.
     let (last, big) = restored.split_last().unwrap();
     assert_eq!(
         big.iter().filter(|kv| kv.value.len() == LEAF_BYTES).count(),

@@ -49,8 +49,10 @@ const MASKS: [(&str, &str); 31] = [
         "$1<size>",
     ),
     (r#"("hash" ?: ?|"Hash" ?: ?)[0-9]+"#, "$1<hash>"),
+    // The lines of `endpoint hashkv`.
     (r"(?m)^(<url>), [0-9]+(, [0-9]+)?$", "$1, <hash>$2"),
     (r"took [0-9.]+(?:µs|ms|s)", "took <time>"),
+    // The percentage of the database that is not in use.
     (r"\b[0-9]+%", "<unused>"),
     (r#"("DBSizeInUse" ?: ?)[0-9]+"#, "$1<size>"),
     (r#"("version" ?: ?"|, )3\.[0-9]+\.[0-9]+"#, "$1<version>"),

@@ -8,8 +8,8 @@ use std::process::Command;
 use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, Process, free_ports, quorate};
 use quorate_oracle as oracle;
 
-/// Users keep their passwords on the way from etcd to a node and back. The cost is low because
-/// etcdctl logs in for every command, and gives up after two seconds.
+/// The cost is low because etcdctl logs in for every command, and gives up after two seconds. Both
+/// etcd and the nodes need the flag, because backups carry password hashes from one to the other.
 const BCRYPT_COST_FLAG: &str = "--bcrypt-cost=4";
 
 /// A running system. Dropping it ends its processes.
@@ -102,8 +102,8 @@ impl Target {
             format!("--listen-http=127.0.0.1:{}", port + 1),
             format!("--listen-stats=127.0.0.1:{}", port + 2),
             format!("--seed={}", cluster.addresses()),
-            // Under the load of `check`, a node that is not optimized can miss a check on a busy
-            // machine.
+            // Under the load of `etcdctl check`, a node that is not optimized can miss a health
+            // check on a busy machine.
             "--check-timeout=60s".to_owned(),
         ];
 

@@ -71,6 +71,8 @@ impl RequestRecorder {
         RequestRecorder { endpoint, requests }
     }
 
+    /// Runs `PROGRAM txn` with a script. Returns the request that it sent, or its output if it sent
+    /// none.
     async fn run(&mut self, program: PathBuf, script: &str) -> Result<TxnRequest, Finished> {
         let mut input = tempfile::tempfile().unwrap();
         input.write_all(script.as_bytes()).unwrap();
@@ -94,7 +96,8 @@ impl RequestRecorder {
         self.run(quorate_path().into(), script).await
     }
 
-    /// Early releases of etcdctl 3.5 cut a word in single quotes at the wrong place, or panic.
+    /// Creates a generator that uses single quotes only if the installed etcdctl reads them
+    /// correctly. Early releases of 3.5 cut such a word at the wrong place, or panic.
     async fn script_generator(&mut self) -> ScriptGenerator {
         let plain = self.run_etcdctl("\nput key value\n\n\n").await.unwrap();
         ScriptGenerator {
@@ -197,6 +200,8 @@ impl ScriptGenerator {
         )
     }
 
+    /// A quoted or unquoted argument. `excluded` is either empty or has both quote characters. If
+    /// it is empty, an unquoted word can contain quotes, and they are made more likely.
     fn word(&mut self, excluded: &str) -> String {
         match self.rng.random_range(0..4) {
             0 => self.double_quoted("k"),
@@ -304,6 +309,7 @@ impl ScriptGenerator {
     /// A script in etcdctl's grammar.
     fn script(&mut self) -> String {
         let mut script = String::new();
+        // The compares, the requests on success, and those on failure. A blank line ends each part.
         for part in [
             ScriptGenerator::compare,
             ScriptGenerator::request,
@@ -371,7 +377,7 @@ async fn malformed_txn_line_is_rejected() {
     let mut misread_count = 0;
     for _ in 0..4 * env_or("QUORATE_SCRIPTS", 20) {
         let line = generator.arbitrary_put_line();
-        // The additions to etcdctl's grammar.
+        // Skip the escapes of a single quote that only Quorate understands.
         if line.contains(r"\'") || line.contains(r#"'"'"'"#) {
             continue;
         }

@@ -94,6 +94,7 @@ async fn older_disks_do_not_outvote_an_intact_member() {
                 .await
                 .ok()
                 .and_then(|status| Some(status.header?.revision));
+            // The three puts have the revisions 2 to 4.
             (has_exited || revision == Some(4))
                 .then_some(())
                 .ok_or(format!("{revision:?}"))
@@ -128,6 +129,8 @@ async fn rebootstrap_majority(launcher: Launcher) -> ForkFixture {
     fixture
 }
 
+/// Starts the survivor of `rebootstrap_majority`, which is the first member. Checks that it serves
+/// nothing, keeps its data, and does not disturb the new cluster.
 async fn assert_survivor_is_isolated(mut fixture: ForkFixture) {
     fixture.cluster.nodes[0].start_again();
     for index in [1, 0] {
@@ -159,7 +162,8 @@ async fn rebootstrapped_cluster_sends_the_survivor_no_snapshot() {
     // one by a minute.
     let fixture = rebootstrap_majority(Launcher::new(3).flags(["--snapshot-count=100"])).await;
 
-    // With a higher term than that of the survivor, nothing in Raft itself rejects the snapshot.
+    // Each transfer raises the term. Once it exceeds that of the survivor, nothing in Raft itself
+    // rejects the snapshot.
     for index in [1, 2, 1, 2] {
         let id = fixture.member_status(index).await["id"]
             .as_str()
@@ -180,6 +184,7 @@ async fn rebootstrapped_cluster_sends_the_survivor_no_snapshot() {
         }
         for index in [1, 2] {
             let log = &fixture.member_status(index).await["node"]["log"];
+            // The logs must begin well after the few entries that the survivor has.
             if log["first"].as_u64() < Some(30) {
                 return Err(log.to_string());
             }
@@ -236,7 +241,7 @@ async fn foreign_node_does_not_keep_the_majority_from_starting() {
         .until_ok(&format!("{}/readyz", replaced_member.client_url))
         .await;
 
-    // The first member meets only the node with the foreign disk.
+    // At first, the restarted member can reach only the node with the foreign disk.
     fixture.cluster.nodes[1].start_again();
     fixture
         .wait_until_listed(1, "quorate endpoint status")

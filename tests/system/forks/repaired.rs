@@ -12,8 +12,11 @@ use super::rig::{ForkFixture, MAJORITY_AGREES, command_from_docs, find_command};
 
 /// Both sides begin with `a=0 b=0 c=0`, in the revisions 2 to 4.
 const COMMON_REVISION: i64 = 4;
+/// The data of the member whose disk was not restored, at revision 7.
 const INTACT_PAIRS: &str = "a=intact b=0 lost=1";
+/// The data of the two restored members, also at revision 7.
 const MAJORITY_PAIRS: &str = "a=restored b=restored c=0 new=1";
+/// Succeeds if `quorate status` exits with 5, which means that there is no leader.
 const STATUS_WITHOUT_LEADER: &str = "quorate status; test $? = 5";
 
 struct ForkedCluster {
@@ -127,8 +130,8 @@ impl ForkedCluster {
         );
     }
 
-    /// Copies keys from an abandoned directory with these `pairs`. Returns its history since the
-    /// fork.
+    /// Imports the keys that changed in `old_dir` since the fork, with the commands that `status`
+    /// suggests. `old_dir` must contain `pairs`. Returns its history since the fork.
     async fn copy_back(&self, status: &str, old_dir: &Path, pairs: &str) -> String {
         let fixture = &self.fixture;
         let (_spare, address) = fixture
@@ -186,6 +189,7 @@ async fn the_majority_is_kept_and_lost_keys_are_copied_back_with_users_enabled()
 async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     let mut fork = ForkedCluster::prepare(ForkFixture::start(Launcher::new(3)).await).await;
     let intact = fork.intact;
+    // `YQ==` is the key `a` in Base64.
     let mut watch = fork
         .fixture
         .post(intact, "watch", r#"{"create_request": {"key": "YQ=="}}"#)

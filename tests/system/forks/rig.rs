@@ -211,7 +211,7 @@ impl ForkFixture {
         &self.cluster.members[index].data_dir
     }
 
-    /// Copies the data directory of a running member while its process is stopped.
+    /// Copies the data directory of a running member while its process is paused.
     pub(super) async fn snapshot_data_dir(&self, index: usize) {
         self.pause(index).await;
         let dir = self.data_dir(index);
@@ -236,12 +236,14 @@ impl ForkFixture {
             let mut states = threads
                 .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok());
             states
+                // In `stat`, the state follows the name in parentheses, and `T` means stopped.
                 .find(|state| !state.contains(") T "))
                 .map_or(Ok(()), Err)
         })
         .await;
     }
 
+    /// Replaces the data directory of a stopped member with the copy from `snapshot_data_dir`.
     pub(super) fn restore_snapshot(&self, index: usize) {
         self.cluster.wipe(index);
         let dir = self.data_dir(index);
@@ -305,6 +307,7 @@ impl ForkFixture {
         let port = free_ports(2);
         let dir = self.cluster.dir();
         let line = command_from_docs("quorate node");
+        // Replace the data directory and the two ports that the manual uses.
         let arguments = line.split(' ').skip(1).map(|word| match word {
             "spare" => dir.join(word).display().to_string(),
             _ if word.ends_with(":12379") => format!("http://127.0.0.1:{port}"),

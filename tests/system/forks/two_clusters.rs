@@ -155,6 +155,8 @@ async fn a_wiped_machine_in_the_flags_does_not_stop_a_cluster_that_has_moved() {
     fixture.cluster.nodes[0].wait_for_exit(DEADLINE).await;
     fixture.assert_all_serve("old=1").await;
 
+    // The wiped machine creates a new cluster, first with the same cluster ID and then with
+    // another.
     for flags in [&[][..], &["--initial-cluster-token=staging"]] {
         for index in fixture.cluster.running() {
             fixture.cluster.nodes[index].kill();

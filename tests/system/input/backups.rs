@@ -64,7 +64,7 @@ fn file_names(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Checks that a failed restore has left only its empty mark, and removes the directory.
+/// Checks that a failed restore has left only its empty marker file, and removes the directory.
 fn remove_failed_restore(data_dir: &Path) {
     let marker = data_dir.join("restore.quorate.part");
     assert_eq!(fs::read(&marker).unwrap(), b"");
@@ -170,6 +170,7 @@ fn endless_input_and_compression_bombs_do_not_fill_the_disk() {
     let plain = etcd_backup();
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
+    // This unpacks to 1,000 MiB of zeros.
     let bomb = gzip(&vec![0; 1 << 20]).repeat(1_000);
 
     for (prefix, cause) in [
@@ -178,6 +179,7 @@ fn endless_input_and_compression_bombs_do_not_fill_the_disk() {
         (plain.clone(), "longer than the limit"),
         ([gzip(&plain), bomb].concat(), "longer than the limit"),
         (zip(&[&plain]), "longer than the limit"),
+        // The magic number of a zip archive.
         (b"PK\x03\x04".to_vec(), "longer than the limit"),
         (legacy_backup(), "there is data after its end"),
     ] {

@@ -1,4 +1,7 @@
 //! The log in a directory of its own (`--wal-dir`).
+//!
+//! A node keeps its log in the subdirectory `quorate` of that directory, and makes `wal` in its
+//! data directory a symbolic link to it.
 
 use std::{fs, path::Path, process::Command};
 
@@ -21,6 +24,7 @@ impl TestHost {
         self.dir.path().join(path)
     }
 
+    /// Starts a node with directories relative to the host's. `None` omits `--wal-dir`.
     fn start(&self, data_dir: &str, wal_dir: Option<&str>) -> Process {
         let mut args = vec![
             "node".to_owned(),
@@ -33,6 +37,7 @@ impl TestHost {
         Process::start("n1", self.dir.path(), args)
     }
 
+    /// Repeats a request for the key `a` until it succeeds, and returns the body of the response.
     async fn request(&self, method: reqwest::Method, value: &'static str) -> String {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let url = format!("http://127.0.0.1:{}/v1/kv/a", self.port);
@@ -140,6 +145,7 @@ async fn recover_says_to_replace_the_link_in_a_copied_directory() {
 
 #[tokio::test]
 async fn wal_dir_may_be_inside_the_data_directory() {
+    // A `--wal-dir` in or below `data/wal` is on the log's disk already, so the log stays there.
     for (wal_dir, log) in [
         ("data/wal", "data/wal"),
         ("data/wal/n1", "data/wal"),

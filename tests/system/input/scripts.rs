@@ -70,6 +70,7 @@ fn text_encodings(text: &str) -> [Vec<u8>; 4] {
 struct RepeatingReader(io::Cursor<String>);
 
 fn repeat_forever(line: &str) -> RepeatingReader {
+    // A buffer of at least 64 KiB keeps the reads large.
     RepeatingReader(io::Cursor::new(line.repeat(1 + (1 << 16) / line.len())))
 }
 
@@ -211,6 +212,7 @@ async fn endless_input_is_refused_at_a_limit() {
     }
 
     for command in ["txn", "repl"] {
+        // One line that stays below the limit of 64 MiB.
         let input = b"\n".chain(repeat_forever("a ").take(60 << 20));
         node.run(&[command], input)
             .assert_failure(2, "limit of 10000 words");
@@ -238,7 +240,8 @@ fn endless_watches_are_refused_at_a_limit() {
 #[tokio::test]
 async fn value_that_cannot_be_passed_to_a_child_process_is_reported() {
     let node = TestNode::start().await;
-    // With pages of 64 KiB, Linux allows 2 MiB. Each NUL takes four bytes in quotes.
+    // The second value is too long for an environment variable: Linux allows at most 2 MiB, with
+    // pages of 64 KiB, and each NUL is escaped as four bytes.
     for length in [1, 600_000] {
         node.run(&["put", "k"], io::repeat(0).take(length))
             .assert_success();

@@ -52,7 +52,8 @@ impl TestHost {
         self.start(variables, &[&["node"], &urls[..]].concat())
     }
 
-    /// Starts a node with a file that has these settings and its addresses.
+    /// Starts a node with a file that has these settings and its addresses. The variable that names
+    /// the file ends with a carriage return, as in an environment file from Windows.
     fn start_with_config(&self, settings: &str, encode: fn(&str) -> Vec<u8>) -> Process {
         let TestHost {
             client_url,
@@ -80,7 +81,8 @@ impl TestHost {
         .await;
     }
 
-    /// What a client command that succeeds prints to standard output and error.
+    /// What a client command that succeeds prints to standard output and error. Its variables have
+    /// stray quotes, commas and carriage returns on purpose.
     fn run_client(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (String, String) {
         let output = quorate()
             .env("ETCDCTL_ENDPOINTS", format!("\"{}, \"\r", self.client_url))
@@ -130,6 +132,7 @@ async fn stray_characters_never_start_an_empty_store() {
         );
     }
 
+    // The node does not correct these values, but refuses to create such a directory beside `data`.
     for value in [
         "data # disk 2",
         "\"data",
@@ -144,7 +147,7 @@ async fn stray_characters_never_start_an_empty_store() {
     }
 }
 
-/// Earlier releases took values as they were.
+/// Earlier releases kept stray characters, so a data directory may have them in its name.
 #[tokio::test]
 async fn existing_data_dir_with_stray_characters_is_not_abandoned() {
     let host = TestHost::new();
@@ -282,6 +285,7 @@ peer-transport-security:
     host.wait_until_ready(&mut node).await;
     assert!(host.path("log/quorate").exists());
 
+    // More operations than the default of `max-txn-ops` allows.
     let puts: Vec<_> = (0..200)
         .map(|n| serde_json::json!({"request_put": {"key": format!("k{n:03}")}}))
         .collect();

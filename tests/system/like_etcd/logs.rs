@@ -9,7 +9,8 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Starts a node that serves clients over TLS on this port, and members on the next.
+/// Starts a node that serves clients over TLS on this port, and members on the next. The unknown
+/// variable `ETCD_ON_K8S` makes it log a warning at startup.
 fn start_node(dir: &Path, port: u16, flags: &str) -> Process {
     let script = format!(
         "ETCD_ON_K8S=yes exec {quorate} node --data-dir data --auto-tls --listen-client-urls https://127.0.0.1:{port} \
@@ -142,5 +143,7 @@ async fn repeated_handshake_failures_are_rate_limited_in_the_log() {
     // total is certain.
     let lines = log.matches("TLS handshake failed").count() as u64;
     let minutes = 1 + started.elapsed().as_secs() / 60;
-    assert!((20..=20 * minutes).contains(&lines), "{log}");
+    let limit_per_minute = 20;
+    let expected_lines = limit_per_minute..=limit_per_minute * minutes;
+    assert!(expected_lines.contains(&lines), "{log}");
 }

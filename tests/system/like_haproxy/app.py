@@ -16,7 +16,7 @@ FRAMING = {"connection", "content-length", "transfer-encoding"}
 TEXT = ("content-type", "text/plain")
 
 
-def broken():
+def truncated_body():
     yield b"the first half"
     raise ConnectionAbortedError("this page breaks off on purpose")
 
@@ -48,7 +48,8 @@ def respond(method, target, headers, body):
     if page == "range":
         return 206, [TEXT, ("content-range", "bytes 2-4/10"), ("content-length", "3")], [b"234"]
     if page == "broken":
-        return 200, [TEXT, ("content-length", argument)] if argument else [TEXT], broken()
+        # The argument is a length to announce. Without one, the response is a stream.
+        return 200, [TEXT, ("content-length", argument)] if argument else [TEXT], truncated_body()
 
     seen = {}
     for name, value in headers:
@@ -78,12 +79,12 @@ def wsgi(environ, start_response):
 
 async def asgi(scope, receive, send):
     if scope["type"] == "websocket":
-        await echo(scope, receive, send)
+        await echo_websocket(scope, receive, send)
     elif scope["type"] == "http":
-        await page(scope, receive, send)
+        await serve_http(scope, receive, send)
 
 
-async def page(scope, receive, send):
+async def serve_http(scope, receive, send):
     body, message = b"", {"more_body": True}
     while message.get("more_body"):
         message = await receive()
@@ -105,7 +106,8 @@ async def page(scope, receive, send):
     await send({"type": "http.response.body"})
 
 
-async def echo(scope, receive, send):
+async def echo_websocket(scope, receive, send):
+    # The first message only announces the connection.
     await receive()
     if scope["path"].endswith("/refused"):
         await send({"type": "websocket.close"})

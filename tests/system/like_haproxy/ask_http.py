@@ -19,7 +19,7 @@ HOST = "Host: shop.example:8080"
 CHUNKED = "Transfer-Encoding: chunked"
 CHUNKS = b"3\r\none\r\n3;note=1\r\ntwo\r\n0\r\n"
 LARGE = bytes(range(256)) * 12_000
-# Headers that differ each time or between connections, and the one that only the balancer adds.
+# Headers that differ each time or between connections, and those that only the balancer adds.
 UNCOMPARED = {
     "date",
     "connection",
@@ -44,7 +44,9 @@ def message_with_length(line, body, *headers):
 
 
 def describe(status, headers, body):
+    """Returns the parts of a response that must not depend on the proxy."""
     headers = [(name.lower(), value) for name, value in headers]
+    # Only the application's server sets this header. The proxies' own error pages differ.
     if "server" not in dict(headers):
         return f"the proxy responds with {status}"
 
@@ -64,7 +66,8 @@ def describe(status, headers, body):
 class ResponseReader:
     """Reads one response after the other from a socket.
 
-    http.client would drop what it has read ahead.
+    http.client would drop what it has read ahead, because each HTTPResponse opens and closes a
+    buffered file on the socket. This class acts as both, and keeps one file open.
     """
 
     def __init__(self, connection):
@@ -89,6 +92,7 @@ class ResponseReader:
 
 
 def ask(*requests):
+    """Pipelines requests on one connection. Returns a list of responses, or the only one."""
     with connect() as connection:
         connection.sendall(b"".join(requests))
         responses = ResponseReader(connection)
@@ -97,6 +101,7 @@ def ask(*requests):
 
 
 def expect_continue():
+    """Returns the interim status, and the length and hash of the body that the app received."""
     with connect() as connection:
         connection.sendall(
             message("POST /app/echo", HOST, "Content-Length: 4", "Expect: 100-continue")
@@ -120,6 +125,7 @@ def length_of_head():
 
 
 def events_of(client, data):
+    """Decodes HTTP/2. A closed socket or a body of the wrong length ends the connection."""
     try:
         return client.receive_data(data) if data else [h2.events.ConnectionTerminated()]
     except h2.exceptions.InvalidBodyLengthError:
@@ -150,6 +156,7 @@ def ask_http2(method, path, *headers, body=b""):
                     received += event.data
                     client.acknowledge_received_data(event.flow_controlled_length, 1)
                 elif isinstance(event, h2.events.StreamEnded):
+                    # The first header is :status.
                     return describe(int(head[0][1]), head[1:], received)
                 elif isinstance(event, (h2.events.StreamReset, h2.events.ConnectionTerminated)):
                     return "incomplete"

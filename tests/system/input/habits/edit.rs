@@ -1,4 +1,7 @@
 //! `edit`, with shell scripts as editors.
+//!
+//! `./kv` is the client. `assert_failure` checks the exit code and standard error, so with code 0
+//! it expects a success with a message. Code 4 means that the key was changed concurrently.
 
 use std::fs;
 
@@ -11,7 +14,8 @@ const STORE_HINT: &str = "to store it: ";
 const AWKWARD_KEY: &str = r#"-- "$(printf '\055a b\047\377')""#;
 
 impl Shell {
-    /// `script` gets the file as `$1`.
+    /// Runs `kv edit` with `script` as the editor, which gets the file as `$1`. `EDITOR=false`
+    /// checks that `VISUAL` takes precedence.
     fn edit(&self, key: &str, script: &str) -> Finished {
         fs::write(self.dir.path().join("editor"), script).unwrap();
         self.run(&format!(
@@ -36,6 +40,7 @@ async fn edit_uses_a_private_directory_and_keeps_the_lease() {
 
     shell.edit("new", r#"echo created >"$1""#).assert_success();
     assert_eq!(shell.output("./kv get new --raw"), "created");
+    // No temporary file is left.
     assert_eq!(shell.output("ls"), "editor\netcdctl\nkv\n");
 }
 

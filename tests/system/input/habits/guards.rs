@@ -47,6 +47,7 @@ async fn a_script_that_deletes_all_keys_gets_a_warning_and_an_undo() {
         deleted.assert_failure(0, "deletes all keys in the store");
         assert_eq!(shell.output("./kv list"), "");
 
+        // The undo must restore `a`, but keep this later write.
         shell.output("./kv put busy 2");
         shell.run_suggested_command(&deleted, UNDO_HINT);
         assert_eq!(shell.output("./kv get a z"), "a\n1\nbusy\n2\n");
@@ -115,6 +116,7 @@ async fn the_undo_names_the_user_but_no_password() {
     shell.output("./kv user add root:s3cret; ./kv user grant-role root root; ./kv auth enable");
 
     for login in ["--user root:s3cret", "--user root --password s3cret"] {
+        // The empty standard input makes the value empty, so the client suggests an undo.
         let output = shell.run(&format!("./kv put k {login}")).text();
         assert!(
             output.ends_with(" --user=root\n") && !output.contains("s3cret"),

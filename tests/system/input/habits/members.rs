@@ -4,6 +4,7 @@ use quorate_harness::{Execute, Launcher, client_command};
 
 #[tokio::test]
 async fn a_name_selects_its_member_even_if_it_is_hexadecimal() {
+    // The member is named with the prefix and 1, and `db1` is also a hexadecimal number.
     for prefix in ["node-", "db"] {
         let cluster = Launcher::new(1).named(prefix).start().await;
         let linearizable = true;

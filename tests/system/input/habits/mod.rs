@@ -1,4 +1,4 @@
-//! The client in everyday shell use: slips, pasted hints, files and editors.
+//! The client in everyday shell use: mistakes, pasted hints, files and editors.
 
 mod edit;
 mod guards;
@@ -42,10 +42,12 @@ impl Shell {
         command
     }
 
+    /// Runs a command line that may fail.
     fn run(&self, line: &str) -> Finished {
         self.command(line).run()
     }
 
+    /// Runs a command line that must succeed, and returns its standard output.
     #[track_caller]
     fn output(&self, line: &str) -> String {
         self.run(line).assert_success()

@@ -51,8 +51,8 @@ async fn read_dialog_command(browser: &Browser) -> String {
     browser.run(script).await.as_str().unwrap().to_owned()
 }
 
-/// The commands behind entries in the menu of a row, by the first word of the entry. Empty if there
-/// is none.
+/// Selects each of `entries` in the menu of a table row, and returns the commands that their
+/// dialogs show. An entry is named by its first word, and its command is empty if none is shown.
 async fn read_menu_commands(
     browser: &Browser,
     table: &str,
@@ -114,6 +114,7 @@ async fn commands_change_exactly_their_key() {
     ];
     let (seed, count) = (2, 8);
     let mut keys: Vec<Vec<u8>> = special_keys.map(Vec::from).into();
+    // The suffix keeps the random names distinct from the special keys.
     keys.extend(
         random_names(seed, count)
             .into_iter()
@@ -134,6 +135,7 @@ async fn commands_change_exactly_their_key() {
         )
         .await;
     }
+    // The console's commands read the new value from a file with this name.
     std::fs::write(node.dir.path().join("FILE"), "new").unwrap();
     let mut expected = read_all_keys(&node).await;
 
@@ -141,6 +143,7 @@ async fn commands_change_exactly_their_key() {
     browser.wait_for_element(r"//button[.='\ufeffk']").await;
     let mut commands = Vec::new();
     for row in 1..=keys.len() {
+        // Clear the details of the previous key, so that its buttons are not pressed again.
         browser
             .run("document.querySelector('.detail').replaceChildren()")
             .await;
@@ -154,6 +157,7 @@ async fn commands_change_exactly_their_key() {
 
         browser.press("Edit").await;
         let put = read_dialog_command(&browser).await;
+        // The page orders the keys differently, but each value has the index of its key.
         let index = browser
             .run("return parseInt(document.querySelector('.viewer pre').textContent)")
             .await;
@@ -174,7 +178,8 @@ async fn commands_change_exactly_their_key() {
     assert!(expected.is_empty());
 }
 
-/// Gives each name a user, and a role with one permission.
+/// Gives each name a user, and a role with one permission. The first roles get unusual ranges, and
+/// the others their name as a prefix.
 async fn add_accounts(node: &TestNode, names: &[String]) {
     let ranges: [(&[u8], &[u8]); 8] = [
         (b"\0", b"\0"),
@@ -302,6 +307,8 @@ async fn commands_change_exactly_their_user_or_role() {
             .into_iter()
             .map(|permission| (permission.key, permission.range_end))
             .collect();
+        // The command for `Add` grants the prefix `KEY`. There is none for a name with a NUL byte,
+        // which cannot be passed as an argument.
         let added = (!name.contains('\0')).then(|| ("KEY".into(), "KEZ".into()));
         assert_eq!(keys, Vec::from_iter(added), "{commands:?}");
 
@@ -370,6 +377,7 @@ async fn commands_for_members_and_leases_can_be_pasted() {
     let list = node.client.member_list(is_linearizable).await.unwrap();
     assert_eq!(list.members.len(), 1);
 
+    // The command must also work for a negative lease ID.
     let lease_id = -5;
     node.client
         .lease_grant(LEASE_TTL_S, lease_id)

@@ -27,7 +27,8 @@ struct TestNode {
 
 impl TestNode {
     async fn start(name: &str, flags: &[&str]) -> TestNode {
-        // The log shows this path without quotes.
+        // The name is also put into the path, because the log prints paths without quotes and
+        // must escape them too.
         let dir = tempfile::Builder::new().prefix(name).tempdir().unwrap();
         let port = free_ports(2);
         let [url, peer] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
@@ -95,7 +96,8 @@ impl TestNode {
             .assert_success()
     }
 
-    /// The name and the list of members that the settings for a new member give it.
+    /// Pastes the settings for a new member into a shell, and returns the resulting `ETCD_NAME` and
+    /// `ETCD_INITIAL_CLUSTER`.
     fn eval_member_settings(&self, shell: &str, lines: &str) -> (String, String) {
         let print_script = r#"printf '%s\0%s' "$ETCD_NAME" "$ETCD_INITIAL_CLUSTER""#;
         let output = self.run_in_shell(shell, &format!("{lines}\n{print_script}"));

@@ -10,6 +10,7 @@ const LEASE_TTL_S: i64 = 600;
 #[tokio::test]
 async fn revisions_can_be_copied_from_the_console() {
     let node = TestNode::start("n1", &[]).await;
+    // The console prints revisions from 1,000 on with a comma. Get there with 50 writes at a time.
     let mut writes = tokio::task::JoinSet::new();
     for _ in 0..1000 {
         let client = node.client.clone();
@@ -72,7 +73,8 @@ async fn ids_can_be_copied_from_json() {
         .unwrap()
         .members
         .remove(0);
-    // A member whose ID has at most 16 digits is only named in the hint.
+    // An ID with at most 16 digits is read as hexadecimal. The command then fails, and its hint
+    // has the member's hexadecimal ID.
     let update = node.run(&[
         "member",
         "update",

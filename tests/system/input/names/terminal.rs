@@ -53,6 +53,7 @@ async fn names_are_escaped_in_terminal_output() {
             assert_escaped(line, &output.stdout);
             let printed = String::from_utf8(output.stdout).unwrap();
             match output_format {
+                // The JSON of a role has its permissions, but not its name.
                 "json" if line != "role get NAME" => {
                     let value: serde_json::Value = serde_json::from_str(&printed).unwrap();
                     assert!(
@@ -138,6 +139,7 @@ async fn the_settings_of_a_new_member_can_be_pasted() {
             let (member_name, cluster) = node.eval_member_settings(shell, lines);
             assert_eq!(member_name, name);
             let mut cluster: Vec<&str> = cluster.split(',').collect();
+            // The order depends on the member IDs, so move the first member to the front.
             cluster.sort_by_key(|member| *member != expected_members[0]);
             assert_eq!(cluster, expected_members);
         }

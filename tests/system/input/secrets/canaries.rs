@@ -13,13 +13,14 @@ const PIECE_BYTES: usize = 9;
 struct LeakDetector(Vec<String>);
 
 impl LeakDetector {
-    /// The password, and a key file both as text and as the bytes that it encodes.
+    /// Searches for `PASSWORD`, and for the private key in a PEM file, both as text and as bytes.
     fn from_key(key: &[u8]) -> LeakDetector {
         let key = std::str::from_utf8(key).unwrap();
         let base64: String = key.lines().filter(|line| !line.starts_with('-')).collect();
         let der = BASE64_STANDARD.decode(&base64).unwrap();
 
-        // In PKCS#8 for P-256, this is the private number.
+        // In PKCS#8 for P-256, bytes 36..68 are the private scalar, and characters 48..90 of the
+        // base64 text encode it.
         let secrets = [
             PASSWORD.as_bytes(),
             &base64.as_bytes()[48..90],

@@ -102,7 +102,9 @@ const CHAIN_VARIANTS: [ChainVariant; 21] = {
 struct TestCase {
     form: CertForm,
     variant: ChainVariant,
+    /// Presents the chain and signs the handshake.
     cert_resolver: Arc<SingleCertAndKey>,
+    /// The certificate of the chain that belongs on the revocation list, if any.
     revoked: Option<CertSubject>,
 }
 
@@ -111,7 +113,8 @@ impl TestCase {
         let mut cases = Vec::new();
         for form in FORMS {
             for variant in CHAIN_VARIANTS {
-                // Version 1 has no extensions that could be wrong.
+                // Skip faults that contradict the form. Version 1 has no extensions that could be
+                // wrong, and `AnyUsage` and `Mixed` allow every usage.
                 let is_possible = match variant {
                     ChainVariant::FormChangedAfterSigning => form != CertForm::Plain,
                     ChainVariant::WrongUsage => matches!(
@@ -144,6 +147,7 @@ impl TestCase {
         match variant {
             ChainVariant::Expired => params.not_after = date_time_ymd(2000, 1, 1),
             ChainVariant::NotYetValid => params.not_before = date_time_ymd(3000, 1, 1),
+            // Removes 127.0.0.1, to which clients connect.
             ChainVariant::WrongHost => drop(params.subject_alt_names.remove(0)),
             ChainVariant::WrongUsage => {
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning]
@@ -166,7 +170,7 @@ impl TestCase {
             _ => {}
         }
 
-        // Only these two variants make it differ from what was signed.
+        // Keep the earlier signature. It is invalid only if the match above has changed the leaf.
         let leaf_der = with_signature_of(&leaf.issued_by(issuer.as_ref().unwrap_or(ca)), &signed);
         let chain = std::iter::once(leaf_der)
             .chain(chain.unwrap_or_default())
@@ -200,7 +204,8 @@ impl TestCase {
     }
 }
 
-/// Who issues the first certificate, unless the trusted CA does, and the rest of the chain.
+/// Returns the issuer of the leaf certificate and the rest of the chain in DER, or `None` if the
+/// trusted CA issues the leaf itself.
 fn build_issuer_chain(
     ca: &CertSubject,
     variant: ChainVariant,
@@ -325,6 +330,7 @@ async fn check_client_verification(program: &str, versions: TlsVersions) {
 
     for case in &cases {
         for &version in versions {
+            // A server does not check the host names in a client's certificate.
             assert_eq!(
                 is_client_accepted(port, &ca, case, version),
                 case.is_valid() || case.variant == ChainVariant::WrongHost,
@@ -418,7 +424,8 @@ async fn etcdctl_accepts_the_same_server_certificates() {
     }
 }
 
-/// Members, the balancer and the client present these forms, and their names count.
+/// Members, the balancer and the client present unusual forms, and `--peer-cert-allowed-cn` still
+/// checks their common names.
 #[tokio::test]
 async fn all_programs_work_with_unusual_certificates() {
     let (shell, ca) = setup_with_ca();
@@ -447,6 +454,7 @@ async fn all_programs_work_with_unusual_certificates() {
         &ca,
     );
 
+    // Two ports for clients, two for peers, and three for the balancer.
     let port = free_ports(7);
     let url = |index: u16| format!("https://127.0.0.1:{}", port + index);
     let server_flags = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem";
@@ -485,6 +493,7 @@ async fn all_programs_work_with_unusual_certificates() {
         ))
         .await;
 
+    // The peer port accepts only certificates with the common name `member`.
     let hello_command = |name| {
         format!(
             "quorate health {}/quorate/hello {}",

@@ -221,7 +221,7 @@ fn unusable_file_is_reported_with_its_flag_and_cause() {
     }
 }
 
-/// Such a file has always been accepted, so it still is.
+/// A bundle with an unreadable part causes only a warning, because earlier releases accepted it.
 #[tokio::test]
 async fn a_certificate_that_is_skipped_is_reported() {
     let shell = Shell::new();
@@ -287,7 +287,8 @@ async fn a_chain_may_be_reversed() {
         ))
         .await;
 
-    // The name that matters is that of the certificate which it would present.
+    // The balancer refuses a backend certificate with a common name. It must check the leaf, which
+    // it would present, and not the first certificate in the file.
     let backend =
         format!("--seed {url} --backend-cacert root --backend-cert chain --backend-key key");
     let output = shell.run(&format!(
@@ -352,6 +353,7 @@ async fn jwt_keys_are_accepted_in_all_openssl_formats() {
             "http",
             &format!("--auth-token jwt,sign-method={options}"),
         );
+        // On a failure, `! cat` prints the node's log and keeps the exit code nonzero.
         shell
             .run_until_success(&format!(
                 "quorate health http://127.0.0.1:{port}/readyz || ! cat {port}.log"
@@ -400,6 +402,7 @@ fn endless_files_are_refused() {
             format!("get k --endpoints {url} --cacert /dev/zero"),
             "16 MiB",
         ),
+        // Without `--cacert`, the client reads `SSL_CERT_FILE`.
         (format!("get k --endpoints {url}"), "16 MiB"),
         (
             format!("{node} --cert-file server.pem --key-file /dev/zero"),

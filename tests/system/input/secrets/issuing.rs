@@ -63,7 +63,7 @@ impl CertSubject {
             CertForm::AnyUsage => {
                 self.params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]
             }
-            // The policy 1.2.3.4.
+            // The OID of the certificate policies extension, and the policy 1.2.3.4 in DER.
             CertForm::CriticalPolicy => {
                 self.add_critical_extension(&[2, 5, 29, 32], &[0x30, 7, 0x30, 5, 6, 3, 42, 3, 4])
             }
@@ -92,7 +92,9 @@ impl CertSubject {
             return certificate;
         }
 
-        // rcgen only writes version 3. Version 1 lacks the first field and the extensions.
+        // rcgen only writes version 3. A certificate has three parts: the signed fields, the
+        // algorithm and the signature. In version 1, the signed fields lack the first one, which is
+        // the version, and the extensions at the end.
         let parts = der_fields(&certificate);
         let signed = der_sequence(&der_fields(parts[0])[1..7]);
         let signature = BitString::new(0, &ca.key.sign(&signed).unwrap())
@@ -132,7 +134,7 @@ pub(super) fn with_signature_of(certificate: &[u8], other: &[u8]) -> Vec<u8> {
     der_sequence(&[original[0], other[1], other[2]])
 }
 
-/// DER as PEM.
+/// DER as PEM, with 48 bytes or 64 characters per line.
 pub(super) fn encode_pem(label: &str, der: &[u8]) -> String {
     let lines: Vec<String> = der
         .chunks(48)

@@ -131,7 +131,7 @@ async fn password_from_a_file_matches_the_typed_one_in_every_encoding() {
         .await;
 }
 
-/// Earlier releases took the mark for a part of the password.
+/// Earlier releases treated the byte order mark in a file as part of the password.
 #[tokio::test]
 async fn a_password_with_a_byte_order_mark_still_logs_in() {
     let fixture = Fixture::start().await;
@@ -166,6 +166,7 @@ async fn long_password_is_never_truncated() {
         );
     }
 
+    // The limit of 4 KiB does not apply to `--password-file`, which must not truncate either.
     assert_eq!(
         credentials_from_file("a", &fixture.shell.dir().join("file"))
             .password
@@ -188,6 +189,7 @@ async fn client_survives_password_rotation_in_either_order() {
     let client = Client::new(config).unwrap();
     set_password_file(&client, Some(PasswordFile::new(&file)));
 
+    // First the file changes before the password.
     fixture.shell.write("file", "second\n");
     let linearizable = true;
     client.member_list(linearizable).await.unwrap();
@@ -196,6 +198,7 @@ async fn client_survives_password_rotation_in_either_order() {
         .unwrap();
     client.member_list(linearizable).await.unwrap();
 
+    // Then the password changes first, while the file is outdated, empty, missing or a pipe.
     fixture
         .run_as_root("user passwd app --interactive=false <<< third")
         .unwrap();
@@ -306,6 +309,7 @@ async fn a_root_password_in_the_environment_prevents_only_a_new_cluster() {
         );
     }
 
+    // An empty variable lets the node create the cluster, which then starts despite a password.
     for password in ["", "hunter2"] {
         let mut started = shell.start("node", &format!("env ETCD_ROOT_PASSWORD={password} {node}"));
         shell
