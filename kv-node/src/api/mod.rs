@@ -49,7 +49,7 @@ pub use web::browsers::Browsers;
 pub(crate) use web::browsers::{OriginError, is_probe};
 
 /// The service of a client port. `Front` passes requests below its `path` directly to its `grpc`
-/// service, and all remaining ones to the router in `rest`.
+/// service. Its field `rest` is the router for all remaining requests, not only for the REST API.
 pub type ClientPort = Front<etcd::KvEndpoint>;
 
 /// Everything that a node serves on its client port. Must be called inside a tokio runtime, once
@@ -80,6 +80,7 @@ pub(crate) fn client_port(
         .method_not_allowed_fallback(web::problem::wrong_method);
 
     let other_grpc_services = etcd::router(&api);
+    // The gateway converts JSON to gRPC calls, so it needs a router that also has the KV service.
     let gateway = gateway::router(
         api.clone(),
         other_grpc_services

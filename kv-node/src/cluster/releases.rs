@@ -61,7 +61,8 @@ impl VersionTracker {
         }
     }
 
-    /// The version that all voters and learners are known to speak.
+    /// The version that all voters and learners are known to speak. It is `UNKNOWN_VERSION`, which
+    /// is lower than any other, until all of them have answered in the same round.
     pub(crate) fn common_version(&self) -> u32 {
         let metrics = self.metrics.borrow_watched();
         self.versions
@@ -103,14 +104,14 @@ impl VersionTracker {
         }
     }
 
-    /// Has the members asked again soon, because one may have gone back to an earlier release.
+    /// Requests another poll of the members, because one may have been downgraded.
     pub(crate) fn recheck(&self) {
         self.recheck.notify_one();
     }
 
-    /// Asks the members until none is behind this node, and once more under each new leader: a
-    /// member may have gone back in the moment before its store changed. Returns when Raft has
-    /// stopped.
+    /// Polls the members until none is behind this node, and once more under each new leader. A
+    /// member can still be downgraded after it has answered, until its store is converted to the
+    /// new format. Returns when Raft has stopped.
     pub(crate) async fn run(self) {
         let mut metrics = self.metrics.clone();
         let mut last_leader = None;

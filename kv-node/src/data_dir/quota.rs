@@ -134,8 +134,8 @@ impl SpaceMonitor {
         self.store.with_state(has_quotas) && !self.are_prefix_quotas_suspended()
     }
 
-    /// Whether prefix quotas wait for a member to be upgraded. They can reach such a cluster from a
-    /// backup or a primary cluster.
+    /// Whether prefix quotas are not enforced, because a member runs a release without them. Such a
+    /// cluster can still get quotas from a backup or from its primary cluster.
     pub(crate) fn are_prefix_quotas_suspended(&self) -> bool {
         self.are_prefix_quotas_suspended.load(Ordering::Relaxed)
     }
@@ -199,6 +199,7 @@ impl SpaceMonitor {
 
     fn update_recent_keyless_leases(&self) {
         let keyless = self.store.with_state(lease_usage).without_keys;
+        // The maximum falls by an eighth at each check, so it halves in under three seconds.
         let decayed = self.recent_keyless_leases.load(Ordering::Relaxed) * 7 / 8;
         self.recent_keyless_leases
             .store(keyless.max(decayed), Ordering::Relaxed);
@@ -240,8 +241,8 @@ impl SpaceMonitor {
     /// Prepares for a backup, or for freeing space: on a full disk, releases the reserve, and waits
     /// until the store writes again.
     pub(crate) async fn make_room(&self) {
-        let is_needed = true;
-        self.adjust_reserve(is_needed).await;
+        let needs_space = true;
+        self.adjust_reserve(needs_space).await;
         let wait_deadline = Instant::now() + RESUME_TIMEOUT;
         while self.is_store_waiting_for_space() && Instant::now() < wait_deadline {
             tokio::time::sleep(RESUME_POLL_INTERVAL).await;
@@ -255,11 +256,14 @@ impl SpaceMonitor {
     /// Whether a full disk keeps even deletions and compactions from being logged or applied, or
     /// soon will.
     fn is_blocked(&self) -> bool {
+        // Without entries, `apply_may_block` says whether the store's write queue is half full.
         self.wal.stats().stalled_for.is_some()
             || (self.is_store_waiting_for_space() && self.store.apply_may_block(&[]))
     }
 
-    async fn adjust_reserve(&self, is_needed: bool) {
+    /// Takes the reserve when the disk gets tight, and releases it when there is ample space again.
+    /// On a full disk, it is only released if `needs_space` is set.
+    async fn adjust_reserve(&self, needs_space: bool) {
         let Some(dir) = self.reserve_dir.get().cloned() else {
             return;
         };
@@ -268,7 +272,7 @@ impl SpaceMonitor {
         let Ok(free) = free_bytes(&dir) else { return };
         let reserved_bytes = reserve::allocated_bytes(&dir);
         let level = FreeSpace::from_bytes(free.saturating_add(reserved_bytes), FREE_BYTES_MIN);
-        let Some(step) = ReserveAction::decide(level, reserved_bytes, is_needed) else {
+        let Some(step) = ReserveAction::decide(level, reserved_bytes, needs_space) else {
             return;
         };
 
@@ -289,6 +293,7 @@ impl SpaceMonitor {
     pub(crate) async fn run(self, dir: impl AsRef<Path>, free_bytes: FreeBytesFn) {
         let mut has_warned = false;
         let mut compacted = self.store.compacted();
+        // Simulations and tests run on a single thread, and get no reserve.
         if !is_single_threaded() {
             self.reserve_dir.get_or_init(|| dir.as_ref().to_owned());
         }
@@ -309,6 +314,7 @@ impl SpaceMonitor {
             }
             has_warned = is_near;
 
+            // After a compaction, the store needs space to free that of the compacted values.
             let previously_compacted = std::mem::replace(&mut compacted, self.store.compacted());
             self.adjust_reserve(compacted > previously_compacted || self.is_blocked())
                 .await;

@@ -32,17 +32,19 @@ macro_rules! impl_plain_record {
 
 impl_plain_record!(Attempt, SnapshotHeader);
 
+/// The frame version of an ordinary command.
+pub(super) const PLAIN_VERSION: u8 = 1;
 /// The frame version of a command that prefix quotas apply to. Its body is that of version 1.
 pub(super) const WITH_QUOTAS_VERSION: u8 = 5;
 
 impl Record for Command {
     fn to_frame(&self) -> Result<Bytes, FormatError> {
-        frame::seal(1, self)
+        frame::seal(PLAIN_VERSION, self)
     }
 
     fn from_body(version: u8, body: &[u8]) -> Result<Self, FormatError> {
         match version {
-            1 | WITH_QUOTAS_VERSION => frame::read(body),
+            PLAIN_VERSION | WITH_QUOTAS_VERSION => frame::read(body),
             _ => Err(FormatError::Version(version)),
         }
     }

@@ -241,6 +241,7 @@ fn log_and_store_records_match_golden_file() {
         let write = |entry: &_| hex(&to_wal(entry).unwrap().payload);
         let read = |expected: &str| {
             from_wal(kv_wal::Entry {
+                // The payload lacks the position, and all sample entries are in term 3.
                 position: Position::new(3, index),
                 payload: Bytes::from(unhex(expected)),
             })
@@ -508,6 +509,7 @@ fn cluster_configs_and_large_copies_match_golden_file() {
         ),
     ] {
         let read = |expected: &str| {
+            // The command borrows from its frame, which must outlive this closure.
             decode_command(Box::leak(Box::new(unhex(expected).into())))
                 .map_err(|error| error.to_string())
         };
@@ -583,6 +585,7 @@ fn large_revision_sample() -> LargeRevision {
     LargeRevision::pack(&state, &deletions)
 }
 
+/// A store of values in which every lookup fails, for commands that read none.
 struct NoValues;
 
 impl kv_core::Values for NoValues {

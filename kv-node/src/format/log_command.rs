@@ -12,7 +12,12 @@ use kv_core::{
 };
 use serde::Deserialize;
 
-use super::{FormatError, Record, command::WITH_QUOTAS_VERSION, frame, types::ClusterConfig};
+use super::{
+    FormatError, Record,
+    command::{PLAIN_VERSION, WITH_QUOTAS_VERSION},
+    frame,
+    types::ClusterConfig,
+};
 
 /// The number of [`Command::As`], with which its encoding begins.
 const COMMAND_AS_TAG: u8 = 5;
@@ -27,7 +32,8 @@ const REVOCATION_VERSION: u8 = 6;
 /// The number of [`Caller::User`], as which an origin is encoded.
 const CALLER_USER_TAG: u8 = 2;
 
-/// The first variants of [`Command`].
+/// The first variants of [`Command`], in the same order, so that it decodes the same bytes without
+/// copying the values of puts.
 #[derive(Deserialize)]
 enum WriteView<'a> {
     Put(#[serde(borrow)] PutView<'a>),
@@ -117,7 +123,7 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
         return decode_body(frame, version, body);
     }
 
-    let (command, origin) = match decode_body(frame, 1, body)? {
+    let (command, origin) = match decode_body(frame, PLAIN_VERSION, body)? {
         LogCommand::Write { command, origin } => (command, Some(origin)),
         LogCommand::Plain(command) => (command, None),
         _ => unreachable!("version 1 has no other commands"),
@@ -131,7 +137,7 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
 /// If the frame is damaged, or contains something else.
 pub(crate) fn mark_with_quotas(frame: &[u8]) -> Result<Bytes, FormatError> {
     match frame::open(frame)? {
-        (1, body) => frame::seal_with_suffix(WITH_QUOTAS_VERSION, &(), body),
+        (PLAIN_VERSION, body) => frame::seal_with_suffix(WITH_QUOTAS_VERSION, &(), body),
         (version, _) => Err(FormatError::Version(version)),
     }
 }
@@ -142,8 +148,9 @@ fn decode_body<'a>(
     body: &'a [u8],
 ) -> Result<LogCommand<'a>, FormatError> {
     match (version, body) {
-        // See `Command::sent`.
-        (1, [COMMAND_AS_TAG, fields @ ..]) => {
+        // The origin is encoded as a second `Command::As` inside the first. Its caller is a user
+        // with the address as the name and the time as the revision.
+        (PLAIN_VERSION, [COMMAND_AS_TAG, fields @ ..]) => {
             if let Ok((caller, COMMAND_AS_TAG, CALLER_USER_TAG, address, unix_ms, write)) =
                 frame::read::<(Caller, u8, u8, &str, u64, WriteView<'_>)>(fields)
             {
@@ -152,7 +159,7 @@ fn decode_body<'a>(
                 return Ok(LogCommand::Write { command, origin });
             }
         }
-        (1, _) => {
+        (PLAIN_VERSION, _) => {
             if let Ok(write) = frame::read::<WriteView<'_>>(body) {
                 return Ok(LogCommand::Plain(write.into_command(frame)));
             }
@@ -167,6 +174,7 @@ fn decode_body<'a>(
         }
         (AMENDMENT_VERSION, _) => {
             let (expected, cluster_config, command): (_, Bytes, _) = frame::read(body)?;
+            // Only checks that the configuration can be decoded.
             ClusterConfig::decode(&cluster_config)?;
             return Ok(LogCommand::Amend(Amendment {
                 expected,
@@ -184,6 +192,8 @@ fn decode_body<'a>(
         _ => {}
     }
 
+    // Commands that `WriteView` cannot represent are decoded with a copy. Unknown versions fail
+    // here.
     Command::from_body(version, body).map(LogCommand::Plain)
 }
 
@@ -208,7 +218,7 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
         LogCommand::Write { command, origin } => {
             let (caller, write) = command.split();
             frame::seal(
-                1,
+                PLAIN_VERSION,
                 &(
                     COMMAND_AS_TAG,
                     caller,

@@ -47,7 +47,8 @@ impl Feature {
         }
     }
 
-    /// What a member needs to apply a command. One that cannot decode an entry of its log stops.
+    /// The feature that a member needs to apply a command; `None` if every release can apply it. A
+    /// member stops at an entry of its log that it cannot decode.
     pub(crate) fn required_by(command: &LogCommand<'_>) -> Option<Feature> {
         match command {
             LogCommand::Plain(_) | LogCommand::Write { .. } => None,
@@ -88,7 +89,8 @@ impl Formats {
     /// The formats of a release such as `0.1.2`.
     ///
     /// # Errors
-    /// If this build cannot keep to them. The text names the releases that it can.
+    /// If this build cannot limit itself to those formats. The text names the releases that it
+    /// supports.
     pub(crate) fn for_release(release: &str) -> Result<Formats, String> {
         let current_release = concat!(
             env!("CARGO_PKG_VERSION_MAJOR"),

@@ -34,10 +34,11 @@ impl Node {
             Feature::ClusterConfig => {
                 self.inner.cluster_config.borrow().serial > 0 || releases.all_support(feature)
             }
-            // A restored cluster signs its auth tokens with a random salt.
-            // A member that never starts must not leave the others unprotected. Once there is a
-            // salt, only those that respond count, because nodes must agree, and a restarted one
-            // does not remember the others.
+            // A restored cluster signs its auth tokens with a random salt, which earlier releases
+            // ignore. A member that has never responded must not prevent the salt, but one that is
+            // known to lack the feature does, even while it is down. Once there is a salt, only the
+            // members that respond count: all nodes must decide alike, and a restarted node does
+            // not remember the releases of the others.
             Feature::TokenSalt => {
                 releases.all_responding_support(feature)
                     && (self.shared_token_salt().is_some()

@@ -61,7 +61,8 @@ impl Node {
             (grants.total(), grants.counts_for(&grantor))
         });
 
-        // Leases that the leader is about to revoke are no leak.
+        // A lease is replaced when the next put with a TTL moves its key to a new one. The leader
+        // revokes those soon if all members support that, so they do not count.
         let revokes_replaced = self.may_use(Feature::BulkRevocation);
         let lasting = |leases: LeaseCounts| {
             leases.without_keys - if revokes_replaced { leases.replaced } else { 0 }
@@ -72,9 +73,10 @@ impl Node {
 
 /// How many leases without keys one client may hold, while all together hold `total`.
 ///
-/// Beyond the limit there is a reserve, and a client may hold as many as are left in it. That stops
-/// the largest holders first. Deleting keys can leave any number of empty leases, so each client
-/// also has a small guarantee, whose sum is bounded by the number of grantors.
+/// Beyond the limit there is a reserve of a quarter of it, and a client may hold as many leases as
+/// are left in that reserve. That stops the largest holders first. Deleting keys can leave any
+/// number of empty leases, so each client also has a small guarantee. The sum of the guarantees is
+/// bounded, because the state tracks at most `GRANTORS_MAX` clients.
 fn client_share(total: u64, limit: u64) -> u64 {
     if total < limit {
         return limit;

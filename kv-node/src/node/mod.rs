@@ -392,7 +392,7 @@ impl Node {
         was_leaderless && self.leader().is_none()
     }
 
-    /// Resolves when the node begins to stop.
+    /// A token that is cancelled when the node begins to stop.
     pub(crate) fn shutdown_token(&self) -> CancellationToken {
         self.inner.stop.clone()
     }
@@ -464,6 +464,8 @@ impl Node {
         let has_space_alarm = alarms
             .iter()
             .any(|alarm| alarm.member_id == metrics.id && alarm.kind == AlarmKind::NoSpace);
+        // Writes are rejected even before the alarm is raised, and a full disk may have no room for
+        // its entry.
         if space.is_exhausted() && !has_space_alarm {
             errors.push("NOSPACE".to_owned());
         }
@@ -618,6 +620,7 @@ impl Node {
                     .then(|| "the node is stopping".to_owned()),
             ),
         ];
+        // An empty cluster refuses clients while its archive may hold data that it has lost.
         checks.extend(archiver::empty_cluster::failed_check(self));
         checks
     }
@@ -665,7 +668,8 @@ impl Node {
             .map(ToString::to_string)
     }
 
-    /// Why the store or the log has to be opened again.
+    /// Why the store or the log has to be opened again. A full disk is no such reason, because
+    /// writing resumes once there is space.
     fn storage_failure(&self) -> Option<String> {
         let write_fault = self.store().trouble();
         match write_fault {

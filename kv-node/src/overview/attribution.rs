@@ -1,6 +1,7 @@
 //! Collects what applications use of the shared resources: prefix quotas, leases and limits.
 //!
-//! These figures name keys and users, so they are separate from the evidence for bug reports.
+//! These figures name keys and users, so they are separate from the measurements that go into bug
+//! reports. A finding is a problem that the cluster status reports.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -177,6 +178,8 @@ impl QuotaTracker {
     }
 }
 
+/// The limit at which the quota of `prefix` last rejected a write. `quota_violation` looks a quota
+/// up by the key of a command, so the put only serves to name the prefix.
 fn last_exceeded_limit(state: &State, prefix: &Bytes) -> Option<ExceededLimit> {
     let put = Command::Put(Put {
         key: prefix.clone(),

@@ -2,6 +2,7 @@
 //!
 //! `Overview` monitors the cluster from this node. Findings are the problems that it derives from
 //! the members' measurements (the evidence). `copies` is the status of the archive and the standby.
+//! A watcher is a subscriber to these reports, and has nothing to do with watches on keys.
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -32,8 +33,8 @@ use crate::consensus::raft::roles::RoleWatcher;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two reports.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Reports are made for this long after the last watcher has left, for programs that ask at
-/// intervals.
+/// Reports are made for at least this long after the last subscription began, for programs that ask
+/// at intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The busiest keys are counted for at least this long.
 const COUNTING_WINDOW_MIN: Duration = Duration::from_millis(500);
@@ -64,7 +65,7 @@ pub(super) struct ReportCollector {
 
 struct CollectorState {
     is_running: bool,
-    /// When somebody last began to watch.
+    /// When the last subscription began.
     subscribed_at: Instant,
 }
 
@@ -89,7 +90,8 @@ impl ReportJson {
             copies,
         } = merge(results);
 
-        // The types of a report cannot get new fields, because programs construct them.
+        // The public types of a report cannot get new fields, because programs construct them.
+        // Further fields are therefore added to the JSON.
         let mut report = json!(cluster);
         let mut copy_fields = json!(copies);
         if let (Some(report), Some(copy_fields)) =
@@ -184,7 +186,8 @@ impl Overview {
         let mut window_start = Instant::now();
         let mut busiest = Vec::new();
         let mut leader = None;
-        // A leader that has lost its quorum must not delay the first report.
+        // `await_quorum` waits after this node has won a new term. Starting with the current one
+        // keeps a leader that has lost its quorum from delaying the first report.
         let mut won_term = self.0.node.inner.leadership.leading_term();
 
         // Writes are counted from now on, not since someone last watched.

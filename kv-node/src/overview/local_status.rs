@@ -59,6 +59,7 @@ impl Overview {
             writes: node.instruments().writes().total(),
             reads: node.instruments().reads().total(),
             used_bytes: node.inner.space.used_bytes(),
+            // `u64::MAX` means that the file system reports no size.
             free_bytes: (environment.free_bytes)(&environment.data_dir)
                 .ok()
                 .filter(|free| *free < u64::MAX),
@@ -91,7 +92,7 @@ impl Overview {
             .map(|description| format!("{DAMAGE_CHECK}: {description}"));
         let unix_time = std::time::Duration::from_millis(node.unix_ms());
         let recent_error = node.inner.last_error.describe_recent(unix_time);
-        let damage = damage.or(recent_error.map(|error| format!("{DISK_CHECK}: {error}")));
+        let disk_fault = damage.or(recent_error.map(|error| format!("{DISK_CHECK}: {error}")));
 
         StateResponse {
             cluster_id: node.identity().cluster_id,
@@ -120,7 +121,7 @@ impl Overview {
                 memory_bytes: sample.resources.memory_bytes,
                 pending: node.pending_proposals() as u64,
                 watches: node.hub().stats().watches as u64,
-                failing: failing.chain(damage).collect(),
+                failing: failing.chain(disk_fault).collect(),
                 backup_failure: instruments.backup_failure(),
             },
             // The status of the archive and of standby replication.
@@ -155,6 +156,7 @@ impl Overview {
 
         let in_use: Vec<_> = environment.certificates.files_in_use().collect();
         let validities = in_use.iter().flat_map(|files| &files.validities);
+        // Reports one certificate for each command-line flag that names one.
         let by_flag: BTreeMap<_, _> = validities
             .map(|validity| (validity.flag, validity))
             .collect();

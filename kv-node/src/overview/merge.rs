@@ -48,7 +48,7 @@ pub(super) struct PollResults {
 }
 
 impl PollResults {
-    /// Whether the leader has reported with its state.
+    /// Whether there is an autopilot report of a leader that reaches a quorum.
     pub(super) fn has_report(&self) -> bool {
         leader_report(self).is_some()
     }
@@ -156,6 +156,7 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
     }
 }
 
+/// The input for findings about resources that applications share, such as quotas and leases.
 fn sharing_input(results: &PollResults, is_standby: bool) -> SharingInput<'_> {
     let members = results.members.iter();
     let responses = members.filter_map(|polled| Some((&*polled.name, polled.fresh_response()?)));
@@ -179,8 +180,9 @@ fn mark_impaired_members(cluster: &mut Cluster, findings: &[Finding]) {
     }
 }
 
-/// A leader takes a member with another history for silent, and the distance between their logs
-/// means nothing.
+/// Marks the members that a fork involves as impaired, and replaces the summary. Their silence and
+/// lag are cleared: a leader takes a member with another history for silent, and the distance
+/// between their logs means nothing.
 pub(super) fn mark_forked_members(cluster: &mut Cluster, fork: &Finding) {
     for member in &mut cluster.members {
         if !fork.culprits.contains(&member.id) && !fork.suspects.contains(&member.id) {
@@ -198,6 +200,9 @@ pub(super) fn mark_forked_members(cluster: &mut Cluster, fork: &Finding) {
         .iter()
         .filter(|member| member.role != "learner" && fork.culprits.contains(&member.id));
     let agreeing = problems::responding_voters(cluster) - outvoted.count();
+    // Culprits are the members that disagree with a majority. Without a majority, the members of
+    // all sides are suspects. A sole suspect is the reporting member, which the cluster has left
+    // behind. If neither is known, the forked member is down.
     cluster.summary = match (&fork.culprits[..], &fork.suspects[..]) {
         ([], []) => "Forked history: the member with the other history does not respond".to_owned(),
         ([], [_]) => "Forked history: this member serves no client".to_owned(),
@@ -271,7 +276,8 @@ fn leader_report(results: &PollResults) -> Option<&AutopilotReport> {
         .max_by_key(|report| report.term)
 }
 
-/// If the tolerance is only negative because members are stalled, there still is a leader.
+/// Whether the report's leader reaches a quorum. Stalled members respond but store no entries, so
+/// it still does if the failure tolerance is only negative because of them.
 fn has_quorum(report: &AutopilotReport) -> bool {
     let members = &report.members;
     report.failure_tolerance >= 0
@@ -299,6 +305,7 @@ fn infer_leader(results: &PollResults) -> Option<String> {
     let leader_member = members.clone().find(|polled| is_leader(polled));
     let voters = members.filter(|polled| polled.is_voter);
     let supporters = voters.clone().filter(|polled| {
+        // An older release does not say whom it follows, so it is assumed to agree.
         is_leader(polled)
             || polled.runs_older_release
             || polled
@@ -409,7 +416,9 @@ fn health_label(
     leader: Option<&str>,
 ) -> &'static str {
     match leader_view.map(|leader_view| leader_view.health) {
+        // `NoQuorum` describes a leader that is itself healthy, while too few voters respond.
         Some(MemberHealth::Healthy | MemberHealth::NoQuorum) => "healthy",
+        // Between nodes, a stalled member is reported as `CatchingUp` with `is_stalled`.
         Some(MemberHealth::CatchingUp)
             if leader_view.is_some_and(|leader_view| !leader_view.is_stalled) =>
         {
@@ -418,6 +427,7 @@ fn health_label(
         Some(MemberHealth::CatchingUp | MemberHealth::Stalled) => "stalled",
         Some(MemberHealth::Silent) => "silent",
         Some(MemberHealth::Unstarted) => "unstarted",
+        // A member gets its name when it first starts.
         None if polled.name.is_empty() => "unstarted",
         None if polled.fresh_response().is_none() && !polled.runs_older_release => "silent",
         None if leader.is_none() => "no_leader",

@@ -2,6 +2,9 @@
 //!
 //! A login *for diagnosis* also works without a leader. Its token then only allows reading the
 //! state of the cluster.
+//!
+//! Prefix quotas are stored as the permissions of a reserved role, `QUOTA_ROLE`. This service hides
+//! that role and refuses to change it.
 
 use std::time::Duration;
 
@@ -85,6 +88,7 @@ impl AuthService {
         Ok(Some(self.0.header(self.0.node().store().revision())))
     }
 
+    /// Hashes a new password. `None` if it is empty, in which case the user cannot log in with it.
     async fn hash_password(
         &self,
         session: &Session,
@@ -141,6 +145,8 @@ impl AuthService {
             .login_scope(session, is_for_diagnosis(request.metadata().as_ref()))
             .await?;
 
+        // A restored cluster signs tokens with a random salt, which the first login stores. That is
+        // a write, so it needs a leader.
         if scope == TokenScope::Full {
             self.0.node().ensure_token_salt().await;
         }
@@ -149,6 +155,7 @@ impl AuthService {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let store = self.0.node().store();
         let authenticator = self.0.node().authenticator();
+        // The user's hash, if it is a bcrypt hash that should be replaced with Argon2id.
         let outdated = authenticator.outdated_hash(store, &name, &password);
         let login = authenticator.login(store, source, name.clone(), password.clone(), scope, salt);
         let token = login.await.map_err(ApiError::from).inspect_err(|error| {
@@ -293,7 +300,8 @@ impl AuthService {
     ) -> Result<pb::AuthUserChangePasswordResponse, ApiError> {
         self.authorize(session, AccessRequest::Admin).await?;
 
-        // etcd reports a success and sets no password. Programs written for it may rely on that.
+        // For a user that was created without a password, etcd reports a success and sets none.
+        // Programs written for etcd may rely on that, so only Quorate's client gets an error.
         let store = self.0.node().store();
         if session.client() == Client::Quorate
             && store.auth(|auth| {
@@ -431,9 +439,9 @@ impl AuthService {
     }
 }
 
-/// Replaces the hash of a user who has just logged in with this password, unless it has changed
-/// meanwhile. Many clients can log in at once, so this waits for a later login while there are
-/// others, and only one of them does it.
+/// Replaces the outdated hash of a user who has just logged in with this password, unless the hash
+/// has changed meanwhile. While other passwords wait to be checked, or another replacement is in
+/// progress, it does nothing and leaves the work to a later login.
 async fn rehash_password(
     api: Api,
     source: Source,

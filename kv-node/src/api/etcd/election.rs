@@ -156,7 +156,7 @@ async fn put_if_created_at(
 struct LeaderObserver {
     session: Session,
     queue: LockQueue,
-    /// `None` before the first read.
+    /// The caller's permission to watch the election; `None` before the first read.
     permit: Option<WatchPermit>,
     auth_changes: AuthChanges,
     /// `None` at first, and after a compaction.
@@ -188,6 +188,7 @@ impl LeaderObserver {
         let (revision, mut result) = session
             .range_as_caller(&mut MemoryClaim::exempt(), &Caller::Node, &range)
             .await?;
+        // If users or roles have changed, the caller may have lost its permission.
         if self.auth_changes.take(Some(revision)).await {
             permit.recheck(session).await?;
         }

@@ -68,10 +68,11 @@ pub(in crate::api) async fn grant_implicit_lease(
 enum IdChoice<'a> {
     Given(i64),
     Random,
+    /// A random ID that includes a hash of the key, which marks the lease as implicit.
     ForKey(&'a [u8]),
 }
 
-/// Fails if the client holds too many of the leases without keys.
+/// Fails if the client has used up its share of the limit on leases without keys.
 async fn check_lease_limit(session: &Session) -> Result<(), ApiError> {
     let node = session.node();
     let caller = session.caller().await?;
@@ -89,6 +90,7 @@ async fn check_lease_limit(session: &Session) -> Result<(), ApiError> {
     Err(error)
 }
 
+/// Grants a lease. Returns the revision, the ID and the TTL in seconds.
 async fn propose_grant(
     session: &Session,
     choice: IdChoice<'_>,
@@ -170,25 +172,26 @@ impl LeaseService {
         }
 
         let (revision, found) = self.0.node().store().with_state(|state| {
-            let lease = state.lease(request.id).map(|lease_term| {
+            let lease = state.lease(request.id).map(|lifetime| {
                 let keys = state.lease_keys(request.id).filter(|_| request.keys);
-                (lease_term, keys.map(|key| key.to_vec().into()).collect())
+                (lifetime, keys.map(|key| key.to_vec().into()).collect())
             });
             (state.revision(), lease)
         });
 
+        // As in etcd, a TTL of -1 means that the lease does not exist.
         let not_found_response = pb::LeaseTimeToLiveResponse {
             header: Some(self.0.header(revision)),
             id: request.id,
             ttl: -1,
             ..pb::LeaseTimeToLiveResponse::default()
         };
-        let (Some((lease_term, keys)), Some(remaining_ms)) = (found, remaining_ms) else {
+        let (Some((lifetime, keys)), Some(remaining_ms)) = (found, remaining_ms) else {
             return Ok(not_found_response);
         };
         Ok(pb::LeaseTimeToLiveResponse {
-            ttl: (remaining_ms / 1000).cast_signed().min(lease_term.ttl_s),
-            granted_ttl: lease_term.ttl_s,
+            ttl: (remaining_ms / 1000).cast_signed().min(lifetime.ttl_s),
+            granted_ttl: lifetime.ttl_s,
             keys,
             ..not_found_response
         })
@@ -224,8 +227,8 @@ async fn keep_alive(
     })
 }
 
-/// Resolves to the reason why streams must end: the node stops or, if `needs_leader` is set, is cut
-/// off.
+/// Resolves to the reason why a stream must end: the node stops or, if `needs_leader` is set, it
+/// has lost its leader or another cluster has taken over.
 async fn wait_for_stream_end(api: Api, needs_leader: bool) -> ApiError {
     let grace_period = Duration::ZERO;
     let stopping = api.node().shutdown_token();

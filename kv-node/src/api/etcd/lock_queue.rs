@@ -73,6 +73,7 @@ impl LockQueue {
         [&self.prefix, id.as_bytes()].concat().into()
     }
 
+    /// A read of one entry, sorted by creation. The caller sets the order, which selects the entry.
     fn range_by_create_revision(&self) -> Range {
         Range {
             key: self.prefix.clone(),
@@ -119,7 +120,8 @@ impl LockQueue {
         let mut joined = match self.add_entry(session, lease, value).await {
             Ok(joined) => joined,
             Err(error @ ApiError::PrefixQuotaExceeded(_)) => {
-                // Once its lease is revoked, the call has had no effect.
+                // Once its lease is revoked, the call has had no effect. Otherwise the lease
+                // remains, and `after_write` keeps the error from saying that nothing was executed.
                 let revoke = Command::LeaseRevoke(LeaseRevoke { id: lease });
                 return Err(match Box::pin(session.propose(revoke)).await {
                     Ok(_) => error,
@@ -209,8 +211,8 @@ impl LockQueue {
 
         let should_keep_entry = match &result {
             Ok(()) | Err(ApiError::SessionExpired) => true,
-            // Nobody else can remove the entry of a client that has given up, and it would soon
-            // hold the lock.
+            // After `Unavailable`, a client with its own lease retries and finds its entry again.
+            // Any other entry is abandoned, and would hold the lock until its lease expires.
             Err(error) => {
                 let grpc_code = error.row().code;
                 grpc_code == Code::Unavailable && !entry.has_implicit_lease

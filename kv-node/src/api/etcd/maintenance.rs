@@ -38,7 +38,8 @@ use crate::{
     telemetry::instruments::{Limit, TimelineEventKind},
 };
 
-/// A defragmentation waits three seconds for open snapshots.
+/// Compacted values cannot be erased while a snapshot is being read or received. These attempts
+/// make a defragmentation wait three seconds for that to end.
 const ERASE_ATTEMPTS_MAX: u32 = 30;
 const ERASE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a defragmentation waits for committed entries to be applied on this node.
@@ -50,6 +51,7 @@ pub(super) struct MaintenanceService(pub(super) Api);
 impl MaintenanceService {
     fn status(&self) -> pb::StatusResponse {
         let status = self.0.node().status();
+        // Never 0, because etcdctl 3.6 divides by it.
         let db_size = saturating_i64(status.etcd_db_size_bytes().max(1));
         let mut errors = status.errors;
         if status.leader.is_none() && errors.is_empty() {
@@ -59,7 +61,6 @@ impl MaintenanceService {
         pb::StatusResponse {
             header: Some(self.0.header(status.revision)),
             version: self.0.version().server_version().into(),
-            // etcdctl 3.6 divides by this.
             db_size,
             leader: status.leader.unwrap_or(0),
             raft_index: status.last_log_index,
@@ -124,7 +125,8 @@ impl MaintenanceService {
         })
     }
 
-    /// Reads every record up to the revision, and therefore runs on a separate thread.
+    /// Reads every record up to the revision, and therefore runs on a separate thread. A revision
+    /// of 0 or less means the current one.
     async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
         self.0.node().inner.space.make_room().await;
         let store = self.0.node().store().clone();
@@ -157,7 +159,8 @@ impl MaintenanceService {
         crate::node::archiver::unarchived::wait_for_upload(self.0.node().store()).await;
 
         let erase_result = self.erase_compacted().await;
-        // Scripts disarm the alarm NOSPACE next, and then write at once.
+        // Scripts disarm the alarm NOSPACE next, and then write at once. The quota check must
+        // already know the new size by then.
         self.0.node().inner.space.measure_store();
         erase_result?;
 
@@ -186,6 +189,7 @@ impl MaintenanceService {
             tokio::time::sleep(ERASE_RETRY_INTERVAL).await;
         }
 
+        // A snapshot is still in the way, so only free the space that is already unused.
         self.run_blocking_on_store(internals::reclaim_disk_space)
             .await?;
         Err(MaintenanceError::SnapshotInProgress.into())
@@ -230,9 +234,9 @@ impl MaintenanceService {
             return Err(MaintenanceError::TransferTimedOut.into());
         }
 
-        let revision = 0;
+        let no_revision = 0;
         Ok(pb::MoveLeaderResponse {
-            header: self.header_for_quorate_client(client, revision),
+            header: self.header_for_quorate_client(client, no_revision),
         })
     }
 

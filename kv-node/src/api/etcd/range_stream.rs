@@ -35,12 +35,13 @@ pub(super) async fn stream_pieces(
         return Err(ApiError::SortedStream);
     }
 
+    // Keys are read in ascending order anyway, so nothing has to be sorted.
     let range = Range {
         sort_order: SortOrder::None,
         ..range
     };
 
-    // A piece ends with the value that fills it.
+    // A piece ends with the value that fills it, so it can exceed its size by one value.
     claim.limit_held_bytes(PIECE_BYTES + session.node().limits().max_request_bytes);
     let pieces = session.range_pieces(claim, &range, consistency).await?;
 

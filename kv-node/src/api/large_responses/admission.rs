@@ -38,8 +38,8 @@ use crate::{
     security::auth::{ConnectionInfo, Source},
 };
 
-/// Reads up to this size are in the first lane. It is more than the largest value with the default
-/// limit for requests.
+/// Reads up to this size are in the lane for medium reads. It is more than the largest value with
+/// the default limit for requests.
 const MEDIUM_READ_BYTES_MAX: usize = 2 << 20;
 /// The lane for medium reads gets the total memory divided by this number.
 const MEDIUM_LANE_DIVISOR: usize = 4;
@@ -79,8 +79,10 @@ pub(in crate::api) struct MemoryClaim {
     encoding: ResponseEncoding,
     /// The size of the read, when it was last planned.
     bytes: usize,
-    /// How many bytes of the read are in memory at a time.
+    /// At most this many bytes of the read are in memory at a time. It is 0 for an exempt claim,
+    /// which therefore never needs a reservation.
     held_bytes_max: usize,
+    /// `None` until memory is reserved, which never happens for a small response.
     reservation: Option<Reservation>,
 }
 
@@ -215,8 +217,10 @@ struct MemoryLane {
     /// The pool counts a response as half of its size at most, so that a slow client leaves memory
     /// for others. Responses that are larger than that are built one at a time.
     oversized: Arc<Semaphore>,
-    /// Connections from a balancer carry many clients.
+    /// Lets one request per connection and client wait for `queue_front`. The client is part of the
+    /// key, because a connection from a balancer carries many clients.
     by_connection: KeyedQueues<(Option<SocketAddr>, Source)>,
+    /// Has one permit. Its holder is the next request to get memory.
     queue_front: FairSemaphore,
     waiting: AtomicUsize,
     waiting_gauge: Gauge,
@@ -312,7 +316,7 @@ mod tests {
     use super::*;
 
     const MB: usize = 1 << 20;
-    /// Two of these fill the second lane.
+    /// Two of these fill the lane for large reads.
     const LIST_BYTES: usize = 12 * MB;
 
     fn admission() -> MemoryAdmission {
@@ -444,6 +448,7 @@ mod tests {
             ("2000000u", 2000),
             ("1H", 60_000),
             ("", 60_000),
+            // Invalid, because the unit for seconds is `S`.
             ("5s", 60_000),
         ] {
             let headers = HeaderMap::from_iter([(

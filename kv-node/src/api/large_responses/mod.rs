@@ -113,6 +113,7 @@ impl<K: Eq + Hash> KeyedQueues<K> {
     pub(super) fn get_or_create_with_permits(&self, key: K, permits: usize) -> Arc<Semaphore> {
         let mut queues = self.0.lock();
         if queues.len() >= CLIENTS_MAX {
+            // A queue that only this map refers to has no holders and no waiters.
             queues.retain(|_, queue| Arc::strong_count(queue) > 1);
         }
 

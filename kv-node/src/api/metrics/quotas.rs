@@ -63,8 +63,8 @@ fn record(status: &QuotaStatus) {
     counter!(QUOTA_REJECTIONS, "prefix" => prefix).absolute(status.rejected_writes);
 }
 
-/// The exporter's own escaping gives one backslash and two the same label, which would merge the
-/// series of different quotas.
+/// Percent-encodes a prefix for a label. The exporter's own escaping gives the same label for one
+/// backslash and for two, which would merge the series of different quotas.
 fn encode_label(prefix: &[u8]) -> String {
     let mut label = String::new();
     for &byte in prefix {

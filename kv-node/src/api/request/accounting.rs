@@ -41,6 +41,7 @@ pub(in crate::api) fn user_name(caller: &Caller) -> Option<&str> {
 }
 
 impl<'a> AuditContext<'a> {
+    /// Counts a request for its client, but only while somebody views the status of the cluster.
     fn count_request(&self, key: Option<&[u8]>, is_write: bool) {
         let instruments = self.node.instruments();
         if instruments.is_enabled() {
@@ -202,6 +203,8 @@ impl PendingWrite<'_> {
         }
     }
 
+    /// Logs the write, unless that has been done. `response` is `None` if the write has failed, or
+    /// if its outcome is unknown.
     fn log(
         &mut self,
         error: Option<&ApiError>,
@@ -235,6 +238,7 @@ impl Drop for PendingWrite<'_> {
     }
 }
 
+/// The key under which a transaction appears in the per-client request counts.
 fn first_key(txn: &Txn) -> Option<&[u8]> {
     let compare_key = txn.compare.first().map(|compare| &compare.key[..]);
     compare_key.or_else(|| {
@@ -358,6 +362,7 @@ fn list_operations(txn: &Txn, response: Option<&Response>, line: &mut AuditRecor
             let keys = AuditKeys::new(key, range_end);
             line.operations.push(AuditOperation { action, keys });
         } else {
+            // Further operations are only counted, and `keys` becomes a range that covers them.
             line.more += 1;
             AuditKeys::widen(&mut line.keys, key, range_end);
         }

@@ -8,7 +8,9 @@
 //! kernel has not cached the value. Scans and transactions go through [`block_in_place`].
 //!
 //! A standby is a cluster that replicates another one, its source. It rejects linearizable reads
-//! until it is promoted to primary. A sweep removes compacted revisions from disk.
+//! until it is promoted to primary. A former primary is *superseded* once another cluster has taken
+//! over, and also *retired* if it does not follow that cluster. A sweep removes compacted revisions
+//! from disk.
 
 use std::time::Duration;
 
@@ -220,7 +222,7 @@ impl Api {
     }
 
     /// Like [`Api::wait_until_cut_off`], and also once this node no longer stores what its leader
-    /// commits. It can still renew leases then.
+    /// commits. Such a node can still renew leases, but its watches would miss changes.
     pub(in crate::api) fn wait_until_missing_changes(
         &self,
         grace: Duration,
@@ -236,8 +238,9 @@ impl Api {
         })
     }
 
-    /// Resolves once the cluster has committed entries for `grace` that this node does not store or
-    /// apply. After the error, etcd's Go client resumes its watches on another member.
+    /// Resolves once this node has lagged for `grace`, which means that it does not store or apply
+    /// the entries that the cluster commits. After the error, etcd's Go client resumes its watches
+    /// on another member.
     pub(in crate::api) fn wait_until_lagging(
         &self,
         grace: Duration,
@@ -251,7 +254,7 @@ impl Api {
             .left_behind
             .subscribe();
 
-        // The sender lives as long as the node.
+        // The future holds the node, because that keeps the sender of the flag alive.
         let node = self.0.node.clone();
         Box::pin(async move {
             wait_until_set_for(lagging, grace).await;
@@ -326,7 +329,8 @@ impl Api {
     }
 
     /// Runs a read once there is memory for it. A read that has to wait keeps nothing meanwhile,
-    /// and is planned again, so compactions cannot overtake it.
+    /// and is planned again, so compactions cannot overtake it. `is_scan` says that the read may
+    /// visit many keys, and therefore needs a scan permit.
     async fn read_when_admitted<T>(
         &self,
         claim: &mut MemoryClaim,
@@ -403,7 +407,8 @@ impl Api {
         caller: &Caller,
         range: &Range,
     ) -> Result<RangePieces, ApiError> {
-        self.read_when_admitted(claim, true, |admit: AdmitFn<'_>| {
+        let is_scan = true;
+        self.read_when_admitted(claim, is_scan, |admit: AdmitFn<'_>| {
             let pieces = self.0.node.store().range_pieces_by(caller, range)?;
             admit(pieces.memory_bytes())?;
             Ok(pieces)
@@ -419,8 +424,11 @@ impl Api {
         txn: &Txn,
     ) -> Result<(i64, Response), ApiError> {
         let store = self.0.node.store();
+        let is_scan = true;
         let outcome = self
-            .read_when_admitted(claim, true, |admit| store.read_txn_if(caller, txn, admit))
+            .read_when_admitted(claim, is_scan, |admit| {
+                store.read_txn_if(caller, txn, admit)
+            })
             .await?;
         Ok((outcome.revision, outcome.result?))
     }
@@ -433,7 +441,8 @@ impl Api {
         command: &Command,
     ) -> Result<(), ApiError> {
         let store = self.0.node.store();
-        self.read_when_admitted(claim, true, |admit| {
+        let is_scan = true;
+        self.read_when_admitted(claim, is_scan, |admit| {
             admit(returned_keys::memory_bytes(store, caller, command))
         })
         .await
@@ -452,7 +461,9 @@ impl Api {
             None => Box::pin(self.wait_for_write_slots(source, command)).await?,
         };
 
+        // Watches that lag behind send their events first, or they would fall further behind.
         self.0.node.hub().priority().yield_to_watches().await;
+        // In the log, a command that needs a damaged value would block all later entries.
         self.0.node.reject_if_value_damaged(command)?;
 
         let result = self
@@ -463,6 +474,7 @@ impl Api {
         let outcome = result.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
         drop(slots);
 
+        // The state machine returns this error both for a full store and for a prefix quota.
         if matches!(outcome.result, Err(kv_core::Error::NoSpace)) {
             let cause = no_space::identify_cause(&self.0.node, command, outcome.revision);
             return Err(Box::pin(cause).await);
@@ -480,7 +492,8 @@ impl Api {
         }
 
         self.0.metrics.proposals_failed.increment(1);
-        // Writes also pile up during an outage, through which etcd's clients expect to be held.
+        // Writes also pile up during an outage. `NoLeader` makes the session wait for a leader and
+        // retry, as etcd's clients expect.
         if self.0.node.leader().is_none() {
             Err(ProposeError::NoLeader)
         } else {
@@ -492,6 +505,7 @@ impl Api {
     pub(in crate::api) async fn wait_for_physical_compaction(&self) -> Result<(), ApiError> {
         // The compaction may not have been applied on this node yet.
         self.read_barrier().await?;
+        // Compacted revisions may still be on their way to the archive.
         crate::node::archiver::unarchived::wait_for_upload(self.0.node.store()).await;
         self.sweep_compacted().await
     }

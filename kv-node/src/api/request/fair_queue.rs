@@ -4,6 +4,8 @@
 //! in one shared queue, in which each peer has a limited share. Its other requests wait outside, so
 //! that other peers overtake them. A client behind a proxy gets half of the proxy's share. A peer
 //! therefore gains nothing by claiming to be a proxy.
+//!
+//! The peer is the host at the other end of the connection, not a member of the cluster.
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
@@ -95,7 +97,8 @@ pub(super) mod tests {
         let proxied = served_before(source(1, Some(2)), |_| source(1, Some(1))).await;
         let forged = served_before(source(2, None), |client| source(1, Some(client))).await;
 
-        // Those in progress, the flood's share of the queue, and those that run at the same time.
+        // Three groups of at most `CAPACITY` requests can finish first: those in progress, the
+        // flood's share of the queue, and those that run together with the other client's.
         for count in [direct, proxied, forged] {
             assert!(count < 3 * CAPACITY as usize, "{direct} {proxied} {forged}");
         }

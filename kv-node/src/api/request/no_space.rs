@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use crate::{api::errors::ApiError, node::Node};
 
-/// Well below the usual timeout of clients, which would not learn that their write was rejected.
+/// How long to wait until this node has applied the rejected entry. It is well below the usual
+/// timeout of clients, which would otherwise not learn that their write was rejected.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error for a command that was rejected with [`Error::NoSpace`] at `revision`.
@@ -16,6 +17,7 @@ pub(super) async fn identify_cause(node: &Node, command: &Command, revision: i64
     let is_store_full = node
         .store()
         .with_state(|state| state.alarms().any(|alarm| alarm.kind == AlarmKind::NoSpace));
+    // Prefix quotas only reject puts and transactions.
     if is_store_full || !matches!(command.bare(), Command::Put(_) | Command::Txn(_)) {
         return Error::NoSpace.into();
     }

@@ -195,7 +195,8 @@ impl Api {
 }
 
 impl Session {
-    /// Names the method of a call of the KV service, which does not pass the guard.
+    /// Sets the method on which the hold policy depends. `guard.rs` does that for other services,
+    /// but calls of the KV service bypass it.
     pub(in crate::api) fn with_method(mut self, method: Method) -> Session {
         self.policy.method = Some(method);
         self
@@ -286,8 +287,8 @@ impl Session {
     }
 
     /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is
-    /// repeated for as long as the call is to be held. The error is then one after which the client
-    /// repeats the call, if there is one.
+    /// repeated for as long as the call is to be held. If the client only retries after "there is
+    /// no connection available", the final error is replaced with that one.
     pub(in crate::api) async fn retry_while_leaderless<T, E, F>(
         &self,
         operation: impl Fn() -> F,
@@ -334,13 +335,15 @@ impl Session {
     pub(in crate::api) fn watch_termination(&self) -> BoxFuture<'static, ApiError> {
         // A cluster is retired if another one has taken over from it, and it does not follow that
         // one.
-        let (cut_off, grace) = match (self.policy.requires_leader, self.client()) {
+        let (cut_off, lag_grace) = match (self.policy.requires_leader, self.client()) {
+            // After the error of `wait_until_lagging`, etcd's Go client resumes on another member.
+            // Other clients that require a leader get "no leader" from a lagging member.
             (true, Client::EtcdGo) => (self.wait_until_cut_off(self.watch_grace()), Duration::ZERO),
             (true, _) => return self.wait_until_missing_changes(self.watch_grace()),
             (false, Client::Etcd) => (self.wait_until_retired(), DEFAULT_HOLD),
             (false, _) => (self.wait_until_retired(), Duration::ZERO),
         };
-        select(cut_off, self.wait_until_lagging(grace))
+        select(cut_off, self.wait_until_lagging(lag_grace))
             .map(|ended| ended.factor_first().0)
             .boxed()
     }
@@ -453,8 +456,8 @@ impl Session {
         Ok(self.node().store().authorize(&caller, request)?)
     }
 
-    /// Like [`Session::check_permission`], and logs a refusal of this action. Reading keys counts
-    /// as a read.
+    /// Like [`Session::check_permission`], and logs a refusal of this action. A check for reading
+    /// keys is recorded like a read, even if it succeeds.
     pub(in crate::api) async fn authorize_action(
         &self,
         action: &str,
@@ -679,6 +682,8 @@ impl Session {
         let command = self.node().attach_origin(command, caller, address);
         let pending = self.audit_context().begin_write(purpose, &command);
 
+        // A new cluster that is about to become a standby accepts only standby commands. Any other
+        // write would make it a second primary.
         let result = if self.node().is_becoming_standby()
             && !matches!(command.bare(), Command::Standby(_))
         {

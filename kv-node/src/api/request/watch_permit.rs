@@ -22,6 +22,7 @@ const PUBLICATION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The permission to watch a range of keys.
 pub(in crate::api) struct WatchPermit {
     interest: Interest,
+    /// The watch's user, which stays the same across password changes but not across a deletion.
     /// `None` if the watch has not needed a user yet.
     account: Option<Arc<Account>>,
 }
@@ -40,7 +41,8 @@ impl WatchPermit {
     }
 
     async fn acquire(session: &Session, interest: &Interest) -> Result<WatchPermit, ApiError> {
-        // The account is found first, so that the check rejects the token of an earlier namesake.
+        // Find the account before the check. If the user is deleted and created again in between,
+        // the check rejects the old token, so the watch never gets the account of the new user.
         let caller = session.caller().await?;
         let account = match &caller {
             Caller::User { name, .. } => session.node().hub().accounts().find(name),
@@ -77,6 +79,8 @@ impl WatchPermit {
         match account.end.get() {
             None => Ok(()),
             Some(AccountEnd::Deleted) => Err(AuthError::PermissionDenied.into()),
+            // A snapshot or standby replication has brought other credentials for this name, which
+            // may or may not belong to the same user.
             Some(AccountEnd::Replaced) => Err(ApiError::LoginRequired),
         }
     }
@@ -99,12 +103,13 @@ impl AuthChanges {
     /// Waits until there is a change for [`AuthChanges::take`].
     pub(in crate::api) async fn wait(&mut self) {
         if self.changes.changed().await.is_ok() {
+            // `changed` has consumed the change, but `take` must still see it.
             self.changes.mark_changed();
         }
     }
 
-    /// Whether anything has changed since the last call. `revision` is that of the latest write
-    /// that is about to be sent, and no change before it is missed.
+    /// Whether users or roles may have changed since the last call. `revision` is that of the
+    /// latest write that is about to be sent, if any, and no change before it is missed.
     pub(in crate::api) async fn take(&mut self, revision: Option<i64>) -> bool {
         // A write can be read from the store shortly before the applier reports its batch.
         while revision.is_some_and(|revision| revision > self.hub.published()) {

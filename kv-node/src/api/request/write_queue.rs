@@ -3,6 +3,8 @@
 //! The leader rejects whatever arrives while its queues are full, whoever has filled them. So each
 //! node proposes only part of what they hold, and further writes wait in a [`FairQueue`]. A write
 //! takes slots in proportion to its size, which limits both the number of writes and their bytes.
+//!
+//! A peer is the host at the other end of a connection: a client, or a proxy for several.
 
 use std::collections::HashMap;
 
@@ -72,8 +74,9 @@ impl WriteQueue {
             .ok()
     }
 
-    /// A peer must leave as much free as it holds. A client behind a proxy must leave its own part
-    /// free once more, so it is rejected before the proxy's other clients.
+    /// Adds a write to the backlog; `None` if there is no room for it. The bytes that its peer
+    /// already has there count twice, so a peer can fill only half of the free space. Those of a
+    /// client behind a proxy count three times, so it is rejected before the proxy's other clients.
     fn join_backlog(&self, source: Source, bytes: usize) -> Option<BacklogGuard<'_>> {
         let mut backlog = self.backlog.lock();
         let held_bytes: usize = owners(source)
@@ -173,6 +176,7 @@ mod tests {
 
     #[test]
     fn flood_leaves_part_of_the_backlog_to_others() {
+        // Of the 256 MiB, a peer gets half, and a client behind a proxy a third.
         assert_eq!(accepted_mib(source(2, None), |_| source(1, None)), 128);
         assert_eq!(
             accepted_mib(source(2, None), |forged| source(1, Some(forged))),
@@ -185,6 +189,7 @@ mod tests {
     async fn large_write_waits_until_its_deadline_and_leaves_nothing_behind() {
         let queue = WriteQueue::new();
         let put = Command::Put(Put {
+            // Takes more than half of the slots, so that two of these do not fit.
             value: vec![0; 7 * MIB].into(),
             ..Put::default()
         });

@@ -51,8 +51,10 @@ pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Res
     response
 }
 
-/// Like the list of roles, this also works on a standby cluster.
+/// Lists the quotas whose whole prefix the caller may read. Like the list of roles, this also works
+/// on a standby cluster.
 async fn list(session: &Session, uri: &Uri) -> Result<Response, Problem> {
+    // Rejects any query parameter.
     Query::parse(uri, &[])?;
     session
         .retry_while_leaderless(|| session.read_barrier())
@@ -74,6 +76,7 @@ async fn list(session: &Session, uri: &Uri) -> Result<Response, Problem> {
 
     let list = QuotaList {
         quotas: statuses.iter().map(to_entry).collect(),
+        // Quotas are suspended while a member runs a release without them.
         enforced: !node.inner.space.are_prefix_quotas_suspended(),
     };
     Ok(Json(list).into_response())

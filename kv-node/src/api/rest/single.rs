@@ -72,7 +72,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     );
 
     let decoded = if query.decode {
-        // Decoding may take long. `run_scan` keeps it from blocking other tasks.
+        // Renders a Kubernetes object as text; any other value is sent unchanged. That may take
+        // long, so `run_scan` keeps it from blocking other tasks.
         session
             .run_scan(|| kv_values::internals::render_kubernetes_object(&kv.value))
             .await
@@ -112,7 +113,8 @@ pub(super) async fn put(
     };
     let result = propose_write(session, KeyWrite::Put(put), precondition).await;
     if lease != 0 && result.as_ref().is_err_and(Problem::is_not_executed) {
-        // If this fails too, the lease still expires.
+        // No key uses the lease that was granted for this put. If revoking it fails too, it still
+        // expires.
         let _ = Box::pin(session.propose(Command::LeaseRevoke(LeaseRevoke { id: lease }))).await;
     }
 
@@ -171,7 +173,8 @@ pub(super) async fn delete(
     }
 }
 
-/// Proposes a write. Returns the revision and the response to the write itself.
+/// Proposes a write. Returns the revision and the response to the write itself. With a
+/// precondition, the write is wrapped in a transaction that reads the key if the condition fails.
 async fn propose_write(
     session: &Session,
     write: KeyWrite,
@@ -206,6 +209,7 @@ async fn read_body(session: &Session, body: Body) -> Result<Bytes, Problem> {
         .map_err(Problem::from)
 }
 
+/// The body of the response to a write. `deleted` is the number of deleted keys; `None` for a put.
 fn write_response_json(
     revision: i64,
     with_prev: bool,

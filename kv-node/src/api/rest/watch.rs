@@ -73,7 +73,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     let auth_changes = AuthChanges::new(session);
     let permit = WatchPermit::authorize(session, &interest).await?;
 
-    // A watch that waits for a future revision has been given such an ID.
+    // A watch that asks for a future revision with `rev` gets the ID just before that revision, so
+    // it may resume from there although the store has not reached it.
     if let Some(next) = resume_from.filter(|next| Some(next.main) != query.rev) {
         reject_future_event_id(session, next).await?;
     }
@@ -88,13 +89,14 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         start_revision: from.map_or(0, |from| from.main),
         filter: Filter::default(),
         previous: query.prev,
+        // Tags tell the watches of a feed apart, and this feed has only one.
         tag: 0,
     };
-    let (_, added_at) = feed
+    let (_, added_at_revision) = feed
         .add_for_client(spec, session.client_id())
         .map_err(|_| too_many())?;
     let from = from.unwrap_or(Revision {
-        main: added_at + 1,
+        main: added_at_revision + 1,
         sub: 0,
     });
 
@@ -168,7 +170,8 @@ pub(super) fn key_or_prefix_range(key: Bytes, prefix: Bytes) -> Interest {
     Interest { key, range_end }
 }
 
-/// The ID of a client that has everything before this write.
+/// The event ID of a client that has everything before the write `next`. `main` is the revision of
+/// a write, and `sub` its position within that revision.
 fn event_id_before(next: Revision) -> String {
     match next.sub {
         0 => (next.main - 1).to_string(),
@@ -260,6 +263,7 @@ impl WatchStream {
                     .data(json!({ "oldest": compacted }).to_string())
             }
             None => match self.feed.progress(all_watches) {
+                // An earlier ID would make the client resume before the first write that it wants.
                 Some(revision) if revision >= self.from.main => {
                     Message::default().id(revision.to_string())
                 }

@@ -79,8 +79,9 @@ const MEMBER_REQUESTS_MAX: usize = 1 << 16;
 const MEMBER_WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum number of client connections, if there are enough file descriptors.
 const CONNECTIONS_MAX: usize = 1 << 15;
-/// Maximum number of client requests in progress. Each takes up to two of the feeds for watches, so
-/// one client gets at most half of them.
+/// Maximum number of client requests in progress. A request takes at most two of the node's
+/// `FEEDS_MAX` watch feeds, the queues through which streams receive events. One client gets at
+/// most half of the requests, and thus at most half of the feeds.
 const REQUESTS_MAX: usize = crate::watch::FEEDS_MAX / 2;
 /// HTTP/2 flow-control window for requests from clients. If a client keeps sending requests without
 /// reading the responses, the node buffers up to this much for each of them.
@@ -98,7 +99,7 @@ pub struct Bounds {
     window_bytes: u32,
     /// Memory for incomplete requests and unread responses.
     memory: Room,
-    /// The counters for the bytes of a gRPC call with these headers.
+    /// The counters for the bytes of a gRPC call with these headers; `None` if it is not counted.
     traffic: fn(&HeaderMap) -> Option<&'static TrafficCounters>,
 }
 

@@ -4,7 +4,8 @@
 //! no leader with a quorum, no client can renew its lease. So a new leader, or one that regained
 //! its quorum, first restarts all leases with their full TTL, as in etcd.
 //!
-//! The leader also revokes the lease of a put with a TTL, once the next such put has replaced it.
+//! A put with a TTL gets a lease of its own. The next such put of the key leaves that lease without
+//! keys, and the leader then revokes it as *replaced*.
 //!
 //! The ledger is the leader's in-memory record of renewals and pending expiries in its term.
 
@@ -62,6 +63,7 @@ impl LeaseExpirer {
 
     async fn run_revocation(&self) {
         loop {
+            // After a full batch, more leases may be waiting, so continue without a pause.
             if self.revoke_replaced().await != Some(REPLACED_IDS_MAX) {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
@@ -83,6 +85,7 @@ impl LeaseExpirer {
 
         let revocation = LogCommand::RevokeLeases {
             command: Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 }).by(Caller::Node),
+            // No keys are deleted: a lease that has received one meanwhile is kept.
             keys_until: None,
         };
         let outcome = self
@@ -147,6 +150,8 @@ impl LeaseExpirer {
                 should_advance_clock,
             ))
         });
+        // There is no scan until this node has applied an entry of its term, and has restarted the
+        // leases.
         let Some((scan, now_ms, should_advance_clock)) = scan.flatten() else {
             self.restart_all(term).await?;
             return Some(Duration::ZERO);
@@ -159,6 +164,8 @@ impl LeaseExpirer {
                 return Some(RETRY_INTERVAL);
             }
             ExpiryScan::Expired(ids) => self.expire(term, ids).await?,
+            // Members without this feature need the replicated clock to advance, and an expiry
+            // without IDs does that.
             _ if should_advance_clock
                 && !keeper.releases.all_support(Feature::RenewalsInMemory) =>
             {
@@ -222,6 +229,8 @@ impl LeaseExpirer {
             .with_ledger(term, |ledger, _, _| ledger.finish_expiry(&ids))
     }
 
+    /// Proposes a command if this node still leads in `term`, and sets its `now_ms` from the
+    /// cluster clock. Returns `None` after a failure.
     async fn propose(&self, term: u64, command: Command) -> Option<()> {
         let client_address = String::new();
         let command = self

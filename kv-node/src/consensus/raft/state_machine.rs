@@ -107,7 +107,7 @@ pub(crate) struct StateMachine {
     lease_metrics: LeaseMetrics,
     operation_metrics: &'static OperationCounters,
     transfers: SnapshotTransfers,
-    history: TermHistory,
+    term_history: TermHistory,
     instruments: Instruments,
     /// Ends the wait for a repair, which would keep the store open.
     stop: CancellationToken,
@@ -152,7 +152,7 @@ impl StateMachine {
             lease_metrics: LeaseMetrics::new(),
             operation_metrics: OperationCounters::global(),
             transfers,
-            history,
+            term_history: history,
             instruments,
             stop,
         };
@@ -184,6 +184,7 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Passes the ID of the lineage, which the configuration calls `history`, to the term history.
     fn publish_lineage(&self) {
         let lineage = self
             .cluster_config
@@ -192,19 +193,22 @@ impl StateMachine {
             .as_ref()
             .map(|lineage| lineage.id);
         self.publish_standby_status();
-        self.history.set_configured_lineage(lineage);
+        self.term_history.set_configured_lineage(lineage);
     }
 
+    /// Tells the term history whether the cluster is or ever was a standby, because the lineage ID
+    /// of such a cluster can change.
     fn publish_standby_status(&self) {
         let is_standby = self.store.with_state(|state| state.source().is_some());
         let config = self.cluster_config.borrow();
         let was_promoted = config.history.as_ref().is_some_and(|lineage| {
             lineage.promotions > 0 || lineage.ancestors.iter().any(|fork| fork.is_forced)
         });
-        self.history
+        self.term_history
             .set_was_standby(is_standby || config.has_followed || was_promoted);
     }
 
+    /// Tells subscribers if the replication source in the store has changed.
     fn publish_source(&self) {
         let source = self.store.with_state(|state| state.source().copied());
         self.publish_standby_status();
@@ -212,11 +216,12 @@ impl StateMachine {
             .send_if_modified(|current| std::mem::replace(current, source) != source);
     }
 
-    /// Tells watches about the records of a batch that has changed a standby. A copy can bring
+    /// Tells watches about the records of a batch that has changed a standby. Replication can bring
     /// revisions that are already compacted, of which it has only some records or none. Watches
-    /// then continue from the store, which tells them so.
+    /// then continue from the store, which reports the compaction to them.
     fn publish_standby_records(&self, records: &[(Revision, Record)]) {
         self.publish_source();
+        // Replication can replace all users, so watches must check their permissions again.
         self.hub.accounts().record_replaced();
 
         let next = self.hub.published() + 1;
@@ -276,8 +281,10 @@ impl StateMachine {
 
             let command = match &entry.payload {
                 EntryPayload::Blank => {
+                    // A blank entry begins a term. The term history keeps the revision at that
+                    // point.
                     let term = position(&entry.log_id).term;
-                    self.history
+                    self.term_history
                         .record_term_revision(term, self.store.revision());
                     None
                 }
@@ -411,7 +418,8 @@ impl StateMachine {
         }
     }
 
-    /// Whether entries that failed on a damaged value can be retried.
+    /// Whether entries that failed on a damaged value can be retried. They cannot if the node
+    /// stops, or if the store must be reopened, which any write fault except a full disk requires.
     fn can_wait_for_repair(&self) -> bool {
         let write_fault = self.store.trouble();
         matches!(write_fault, None | Some(StoreFault::NoSpace { .. })) && !self.stop.is_cancelled()
@@ -532,7 +540,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
         if let Some(last) = &meta.last_log_id {
             let applied = self.point.last_applied.as_ref().map(position);
-            self.history.record_snapshot(applied, position(last))?;
+            self.term_history.record_snapshot(applied, position(last))?;
         }
 
         self.set_cluster_config(&RaftPoint::decode(&prepared.header().raft)?.cluster_config)?;
@@ -614,6 +622,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        // A member that is receiving a snapshot needs the log after it, so delay the purge.
         self.transfers.wait_until_purge_allowed().await;
         let snapshot = self.take_snapshot().await?;
 

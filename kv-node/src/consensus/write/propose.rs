@@ -161,6 +161,7 @@ impl Proposer {
         command: Option<&Command>,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
+        // A node that has long been without a leader, or behind it, fails at once.
         if self.leadership.is_isolated() {
             return Err(ProposeError::NoLeader);
         }
@@ -271,7 +272,8 @@ impl Proposer {
     }
 
     /// Proposes to this node's own Raft, which refuses unless this node leads with a quorum.
-    /// `timestamp_ms` is the time in the proposal.
+    /// `command` is `None` if the proposal is appended as it is. `timestamp_ms` is the time in the
+    /// command's origin, if it has one.
     async fn propose_local(
         &self,
         proposal: Proposal,
@@ -286,6 +288,7 @@ impl Proposer {
             return Attempt::Failed(ProposeError::TooLarge);
         };
         if command.is_some_and(Command::grows) && self.space.is_exhausted() {
+            // As in etcd, the alarm NOSPACE should be raised by the time the client sees the error.
             self.space.wait_for_quota_alarm(deadline).await;
             return Attempt::Failed(ProposeError::NoSpace);
         }
@@ -347,6 +350,9 @@ impl Proposer {
         }
     }
 
+    /// Hands a proposal to Raft. A lease command first gets the time of the cluster clock, which is
+    /// only valid in the leader's current term. `NotLeader` stands for any failure before that,
+    /// because nothing has been appended.
     async fn submit(
         &self,
         proposal: Proposal,

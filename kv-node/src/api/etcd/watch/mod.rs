@@ -1,7 +1,8 @@
 //! etcd's Watch service. [`crate::watch`] decides which events a watch receives, and when.
 //!
-//! tonic accepts the call and decodes the requests, but the body of the response is ours (`body`).
-//! It passes tonic in the extensions of the response.
+//! tonic accepts the call and decodes the requests, but `body` encodes the responses. The service
+//! returns an empty stream with the real body in an extension, and `WatchEndpoint` then puts that
+//! body in place.
 //!
 //! The node's *hub* distributes events, and a *feed* has the watches of one stream.
 
@@ -146,7 +147,7 @@ impl watch_server::Watch for WatchService {
         let session = self.api.session(&request);
         let batches = serve_stream(session, request.into_inner(), needs_leader).await?;
 
-        // Gives late events priority over new writes.
+        // Makes new writes yield while events are sent to watches that lag behind.
         let priority = self.api.node().hub().priority().clone();
         // Lets the server count a message that spans several frames towards its memory limit.
         let next_message = NextMessageSize::default();

@@ -84,6 +84,7 @@ fn format_like_grpc_go(error: &ApiError) -> String {
 struct ActiveWatch {
     key: WatchKey,
     permit: WatchPermit,
+    /// The first revision that the client has asked for; 0 if it only wants new events.
     start_revision: i64,
     /// The revision in the response that confirmed the watch.
     created_revision: i64,
@@ -182,7 +183,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
 
     /// The next responses; `None` after the end.
     pub(super) async fn next(&mut self) -> Option<Result<ResponseBatch, Status>> {
-        let mut is_lagging = false;
+        let mut are_events_late = false;
         while self.responses.is_empty() && !self.has_ended {
             let event = self.wait_for_event().await;
             let started_at = Instant::now();
@@ -193,7 +194,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 }
                 StreamEvent::Notifications(Ok(notifications)) => {
                     self.queue_if_permitted(notifications).await;
-                    is_lagging = self.feed.is_late();
+                    are_events_late = self.feed.is_late();
                     self.answer_progress_request();
                     let event_counts = self.responses.iter().map(|response| response.events.len());
                     WATCH_DURATIONS.record_batch(started_at, event_counts.sum());
@@ -207,6 +208,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     self.end(ApiError::from(fault).into());
                 }
                 StreamEvent::AuthChanged => {
+                    // Without notifications, this only rechecks the permissions.
                     self.queue_if_permitted(Vec::new()).await;
                     self.answer_progress_request();
                 }
@@ -220,7 +222,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         let responses = std::mem::take(&mut self.responses);
         Some(Ok(ResponseBatch {
             responses,
-            is_lagging,
+            is_lagging: are_events_late,
         }))
     }
 
@@ -232,6 +234,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// only its existing streams, because a client with a single endpoint reconnects again and
     /// again.
     async fn close(&mut self, reason: ApiError) {
+        // `CatchingUp` means that this member has fallen behind its leader.
         let fell_behind = matches!(reason, ApiError::CatchingUp) && !self.was_lagging_at_open;
         let compacted = self.session.node().store().compacted();
 
@@ -251,7 +254,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// etcd's Go client and ours then log in and resume, which they would not do after a canceled
     /// watch. Without credentials, they get a final error when they create the watch again.
     ///
-    /// As in `close`, watches learn where to resume, but here that is before any withheld event.
+    /// As in `close`, watches learn where to resume. `withheld` has the events that must not be
+    /// sent without a login, so a watch with such events is told to resume at the first of them.
     fn close_for_login(&mut self, mut withheld: Vec<Notification>) {
         let compacted = self.session.node().store().compacted();
         let needs_progress =
@@ -373,6 +377,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             )) => {
                 return self.end(error.into());
             }
+            // Authentication was enabled after the stream was opened, so the client has had no
+            // chance to send a valid token.
             Err(CreateWatchError::NotAllowed(ApiError::Refused(Error::Auth(
                 AuthError::UserEmpty | AuthError::InvalidToken,
             )))) if !self.was_auth_enabled_at_open => return self.close_for_login(Vec::new()),
@@ -404,6 +410,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         if interest.range() == KeyRange::Nothing {
             return Err(CreateWatchError::EmptyRange);
         }
+        // The ID 0 asks the server to choose one.
         if self.watches.contains_key(&create.watch_id) && create.watch_id != 0 {
             return Err(CreateWatchError::DuplicateId);
         }
@@ -421,6 +428,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         };
         let view = WatchView::from_spec(&spec);
         let Ok((key, revision)) = self.feed.add_for_client(spec, self.session.client_id()) else {
+            // Only records the rejection. The response needs this module's error instead.
             reject_watch(&self.session);
             return Err(CreateWatchError::TooMany);
         };
