@@ -124,11 +124,13 @@ impl AuditKeys {
         }
     }
 
-    /// Extends `bounds` to a range that also contains these keys.
+    /// Extends `bounds` to a range that also contains these keys. `None` is the empty range.
     pub(crate) fn widen(bounds: &mut Option<AuditKeys>, key: &[u8], range_end: &[u8]) {
         let start = &key[..key.len().min(TEXT_BYTES_MAX)];
         let last = key.max(range_end);
-        // As in etcd, the range end `\0` means that there is no upper bound.
+        // As in etcd, the range end `\0` means that there is no upper bound. Otherwise the range
+        // ends after all keys with the prefix `last`, so that it still covers a key that is
+        // truncated.
         let end = match range_end {
             [0] => Bytes::from_static(&[0]),
             _ => kv_core::prefix_end(&last[..last.len().min(TEXT_BYTES_MAX)]),

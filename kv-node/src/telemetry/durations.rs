@@ -55,6 +55,7 @@ impl RequestDurations {
     /// `None` for methods that etcd does not measure.
     pub(crate) fn for_method(method: Method) -> Option<RequestDurations> {
         let name = method.name();
+        // etcd labels the methods of the Auth service with the prefix `Auth`.
         let name = match method {
             Method::Range | Method::Put | Method::DeleteRange | Method::Txn => name.to_owned(),
             Method::LeaseGrant | Method::LeaseRevoke | Method::Alarm => name.to_owned(),

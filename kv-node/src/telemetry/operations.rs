@@ -67,6 +67,7 @@ impl OperationCounters {
         {
             let total_before = counts.total();
             counts.add_response(response);
+            // A command counts as a transaction only if it has executed several operations.
             if counts.total() - total_before > 1 {
                 self.txn.increment(1);
             }

@@ -36,6 +36,7 @@ pub struct Event {
     pub at: Revision,
     /// What was written.
     pub record: Record,
+    /// Unset until it is looked up. It then holds `None` if there is no previous value.
     previous: OnceLock<Option<KeyValue>>,
     lookup_lock: Mutex<()>,
     /// The encoded size without and with the previous value.
@@ -89,7 +90,8 @@ impl Event {
         self.previous.get_or_init(|| previous);
     }
 
-    /// Waits until no other feed looks up the previous values from this event on.
+    /// Locks the lookup of previous values for a batch that begins with this event. Feeds that
+    /// receive the same events thus wait for the first one, instead of all reading the store.
     pub(super) async fn lock_previous_lookup(&self) -> MutexGuard<'_, ()> {
         self.lookup_lock.lock().await
     }

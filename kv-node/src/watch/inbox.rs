@@ -50,6 +50,7 @@ struct InboxState {
     staged_bytes: usize,
     ready: Vec<Delivery>,
     ready_bytes: usize,
+    /// The first revision whose events the inbox has refused or dropped. `None` while it is open.
     closed_from: Option<i64>,
 }
 
@@ -71,20 +72,22 @@ impl Inbox {
         }
     }
 
-    /// Called by the hub: adds an event. Returns `true` for the first event of a publication.
+    /// Called by the hub: adds an event, unless the inbox is closed or full. Returns `true` for the
+    /// first event of a publication, after which the hub must call `commit`.
     pub(super) fn stage(&self, watch: u64, event: &Arc<Event>) -> bool {
         let mut state = self.state.lock();
         if state.closed_from.is_some() {
             return false;
         }
 
+        // An event that goes to several watches of this feed takes its memory only once.
         let is_repeated = state
             .staged
             .last()
             .is_some_and(|last| Arc::ptr_eq(&last.event, event));
         state.staged_bytes += DELIVERY_BYTES + if is_repeated { 0 } else { event.bytes() };
-        // `commit` drops them all if they are too large, and then needs only the first one. A
-        // publication can have very many events.
+        // A publication can have very many events. Once they exceed the limit, `commit` will drop
+        // them all, and needs only the first one to know from which revision on events are missing.
         if state.staged_bytes > INBOX_BYTES_MAX && !state.staged.is_empty() {
             return false;
         }

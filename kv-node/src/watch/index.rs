@@ -110,6 +110,7 @@ impl<T> Index<T> {
                     return None;
                 };
                 match watches.get_mut() {
+                    // The inner match only takes ownership of the item; it cannot be `Many`.
                     KeyWatches::One(only_id, _) if *only_id == id => match watches.remove() {
                         KeyWatches::One(_, item) => Some(item),
                         KeyWatches::Many(_) => None,
@@ -238,6 +239,7 @@ impl<T> IntervalTree<T> {
         let item = self.sorted[position].item.take()?;
 
         self.removed_count += 1;
+        // Removed spans stay in the array until they are more than half of it.
         if self.removed_count > UNSORTED_MIN.max(self.sorted.len() / 2) {
             self.rebuild();
         }

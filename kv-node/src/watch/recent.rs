@@ -30,12 +30,12 @@ pub(super) struct EventBatch {
 pub(super) struct RecentEvents {
     events: VecDeque<Arc<Event>>,
     bytes: usize,
-    /// How many more bytes of events are accepted, unless somebody asks for more.
+    /// How many more bytes of events are accepted before `renew_budget` has to be called again.
     budget_bytes: usize,
 }
 
 impl RecentEvents {
-    /// Asks to keep the next events.
+    /// Keeps the next `RECENT_BYTES_MAX` bytes of events, because a watch is behind.
     pub(super) fn renew_budget(&mut self) {
         self.budget_bytes = RECENT_BYTES_MAX;
     }
@@ -44,6 +44,8 @@ impl RecentEvents {
     /// in the same order.
     pub(super) fn add(&mut self, records: &[(Revision, Record)], delivered: Vec<Arc<Event>>) {
         let bytes = records.iter().map(|(_, record)| event_bytes(record)).sum();
+        // No watch has needed the events for a whole budget. The older ones are dropped as well,
+        // because the kept events must reach up to the last published revision.
         let Some(budget_bytes) = self.budget_bytes.checked_sub(bytes) else {
             *self = RecentEvents::default();
             return;

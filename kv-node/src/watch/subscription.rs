@@ -37,6 +37,7 @@ impl Subscription {
     /// [`SubscriptionError`]. There are no more events after an error.
     pub async fn next(&mut self) -> Result<Vec<Arc<Event>>, SubscriptionError> {
         loop {
+            // The feed can return no notification, for example when the watch has just caught up.
             match self.feed.next().await?.pop() {
                 Some(Notification::Events { events, .. }) => return Ok(events),
                 Some(Notification::Compacted { compacted, .. }) => {

@@ -278,6 +278,7 @@ async fn maintenance_requests_match_etcd() {
         error,
         failed_precondition("etcdserver: no inflight downgrade job")
     );
+    // There is no action with the number 9.
     let error = grpc_error(maintenance.downgrade(downgrade(9, "")).await);
     assert_eq!(
         error,

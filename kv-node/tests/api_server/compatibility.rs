@@ -42,6 +42,7 @@ fn every_field_and_method_is_in_the_document() {
             checked_fields += 1;
         }
     }
+    // Guards against a filter that leaves nothing to check.
     assert!(checked_fields > 150, "{checked_fields}");
 
     let services = pool
@@ -71,7 +72,8 @@ fn every_flag_of_etcd_is_known() {
         .lines()
         .filter_map(|line| line.trim().strip_prefix("--"))
         .filter_map(|flag| flag.split(' ').next())
-        // The last line of a description in etcd 3.7.
+        // In etcd 3.7, a line that continues a description also begins with `--`. It ends with a
+        // parenthesis.
         .filter(|flag| !flag.ends_with(')'))
         .collect();
     assert!(flags.len() > 80, "{help}");

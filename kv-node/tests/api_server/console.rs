@@ -132,6 +132,7 @@ async fn deletions_can_be_listed() {
             assert_eq!(event["type"], "DELETE");
             deletion_revisions.push(event["kv"]["mod_revision"].as_str().unwrap().to_owned());
         }
+        // The response to the progress request has this ID, and follows all past events.
         if response["result"]["watch_id"] == "-1" {
             break;
         }

@@ -76,6 +76,7 @@ async fn cross_origin_requests_are_rejected() {
         .unwrap();
     assert_eq!(remaining.into_inner().count, 1);
 
+    // The peer port rejects such requests too. `look-again` is one of its control calls.
     let peer_url = &server.node.members()[0].peer_urls[0];
     let request = server.http.post(format!("{peer_url}/quorate/look-again"));
     let rejected = request

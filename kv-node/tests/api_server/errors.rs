@@ -134,6 +134,7 @@ fn every_error_message_is_covered_by_a_test() {
         .map(|dir| read_test_sources(&manifest_dir.join(dir)))
         .concat();
     let texts = error_texts();
+    // Guards against a change of the sources after which no texts are found.
     assert!(texts.len() > 60, "{texts:?}");
 
     for text in &texts {

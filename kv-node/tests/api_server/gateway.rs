@@ -274,9 +274,11 @@ async fn streamed_requests_get_one_response_each() {
     server.stop().await;
 }
 
+/// The number of random transactions that are sent over both JSON and gRPC.
 const CASES: usize = 200;
 
-/// Requests that change nothing: reads, and transactions that only read or are rejected.
+/// Requests that change nothing: transactions that only read or are rejected. The numbers for enums
+/// include invalid ones on both sides of the valid range.
 fn read_only_txns() -> impl Strategy<Value = pb::TxnRequest> {
     let key = || prop_oneof![Just(""), Just("a"), Just("b"), Just("c"), Just("\0")];
     let range = (
@@ -342,7 +344,8 @@ fn to_json(pool: &DescriptorPool, name: &str, message: &impl Message) -> Value {
         .unwrap()
 }
 
-/// The response that the gateway should give, derived from that of gRPC.
+/// Whether the gateway should succeed, and the JSON that it should return, derived from the
+/// response over gRPC.
 fn expected_response(response: Result<Value, tonic::Status>) -> (bool, Value) {
     match response {
         Ok(json) => (true, json),
@@ -402,6 +405,7 @@ async fn json_and_grpc_return_the_same_responses() {
         }
     }
 
+    // The random requests must include enough valid and enough invalid ones.
     assert!((20..CASES - 20).contains(&rejections), "{rejections}");
     server.stop().await;
 }

@@ -271,6 +271,7 @@ async fn invalid_requests_return_etcd_errors() {
         invalid("etcdserver: invalid sort option")
     );
 
+    // The nodes of these tests allow 128 operations in a transaction.
     let ops = |count| vec![op(Request::RequestRange(range("k"))); count];
     kv.txn(TxnRequest {
         success: ops(128),
@@ -488,6 +489,8 @@ async fn size_limit_applies_to_requests_but_not_responses() {
     kv.put(put_with_size(MAX_REQUEST_BYTES - 100))
         .await
         .unwrap();
+    // As in etcd, gRPC accepts messages up to 512 KiB above the limit, so that they get this error.
+    // Larger ones get the error of gRPC itself.
     let too_large = (
         Code::InvalidArgument,
         "etcdserver: request is too large".to_owned(),

@@ -197,6 +197,7 @@ impl TestServer {
 
     /// Stops the nodes of a cluster. See [`stop_all`].
     pub(crate) async fn stop_all(servers: Vec<TestServer>) {
+        // The launchers keep the data directories until the nodes have stopped.
         let (nodes, _launchers): (Vec<_>, Vec<_>) = servers
             .into_iter()
             .map(|server| (server.test_node, server.launcher))

@@ -50,6 +50,7 @@ async fn lease_grant_matches_etcd() {
     let server = TestServer::start().await;
     let mut lease = server.lease();
 
+    // A TTL below 2 seconds is raised to that minimum. The maximum is 9,000,000,000 seconds.
     assert_eq!(grant(&mut lease, 7, 60).await.unwrap(), (7, 60));
     assert_eq!(grant(&mut lease, 8, 1).await.unwrap(), (8, 2));
     assert_eq!(grant(&mut lease, 9, 0).await.unwrap(), (9, 2));
@@ -306,6 +307,8 @@ async fn assert_lease_metrics() {
     for name in NAMES {
         counts.push(metric(name).await);
     }
+    // In the order of `NAMES`. An expiry also counts as a revocation, and the renewal of the
+    // unknown lease 7 does not count.
     assert_eq!(counts, [2.0, 2.0, 1.0, 1.0, 2.0]);
     assert_eq!(
         metric("etcd_debugging_lease_ttl_total_bucket{le=\"2\"}").await,

@@ -178,6 +178,7 @@ async fn canceled_waiter_leaves_the_queue() {
 #[tokio::test]
 async fn lock_service_matches_etcd() {
     let server = TestServer::start().await;
+    // The key ends with the lease ID in hexadecimal, with a sign if it is negative.
     server.grant_lease(-20, 60).await;
     assert_eq!(join_task(server.spawn_lock(-20)).await.unwrap(), b"l/-14");
     server.unlock(b"l/-14").await.unwrap();

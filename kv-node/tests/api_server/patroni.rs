@@ -96,6 +96,7 @@ async fn run_election_round(address: &str) {
     let version: Value = serde_json::from_slice(&version.bytes().await.unwrap()).unwrap();
     let parts = version["etcdserver"].as_str().unwrap().split('.');
     let parts: Vec<u32> = parts.map(|part| part.parse().unwrap()).collect();
+    // Patroni uses the paths below `/v3` only from etcd 3.4 on.
     assert!(parts.as_slice() >= [3, 4, 0].as_slice(), "{version}");
 
     let mut client = PatroniClient {

@@ -241,6 +241,8 @@ async fn writes_return_the_previous_state() {
     server.stop().await;
 }
 
+/// Follows the cursors of a listing, and returns the keys of all pages. Writes a new key with the
+/// prefix `app/` between any two pages.
 async fn list_all_pages(server: &TestServer, first_path: &str) -> Vec<String> {
     let mut keys = Vec::new();
     let mut path = first_path.to_owned();
@@ -295,7 +297,7 @@ async fn listings_show_one_revision() {
         names
     );
 
-    // This page needs more than one read of the store.
+    // This page needs more than one read of the store. Revision 153 is that of `apple`.
     let large_page = server
         .get("/v1/kv/?prefix=app/&limit=140&rev=153")
         .await
@@ -317,6 +319,7 @@ async fn listings_show_one_revision() {
     );
 
     let cursor = first["cursor"].as_str().unwrap();
+    // The cursor reads at revision 153, and `list_all_pages` has written later ones.
     let compact = kv_proto::etcdserverpb::CompactionRequest {
         revision: 155,
         physical: false,
@@ -341,6 +344,7 @@ async fn a_page_of_large_values_ends_early() {
             .await;
     }
 
+    // A page ends soon after its keys and values exceed 4 MiB.
     let page = server.get("/v1/kv/?prefix=large/").await;
     let bytes = page.body.len();
     let page = page.json();

@@ -1,4 +1,7 @@
 //! Watches as server-sent events.
+//!
+//! The ID `2` means that the client has all changes up to revision 2, and `2.1` that it has those
+//! up to the second change within that revision. A message without data only reports such an ID.
 
 use std::time::Duration;
 
@@ -14,6 +17,7 @@ struct EventStream {
 }
 
 impl EventStream {
+    /// Opens a watch that resumes after the event `last_id`, or a new one if that is empty.
     async fn open(server: &TestServer, target: &str, last_id: &str) -> EventStream {
         let request = server
             .http

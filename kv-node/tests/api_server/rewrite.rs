@@ -1,4 +1,8 @@
 //! Undo, revert and import over HTTP, and puts with a TTL.
+//!
+//! Undo reverses one revision, and revert restores keys to an earlier one. `previewed` is the
+//! revision at which the client has seen a dry run: the request fails if a key that it would write
+//! has changed since.
 
 use kv_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseLeasesRequest, LeaseRevokeRequest,
@@ -91,6 +95,7 @@ async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
         (&report["revision"], &report["created"]),
         (&json!(deleted + 1), &json!(10_000))
     );
+    // A report lists at most 100 keys.
     assert_eq!(report["changes"].as_array().unwrap().len(), 100);
 
     for server in &servers {
@@ -398,6 +403,7 @@ async fn writes_reject_unsupported_conditions_and_dry_runs() {
 #[tokio::test]
 async fn future_revisions_return_descriptive_errors() {
     let server = TestServer::start().await;
+    // The number is a Unix time without its `@`, so it is taken for a revision.
     for bound in ["until", "since"] {
         let rejected = rejection(
             &server

@@ -126,6 +126,7 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         return Ok(());
     };
 
+    // Files that an interrupted restore or recovery has left behind may be overwritten.
     let has_files = std::fs::read_dir(into).is_ok_and(|mut entries| entries.next().is_some());
     if has_files && !PendingRestore::is_marked(into).unwrap_or(false) {
         return Err(RecoverError::NotEmpty(into.clone()));
@@ -155,7 +156,8 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
     Ok(())
 }
 
-/// A cluster that was interrupted while it copied a backup has a state that its source never had.
+/// Refuses a survivor whose cluster was interrupted while it copied a backup of another cluster.
+/// Its data is in a state that the other cluster never had.
 fn check_complete(best: &survivor::SurvivorDir) -> Result<(), RecoverError> {
     let Some(why) = best.data.origin().incomplete else {
         return Ok(());

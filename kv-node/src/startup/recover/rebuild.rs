@@ -64,7 +64,8 @@ pub(super) fn rebuild(
 
     let revision = best.data.revision();
     let partial_path = unfinished.path();
-    // `salvage` is the state that could be read, and the origin identifies its cluster.
+    // The metadata are the leases, users and roles. The origin tells readers of the backup from
+    // which cluster it comes.
     let metadata = best.data.salvage.metadata();
     let origin = best.data.origin();
     best.data.write_backup(
@@ -130,6 +131,9 @@ pub fn recovered_identity(survivor: &Identity, member: Member, backup_hash: Stri
         cluster_id: survivor.cluster_id.unwrap_or_default(),
         survivor_id: Some(survivor.node_id),
     });
+    // An earlier recovery may have replaced the survivor's cluster. The operator has now returned
+    // to the old data, so the new cluster also replaces the one that the earlier recovery created.
+    // The survivor was never a member of that one.
     if let Some(cluster_id) = survivor.replaced_by {
         identity.predecessors.push(Predecessor {
             cluster_id,

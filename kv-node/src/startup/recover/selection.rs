@@ -103,6 +103,8 @@ pub(super) fn select_best(
         ));
     }
 
+    // If the voters whose directories were not given form a quorum, they may have committed writes
+    // that no survivor has.
     let absent_voters: BTreeSet<u64> = voters.difference(&survivor_ids).copied().collect();
     let unchecked_ids: BTreeSet<u64> = absent_voters.difference(&lost_ids).copied().collect();
     let absent_quorum = if is_quorum(&absent_voters, &selected.voter_sets) {
@@ -133,6 +135,7 @@ fn resolve_lost_ids(
             let voter_names = selected.member_names(voters).join(", ");
             return Err(Objection::Unknown(name_or_id, voter_names));
         }
+        // If a survivor shares its name with other members, the name refers to the others.
         if ids.is_subset(survivor_ids) {
             return Err(Objection::NotLost(name_or_id));
         }
@@ -146,6 +149,7 @@ fn resolve_lost_ids(
 fn find_members(survivor: &Survivor, name_or_id: &str) -> BTreeSet<u64> {
     let member_ids = survivor.members.keys().copied();
 
+    // A name can begin or end with a space, so the exact value is tried first.
     for name in [name_or_id, name_or_id.trim()] {
         let ids: BTreeSet<u64> = member_ids
             .clone()
@@ -196,6 +200,8 @@ mod tests {
     use super::*;
     use crate::format::types::{Member, log_summary::tests::summary};
 
+    /// A survivor named `n<node_id>` whose log ends at `term` and `index`, and whose store has
+    /// applied entry 90.
     fn survivor(node_id: u64, term: u64, index: u64, voter_sets: &[&[u64]]) -> Survivor {
         let mut members = BTreeMap::new();
         for id in voter_sets.concat() {
@@ -281,6 +287,8 @@ mod tests {
     #[test]
     fn refuses_to_choose_between_two_histories() {
         const FIVE: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
+        // Each leader draws a random ID for its term. Both logs have committed entry 1 in term 3,
+        // so they have forked if these IDs differ.
         let with_term_ids = |ids: [u64; 2]| {
             let survivors = [0, 1].map(|side| Survivor {
                 log_summary: Some(summary(&[(0, 0), (3, ids[side])], 1)),

@@ -132,6 +132,8 @@ impl SurvivorDir {
     pub(super) fn open(path: &Path) -> Result<SurvivorDir, SurvivorError> {
         use SurvivorError::{Empty, NoCluster, NoIdentity, Read};
 
+        // A directory also looks unused while a restore into it is pending. That cause gets a more
+        // helpful error.
         SurvivorDir::lock_and_read(path).map_err(|error| match error {
             NoIdentity | NoCluster | Empty | Read(Error::NoData(_)) => {
                 pending_restore_error(path).map_or(error, Read)
@@ -196,8 +198,8 @@ impl SurvivorDir {
     }
 }
 
-/// The terms that the identity has kept of a log. It lacks a term that began just before the node
-/// stopped.
+/// Builds the summary of a log from the terms that the identity file has recorded. `None` if no
+/// part of the log is known. The file can lack a term that began just before the node stopped.
 fn summarize_log(identity: &Identity, last: Position, applied_index: u64) -> Option<LogSummary> {
     let mut log = identity.terms.clone()?;
     log.last = last.index;
@@ -205,8 +207,9 @@ fn summarize_log(identity: &Identity, last: Position, applied_index: u64) -> Opt
     log.truncate_after(Some(last.index));
 
     if !log.contains_entry(last.term, last.index) {
-        // A term has a revision once its first entry is committed. It is unknown where the last
-        // such term ends.
+        // The file lacks the last term of the log, so the ends of the recorded terms are uncertain.
+        // The summary is cut at the last entry that is certain: the first entry of the latest term
+        // that has a `revision`, which is recorded only after that entry is committed.
         let last_known_index = log
             .terms
             .iter()
@@ -225,6 +228,8 @@ fn damage_error(path: &Path, reason: &str) -> SurvivorError {
     }
 }
 
+/// Applies the whole log to the state of the store, and returns the result and the stored vote, if
+/// there is one. Fails if damage has cost any write.
 fn read_state_and_vote(
     path: &Path,
     source: &SalvageSource,

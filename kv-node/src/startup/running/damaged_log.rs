@@ -102,7 +102,8 @@ impl Running {
                 );
                 Ok(open()?)
             }
-            // The environment keeps the log elsewhere.
+            // `env.log` can keep the log outside the data directory, as the simulation does. There
+            // are no files to repair then, so the original error is returned.
             Err(RepairError::Storage(StorageError::Log(OpenError::Missing))) => {
                 Err(StorageError::Log(error).into())
             }
@@ -155,6 +156,8 @@ fn may_indicate_corruption(error: &OpenError) -> bool {
     }
 }
 
+/// Writes back the bits that could be corrected, if that is all the damage. Otherwise purges the
+/// log up to the last entry that the store has applied, provided that nothing else is lost.
 fn repair_log(
     data_dir: &Path,
     identity: &Identity,
@@ -179,6 +182,8 @@ fn repair_log(
         tracing::error!("damage in the log: {damage}");
     }
 
+    // The store must stand in for the damaged entries, so it has to be intact, and must have
+    // applied all entries that the log has purged. It cannot be opened without the cluster ID.
     let cluster_id = identity.cluster_id.ok_or(RepairError::StoreDamaged)?;
     let store = open_store(&data_dir.join("store"), cluster_id)?;
     let point = RaftPoint::from_store(&store).map_err(StorageError::Format)?;
@@ -225,7 +230,9 @@ fn applied_term(point: &RaftPoint) -> u64 {
         .map_or(0, |id| position(id).term)
 }
 
-/// A vote that can replace a lost one, which only the sole member of a cluster has.
+/// A vote for this node in a new term, to be stored if the damage has destroyed the latest vote.
+/// `None` if another member may count on that vote: the cluster has other members, or an entry that
+/// is not applied yet changes the membership.
 fn replacement_vote(
     log: &SalvagedLog,
     point: &RaftPoint,

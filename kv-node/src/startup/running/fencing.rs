@@ -70,6 +70,7 @@ pub(super) async fn watch_missing_members(
         .send_replace(Some(JoinRejection::Denied(error.to_string())));
 }
 
+/// Runs one round of calls. Returns the ID of the successor, if the responses show one.
 async fn find_successor(
     node: &Node,
     client: &ControlClient,
@@ -77,7 +78,9 @@ async fn find_successor(
 ) -> Option<u64> {
     let responsive_by_id = match node.inner.leadership.current() {
         Leader::Local => node.inner.membership.responsiveness(),
+        // A follower leaves the calls to its leader.
         Leader::Remote(..) => return None,
+        // No member is known to respond, so all of them count as missing.
         Leader::Unknown => BTreeMap::new(),
     };
     let is_missing = |id: u64| responsive_by_id.get(&id) != Some(&true);
@@ -89,7 +92,8 @@ async fn find_successor(
     let responses = fencing::query_members(client, &identity, is_missing, RESPONSE_TIMEOUT).await;
     fencing::find_successor(&identity, &responses)?;
 
-    // The member whose data the recovery used may be among those that were not asked.
+    // There seems to be a successor. But it does not count while the member from whose data it was
+    // created still responds, and that member may be among those that were not asked.
     let remaining_responses =
         fencing::query_members(client, &identity, |id| !is_missing(id), RESPONSE_TIMEOUT).await;
     fencing::find_successor(&identity, &[responses, remaining_responses].concat())

@@ -31,8 +31,8 @@ use crate::{
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl Running {
-    /// Reads the terms of the log. Other members can ask for them from now on, even if opening the
-    /// store takes long.
+    /// Loads the list of the terms in the log into `self.history`. Other members can ask for it
+    /// from now on, even if opening the store takes long.
     pub(super) fn recover_history(&self, wal: &Wal) -> Result<(), FormatError> {
         let identity = self.local.lock().identity().clone();
         block_in_place(|| self.history.recover(identity.node_id, wal, identity.terms))
@@ -58,10 +58,11 @@ impl Running {
             tokio::join!(self.check_promises(client, wal, store), survey.query_all());
         promise_check?;
 
+        // The voters of the side to which this node has yielded in an earlier run, if any.
         let outvoted_by = self.local.lock().identity().outvoted_by.clone();
         let is_outvoted = !outvoted_by.is_empty();
         survey.peers.restore_outvoted_by(outvoted_by);
-        // The log is read only if there is something to judge.
+        // Finding the voters reads the log, so it is skipped unless there is a sign of a fork.
         if is_outvoted || !survey.peers.conflicting_reports().is_empty() {
             let voters =
                 block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
@@ -72,7 +73,7 @@ impl Running {
     }
 
     /// Whether a leader with a quorum is known to have all committed entries of this member. `None`
-    /// if the others may have another history, so that this member's data may be the only copy.
+    /// if there is a rival, so that this member's data may be the only copy of some writes.
     pub(super) async fn is_superseded(&self, env: &Env) -> Option<bool> {
         let identity = self.local.lock().identity().clone();
         let client = ControlClient::new(env.dial.clone(), self.tls.dial.clone());
@@ -90,6 +91,7 @@ impl Running {
             return None;
         }
 
+        // Without a summary of the local log, nothing shows that a leader has its entries.
         let Some(local_log) = self.history.summary() else {
             return Some(false);
         };

@@ -53,6 +53,7 @@ pub(super) fn load_or_create(
         return Ok(identity);
     };
 
+    // A directory that has an identity accepts only the backup with which that was created.
     if backup_hash.is_some() && backup_hash != identity.restored {
         return Err(RestoreError::UsedDir(settings.data_dir.clone()).into());
     }
@@ -62,7 +63,8 @@ pub(super) fn load_or_create(
     check_name(&identity, settings)?;
 
     if identity.last_start != start_settings {
-        // A wrong ID must not get a checksum.
+        // Saving adds a checksum, which would make a damaged node ID look valid. So the ID is first
+        // compared with that in the log.
         dir.check_log_owner(Some(identity.node_id))?;
         identity.last_start = start_settings;
         // A full disk must not keep a member from starting. The next change of the identity stores
@@ -74,8 +76,9 @@ pub(super) fn load_or_create(
     Ok(identity)
 }
 
-/// `--name` renames a member, as in etcd. But with the name of another member, the data directories
-/// have been mixed up.
+/// Rejects a `--name` which shows that data directories have been mixed up: another member has that
+/// name, or `--initial-cluster` still lists the stored name. Any other new name renames the member,
+/// as in etcd.
 fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapError> {
     // A member that a client has added has no name until this node has received the membership.
     let owner = identity.members.get(&identity.node_id);
@@ -99,21 +102,23 @@ fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapE
     Ok(())
 }
 
-/// How a node continues that stopped after it had found its cluster, but before its log had an
-/// entry. `None` if its flags lead there as well; others, such as none at all, could describe a new
-/// cluster.
+/// Decides how to start a node that has found its cluster, but stopped before its log had an entry.
+/// `None` if the current flags lead to the same cluster, so that the normal bootstrap can run.
+/// Other flags are ignored, because they could create a second cluster.
 fn resume_interrupted_bootstrap(identity: Identity, settings: &Settings) -> Option<StartMode> {
     if let Some(ballot) = identity.ballot {
         return Some(StartMode::CreateCluster(ballot.founders));
     }
 
-    // A member has client URLs once it has announced itself, which needs a log.
+    // A member gets client URLs through an entry in the log. If none has any, the stored members
+    // are still the initial ones.
     let is_founder = identity.members.contains_key(&identity.node_id)
         && identity
             .members
             .values()
             .all(|member| member.client_urls.is_empty());
-    let has_same_flags = match &settings.bootstrap {
+    let flags_lead_to_same_cluster = match &settings.bootstrap {
+        // These flags only join a cluster, whereas a founder still has to create it.
         Bootstrap::Static { existing: true, .. } => !is_founder,
         Bootstrap::Static { members, token, .. } => {
             let token = backup::bootstrap_token(token, identity.restored.as_deref());
@@ -126,7 +131,7 @@ fn resume_interrupted_bootstrap(identity: Identity, settings: &Settings) -> Opti
         Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => false,
     };
 
-    if has_same_flags {
+    if flags_lead_to_same_cluster {
         None
     } else if is_founder {
         Some(StartMode::CreateCluster(identity.members))
@@ -168,9 +173,9 @@ fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError
 /// Whether an identity was made with other flags, such as a wrong token, and the node has only
 /// waited for the other founders since. Nothing depends on it then.
 fn is_outdated(identity: &Identity, settings: &Settings) -> Result<bool, RunError> {
-    let is_unused =
+    let has_only_waited =
         identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
-    if !is_static_bootstrap(settings) || !is_unused || identity.removed {
+    if !is_static_bootstrap(settings) || !has_only_waited || identity.removed {
         return Ok(false);
     }
     Ok(new_identity(settings, identity.restored.clone())?.node_id != identity.node_id)
@@ -266,6 +271,9 @@ impl Running {
                     &self.settings.name,
                     &self.settings.peer_urls,
                 )?;
+                // `quorate snapshot restore` writes the `Founder` file if it is given the members.
+                // The old cluster may then still run at their addresses, because members are often
+                // restored one after the other.
                 let replaces_cluster =
                     identity.restored.is_some() && Founder::file(&self.settings.data_dir).exists();
                 Ok(creation::create_static_cluster(
@@ -323,6 +331,7 @@ impl Running {
             return Ok(());
         }
 
+        // `founders` is `Some` only if the backup has yet to be restored.
         let is_new = wal.last().is_none() && wal.vote().is_none() && store.applied().is_none();
         let dir = self.settings.data_dir.clone();
         let store = store.clone();
@@ -344,7 +353,8 @@ impl Running {
                     Ok(backup.remove()?)
                 }
                 (Some(_), None) => Err(RestoreError::Missing(dir).into()),
-                // Beside an empty store, it may be the last copy.
+                // A leftover backup is removed only if the store has data. Beside an empty store,
+                // it may be the last copy.
                 (None, Some(backup)) if store.applied().is_some() => Ok(backup.remove()?),
                 (None, _) => Ok(()),
             }
@@ -363,6 +373,8 @@ impl Running {
         };
         use openraft::errors::{InitializeError, RaftError};
         match node.inner.raft.initialize(members.clone()).await {
+            // `NotAllowed` means that this node already has an entry or a vote, for example from a
+            // founder that was faster.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(RunError::Initialize(error.into())),
         }

@@ -57,6 +57,7 @@ async fn run_with_restarts(
                 has_run = true;
             }
             Ok(StopReason::StoreDamaged(fault)) => {
+                // Repeated damage ends the process, so that restarts do not hide a failing disk.
                 if last_repair_at.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
                     // The hint points to `quorate salvage`, which saves what is still readable.
                     return Err(RunError::Failed(format!("{fault}. {SALVAGE_HINT}")));
@@ -67,7 +68,8 @@ async fn run_with_restarts(
                 has_run = true;
                 last_repair_at = Some(Instant::now());
             }
-            // The disk is full again.
+            // A node that restarts by itself waits for space. At the first start of the process, a
+            // full disk is an error like any other.
             Err(error) if has_run && error.is_disk_full() => {
                 tracing::warn!("waiting for disk space: {}", with_causes(&error));
                 service_manager::ping_watchdog();
@@ -91,7 +93,8 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Why a node stopped without an error.
 enum StopReason {
     ShutdownRequested,
-    /// The store only has to be reopened, or the next start decides what becomes of the member.
+    /// The node starts again for this reason, for example to reopen its store, or to join as a new
+    /// member.
     RestartNeeded(String),
     /// The next start verifies the whole store.
     StoreDamaged(StoreFault),
@@ -127,6 +130,8 @@ async fn start_and_run(
     outcome
 }
 
+/// Turns a failed start into a restart if the node can join its cluster as a new member. Otherwise
+/// returns the error, and saves that of a failing disk for later status reports.
 async fn handle_start_error(
     running: &Running,
     error: RunError,
@@ -161,6 +166,7 @@ async fn run_until_stopped(
     // In a separate task, so that its regular checks do not wake this thread.
     let watched_node = node.clone();
     let failure_task = tokio::spawn(async move { watched_node.failed().await });
+    // Why the node cannot continue; `None` if it was asked to shut down.
     let failure = tokio::select! {
         () = shutdown.as_mut() => None,
         failure = failure_task => Some(failure?),

@@ -26,6 +26,7 @@ pub(super) async fn admit_clients_when_ready(
 ) {
     let inner = &node.inner;
     let mut role_changes = RoleWatcher::new(&inner.raft);
+    // `catch_up` returns `false`, and `changed` fails, only if Raft has stopped.
     loop {
         if !inner
             .read_index
@@ -54,7 +55,7 @@ pub(super) async fn admit_clients_when_ready(
     admission.open();
     port.set(service);
     inner.is_serving.send_replace(true);
-    // Test harnesses wait for the second half, which etcd logs.
+    // Test harnesses that were written for etcd wait for the text in parentheses.
     tracing::info!("caught up: ready for clients (ready to serve client requests)");
 }
 

@@ -65,6 +65,8 @@ impl Running {
         Ok(())
     }
 
+    /// Checks a node that the flags name. Fails if it is a member with an incompatible release, or
+    /// another process that runs as this member.
     async fn check_listed_peer(
         &self,
         client: &ControlClient,
@@ -72,6 +74,7 @@ impl Running {
         url: &str,
         peer: &HelloResponse,
     ) -> Result<(), RunError> {
+        // A node that has no cluster yet cannot conflict with this one.
         let Some((local_cluster, peer_cluster)) = identity.cluster_id.zip(peer.seen.cluster_id)
         else {
             return Ok(());
@@ -92,13 +95,12 @@ impl Running {
 
         let instance = self.local.lock().hello().instance;
         let has_same_id = peer.seen.node_id == identity.node_id && peer.instance != instance;
-        // A copy that its own membership expects at another address has not taken this member's
-        // place.
+        // Another process with this ID has taken the place of this member only if its own
+        // membership lists the member at the address of that process.
         let member_entry = peer.members.get(&identity.node_id);
-        let is_accepted = member_entry
+        let is_listed = member_entry
             .is_some_and(|member_entry| member_entry.shares_url(&peer.seen.member.peer_urls));
-        if has_same_id && is_accepted && !self.duplicate_check(client).has_other_lineage(url).await
-        {
+        if has_same_id && is_listed && !self.duplicate_check(client).has_other_lineage(url).await {
             let url = url.to_owned();
             let name = peer.seen.member.name.clone();
             return Err(BootstrapError::RunsElsewhere { url, name }.into());

@@ -2,8 +2,8 @@
 //! [`crate::consensus::raft::promises`].
 //!
 //! Such a member could vote twice in a term, or help to elect a leader that lacks acknowledged
-//! writes. So it never runs under its ID again: it joins as a new member if it found its cluster by
-//! itself, and otherwise exits.
+//! writes. So it never runs under its ID again: it joins as a new member if it uses discovery, and
+//! exits if it has a static member list.
 //!
 //! A member's *promise* is the highest term and log index that it has acknowledged. Its peers
 //! remember it, so a disk that ends before the promise has been rolled back.
@@ -172,9 +172,10 @@ impl Running {
         }
     }
 
-    /// Gives up this member's ID and data if the leader can replace it, so that the next start
-    /// joins as a new member. With a static list, that is up to the operator, as in etcd. Without a
-    /// quorum of the others, even old data may be needed.
+    /// Gives up this member's ID and data, so that the next start joins as a new member. Returns
+    /// `false`, and changes nothing, if the node has a static member list (replacing it is then up
+    /// to the operator, as in etcd), or if its data may still be needed, as when the others have no
+    /// quorum.
     pub(super) async fn give_up_membership(&self, env: &Env) -> Result<bool, RunError> {
         // The directory may hold writes that the cluster lacks.
         if self.local.lock().identity().may_be_last_copy {
@@ -193,14 +194,15 @@ impl Running {
             return Ok(false);
         }
         // Whether a leader with a quorum has all committed entries of this member. `None` if the
-        // others may have another history.
+        // logs have forked, so that this member may have the only copy of some writes.
         let Some(is_superseded) = self.is_superseded(env).await else {
             return Ok(false);
         };
 
         let mut local = self.local.lock();
-        // Unlike an older copy, the store beside a damaged log is current, and the new member has
-        // yet to get its own.
+        // The next start empties the directory, so the store is moved aside unless it is an older
+        // copy that the leader has superseded. If only the log is damaged, the store is current,
+        // and is kept because the new member has no data yet.
         let can_discard_store = is_superseded && local.identity().rolled_back;
         let store_dir = self.settings.data_dir.join("store");
         if !can_discard_store && store_dir.exists() {

@@ -7,7 +7,8 @@ use crate::{cli::ConfigError, cluster::bootstrap::Bootstrap};
 /// With these, Bitnami's image of etcd enables authentication in a new cluster.
 const ROOT_PASSWORD_VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
 
-/// Checks the variables of a node without data. One that can only join gets its cluster's users.
+/// Fails if one of the variables is set on a node without data that may create a cluster. A node
+/// that can only join is accepted, because it gets the users of its cluster.
 pub(super) fn check(bootstrap: &Bootstrap) -> Result<(), ConfigError> {
     let may_create_cluster = match bootstrap {
         Bootstrap::Static { existing, .. } | Bootstrap::Srv { existing, .. } => !existing,

@@ -18,6 +18,8 @@ pub(super) async fn report_health(node: Node) {
         return;
     };
 
+    // Only the check `running`, which fails when Raft has stopped, ends the reports. Other failed
+    // checks, such as a missing leader, must not make systemd kill the node.
     let mut interval = tokio::time::interval(watchdog_timeout / 2);
     while node
         .checks()

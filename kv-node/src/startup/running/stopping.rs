@@ -64,7 +64,9 @@ impl Running {
             match node.change_members(leave.clone(), deadline).await {
                 // If it is no longer a member, an earlier attempt to leave has succeeded.
                 Ok(_) | Err(ChangeError::Refused(Refusal::NotFound)) => break None,
+                // The outcome is unknown, and repeating the request is harmless.
                 Err(ChangeError::Unknown) if Instant::now() < deadline => {}
+                // A new leader has not heard from all voters yet, so it is asked once more.
                 Err(ChangeError::Refused(Refusal::Unhealthy)) if !was_unhealthy => {
                     was_unhealthy = true;
                     tokio::time::sleep(NEW_LEADER_DELAY).await;
@@ -197,7 +199,8 @@ impl Running {
     }
 }
 
-/// Records the current time as the last at which this node was the leader, if it is.
+/// Records the current time if this node is the leader. A node that has led recently uploads the
+/// last changes to the archive before it stops.
 fn record_leadership(node: &Node) {
     if node.inner.leadership.leading_term().is_some() {
         *node.inner.last_led_at.lock() = Some(Instant::now());

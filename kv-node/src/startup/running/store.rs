@@ -118,6 +118,8 @@ impl StoreOpener<'_> {
 
     /// Tries to repair or replace a store that is damaged but usable.
     async fn repair_or_replace(&self, store: Store) -> Result<OpenedStore, RunError> {
+        // Repeat while a round makes progress. Replacing the store is considered only if keys are
+        // still missing after a round that has repaired nothing.
         let round = loop {
             match RepairRound::run(&store, &self.peers).await {
                 Ok(round) if round.missing_keys.is_empty() => return Ok(store.into()),
@@ -158,6 +160,8 @@ impl StoreOpener<'_> {
 
             match self.choose_recovery(&store, &snapshot_sources) {
                 RecoveryAction::ReplayLog => return self.set_aside(store).await,
+                // Waiting is useless without peers. A node that has lost its log cannot continue
+                // even with a new store.
                 _ if self.peers.is_empty() || !has_log => {
                     return Err(StorageError::StoreDamaged(reason).into());
                 }
@@ -185,7 +189,7 @@ impl StoreOpener<'_> {
         }
     }
 
-    /// Fetches the missing keys from peers. Returns whether the store has its state now. If not,
+    /// Fetches the missing keys from peers. Returns whether the store could be loaded. If not,
     /// `snapshot_sources` has the members that may have a snapshot.
     async fn fetch_keys(
         &self,
@@ -219,6 +223,8 @@ impl StoreOpener<'_> {
         Ok(false)
     }
 
+    /// Tries to load the store, with records from peers in place of its damaged blocks. Repair
+    /// requests of peers wait meanwhile.
     async fn load_with_records(
         &self,
         store: &Store,

@@ -41,9 +41,12 @@ pub(super) struct AttemptContext<'a> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LossRank {
     is_partial: bool,
+    /// Whether the first entry of the log is missing, or no key was recovered at all.
     lacks_start: bool,
     lacks_applied_record: bool,
+    /// Missing entries of the log, and missing records of the store.
     missing_writes: u64,
+    /// Keys that are lost, or may be out of date.
     affected_keys: usize,
 }
 
@@ -62,12 +65,14 @@ pub(crate) struct SalvageAttempt {
     pub(super) missing_entries: Vec<Range<u64>>,
     /// The index of the entry that has to follow.
     next_index: u64,
-    /// Whether the store has lost the record that says what it should contain.
+    /// Whether the store has lost the record of its last applied entry.
     lacks_applied_record: bool,
     problems: Vec<String>,
 }
 
 impl SalvageAttempt {
+    /// Reads `candidate`, or starts with an empty state if it is `None`, and applies the log to it.
+    /// A log that conflicts with the candidate is ignored.
     pub(super) fn run(
         candidate: Option<&Candidate>,
         context: AttemptContext<'_>,
@@ -92,7 +97,8 @@ impl SalvageAttempt {
             lacks_applied_record: candidate.is_some() && applied.is_none(),
             replayed_entries: 0,
             missing_entries: Vec::new(),
-            // The log of a restored cluster lacks entry 0, which stands for the backup.
+            // Without a store, replay begins at entry 0. The log of a restored cluster lacks that
+            // entry, which stands for the backup, so the missing backup shows as a gap.
             next_index: stored_index.map_or(0, |index| index.saturating_add(1)),
             problems: Vec::new(),
         };
@@ -156,6 +162,7 @@ impl SalvageAttempt {
                         self.salvage.apply(&command)?;
                     }
                 }
+                // `next_index` does not advance, so the entry is later recorded as missing.
                 Err(_) => return Ok(()),
             },
             EntryPayload::Membership(members) => {
@@ -184,7 +191,8 @@ impl SalvageAttempt {
         let lacks_end =
             self.record_gap_before(last_index.max(highest_applied_index).saturating_add(1));
 
-        // With other members, a snapshot or their quorum can put the store ahead of the log.
+        // The store of a sole member is ahead of its log only if the log has lost entries. With
+        // other members, a snapshot or their quorum can also put it ahead.
         let is_log_stale =
             last_index < self.stored_index && self.point.membership.nodes().count() == 1;
         let tail_problem = match log {
@@ -217,7 +225,8 @@ impl SalvageAttempt {
             .iter()
             .map(|gap| gap.end - gap.start)
             .sum();
-        // A single entry can stand for a whole backup.
+        // In a restored cluster, entry 0 stands for the whole backup. So its loss weighs more than
+        // any number of later entries.
         let lacks_start = self
             .missing_entries
             .first()
@@ -233,13 +242,13 @@ impl SalvageAttempt {
         }
     }
 
-    /// The revision of the backup.
+    /// The revision of the backup. The compacted revision can be one above that of the last write.
     pub(crate) fn revision(&self) -> i64 {
         self.salvage.state().revision().max(self.losses.compacted)
     }
 
-    /// The source of the backup. It is incomplete only if the cluster was, and not because of
-    /// damage.
+    /// What the backup records about its cluster. `incomplete` is set only if the cluster itself
+    /// lacked data; losses through damage are not included.
     pub(crate) fn origin(&self) -> BackupOrigin {
         // The origin records the ID of the cluster's sequence of revisions, and depends on its role
         // as a primary or standby.

@@ -11,7 +11,8 @@ use super::error::Error;
 /// The user that authentication needs, and its role.
 const ROOT: &str = "root";
 
-/// The leases, users and roles of the backup.
+/// The leases, users and roles of the backup. Adds a problem to `losses` if damage may have changed
+/// them. `without_auth` disables authentication in any case.
 pub(super) fn backup_metadata(
     salvage: &Salvage,
     losses: &mut LossReport,
@@ -21,6 +22,7 @@ pub(super) fn backup_metadata(
     let has_root = auth
         .user(ROOT)
         .is_some_and(|user| user.roles.contains(ROOT));
+    // A root user is a precondition for enabling authentication, so it counts as a sign of it.
     let may_be_enabled = auth.is_enabled() || has_root || salvage.has_evidence_of_auth();
 
     let mut is_enabled = auth.is_enabled() && !without_auth;

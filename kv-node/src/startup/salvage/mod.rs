@@ -72,6 +72,8 @@ enum OutputFormat {
 /// # Errors
 /// If no backup was written.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    // A directory also seems to have no data while a restore into it is pending. That cause gets a
+    // more helpful error.
     salvage(args).map_err(|error| match error {
         Error::NoData(_) | Error::NoSalvageableKeys(_) => {
             source::pending_restore_error(&args.data_dir).unwrap_or(error)
@@ -104,6 +106,7 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
         best.losses.problems.push(problem);
         best.losses.has_unknown_keys = true;
     }
+    // An empty backup is written only if the member really had no keys.
     if !best.losses.is_lossless() && best.losses.key_count == 0 {
         return Err(Error::NoSalvageableKeys(best.losses.problems));
     }
@@ -150,6 +153,7 @@ fn canonical_parent(file: &Path) -> io::Result<PathBuf> {
 
 /// Moves the finished backup to `target`, unless that path has been created meanwhile.
 fn move_into_place(temp_path: &Path, target: &Path, output_dir: &Path) -> io::Result<()> {
+    // Unlike a rename, a link never replaces an existing file.
     match fs::hard_link(temp_path, target) {
         // Some file systems have no links.
         Err(_) if target.symlink_metadata().is_err() => fs::rename(temp_path, target)?,

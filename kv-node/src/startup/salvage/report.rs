@@ -29,6 +29,7 @@ pub(super) struct SalvageReport<'a> {
     whole: bool,
     revision: i64,
     keys: usize,
+    /// The path of the key index that was used; `None` if the data come from the log alone.
     source: Option<String>,
     replayed_entries: u64,
     #[serde(serialize_with = "serialize_base64")]
@@ -38,6 +39,7 @@ pub(super) struct SalvageReport<'a> {
     doubtful: &'a [Bytes],
     /// Whether further keys are lost, whose names are unknown.
     unnamed_keys: bool,
+    /// Revisions in which writes to unknown keys are missing.
     unknown_revisions: Vec<InclusiveRange<i64>>,
     missing_entries: Vec<InclusiveRange<u64>>,
     problems: &'a [String],
@@ -137,6 +139,8 @@ impl<'a> SalvageReport<'a> {
             lines.push("Its cluster was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones.".into());
         }
 
+        // Clients may have seen writes that a partial backup lacks. These flags skip revisions and
+        // compact the history, so that watchers read everything again.
         let flags = if self.whole {
             ""
         } else {

@@ -21,8 +21,9 @@ use crate::data_dir::is_out_of_space;
 
 struct AttemptSearch<'a> {
     context: AttemptContext<'a>,
-    /// A directory that was emptied for a new member can keep the damaged stores of another
-    /// cluster.
+    /// The cluster whose data is salvaged, from the identity or else from the first store that
+    /// names one; `None` until then. Stores of other clusters are skipped: a directory that was
+    /// emptied for a new member can still contain their damaged stores.
     cluster_id: Option<u64>,
     best: Option<SalvageAttempt>,
     failures: Vec<String>,
@@ -65,7 +66,8 @@ fn try_candidates(
         failures: Vec::new(),
     };
 
-    // The first copy of an index is the manifest, so sled only sees damaged files if it must.
+    // The first pass reads only the first copy of each index, the manifest. The other copies need
+    // sled, which should open damaged files only if the first pass has losses.
     for copies_max in [1, usize::MAX] {
         if search.is_done() {
             break;
@@ -87,7 +89,8 @@ fn try_candidates(
         }
     }
 
-    // An operator who names a store does not want another cluster's log in its place.
+    // The log alone is tried last. It is skipped if the operator has named a store of another
+    // cluster, because the log beside that store has unrelated data.
     let is_foreign_store = source.is_store
         && found
             .candidates
@@ -132,7 +135,8 @@ impl AttemptSearch<'_> {
             .is_some_and(|id| Some(id) != self.cluster_id)
     }
 
-    /// Adds the candidates of a store, and notes how far it had come.
+    /// Adds the candidates of a store to `found`, and raises `highest_applied_index` to the last
+    /// entry that the store has applied, unless it belongs to another cluster.
     fn add_candidates(
         &mut self,
         store: &Path,

@@ -40,13 +40,15 @@ pub(crate) struct SalvageSource {
 }
 
 impl SalvageSource {
-    /// `path` is a data directory, or one of its stores. Then the log beside it is used, but no
-    /// other store.
+    /// Finds and locks the stores and the log. `path` is a data directory, or one of its stores; in
+    /// the second case, the log beside it is used, but no other store. `wal_dir` overrides the
+    /// location of the log.
     pub(crate) fn lock(path: &Path, wal_dir: Option<&Path>) -> Result<SalvageSource, Error> {
         let read_error = |error| Error::Read(path.to_owned(), error);
         let dir = path.canonicalize().map_err(read_error)?;
         let mut names = list_file_names(&dir).map_err(read_error)?;
 
+        // Only the directory of a store has these entries.
         let is_store = names
             .iter()
             .any(|name| name == "CURRENT" || name.starts_with("generation-"));
@@ -106,6 +108,8 @@ impl SalvageSource {
         progress.print_line(format_args!("Reading {}", dir.display()));
 
         let member = self.identity.as_ref().map(|identity| identity.node_id);
+        // The ID of a log is that of the member that has written it. It is taken from the identity
+        // if no segment header can be read.
         let owner = log_id(dir).or(member).unwrap_or(0);
         if let Some(member) = member
             && member != owner
@@ -168,7 +172,8 @@ fn lock_store(store: &Path) -> Result<Option<File>, Error> {
     }
 }
 
-/// Takes a lock that a node would hold. A running one has created the file.
+/// Takes a lock that a running node would hold. `None` if the file cannot be opened: a running node
+/// would have created it.
 fn try_lock_file(path: &Path, guarded_dir: &Path) -> Result<Option<File>, Error> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -185,6 +190,7 @@ fn try_lock_file(path: &Path, guarded_dir: &Path) -> Result<Option<File>, Error>
     };
     match result {
         Err(TryLockError::WouldBlock) => Err(Error::InUse(guarded_dir.to_owned())),
+        // A file system that supports neither kind of lock does not prevent the salvage.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(Some(file)),
     }
 }

@@ -5,8 +5,8 @@ use kv_proto::cluster::Age;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The older a revision, the less exactly its age has to be known: to within this fraction. That
-/// takes a few hundred entries, however long a node runs.
+/// The age of a revision is known to within 1/`PRECISION` of itself, so old samples can be thinned
+/// out. A few hundred remain, however long a node runs.
 const PRECISION: u32 = 16;
 
 /// The revisions that this node had at certain times, the oldest first.

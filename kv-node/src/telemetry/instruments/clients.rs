@@ -24,9 +24,11 @@ pub(crate) struct BusyClients(Mutex<CountingWindow>);
 
 #[derive(Default)]
 struct CountingWindow {
+    /// `None` until `usage` is called for the first time.
     started_at: Option<Instant>,
     /// Users, addresses and prefixes.
     counts: [CountsByName; 3],
+    /// The rates of the last complete window.
     previous: Usage,
 }
 

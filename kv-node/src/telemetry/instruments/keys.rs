@@ -6,7 +6,8 @@ use parking_lot::Mutex;
 
 /// Maximum number of prefixes that are counted. Further ones are ignored.
 const PREFIXES_MAX: usize = 1000;
-/// Only one of this many writes that are applied together is counted, for all of them.
+/// Of the writes that are applied together, only one in this many is examined. It is counted once
+/// for itself and once for each write that is skipped after it.
 const SAMPLE_STRIDE: usize = 16;
 /// A prefix has at most this many parts, as in `/registry/pods/`.
 const PREFIX_DEPTH: usize = 2;
@@ -45,7 +46,8 @@ impl BusyKeys {
     }
 }
 
-/// The first parts of a key with their slashes, or all of it if it has none.
+/// The first parts of a key with their slashes, or all of it if it has none. A leading slash does
+/// not end a part.
 pub(super) fn key_prefix(key: &[u8]) -> &[u8] {
     let slashes = key
         .iter()

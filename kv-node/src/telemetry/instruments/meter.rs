@@ -56,6 +56,8 @@ impl LatencyHistogram {
     }
 }
 
+/// The bucket of a duration. The range from each power of two to the next has two buckets, which
+/// meet at 1.5 times its start.
 fn bucket_index(us: u64) -> usize {
     let us = us.max(1);
     let doublings = us.ilog2();

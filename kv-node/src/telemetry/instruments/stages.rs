@@ -33,9 +33,10 @@ pub(crate) struct StageAges {
     pub(crate) applied_us: Option<u64>,
 }
 
-/// For each stage, the last index and the moment at which it was reached.
+/// Records when recent batches of entries reached each stage.
 #[derive(Default)]
 pub(crate) struct StageTracker {
+    /// For each `Stage`, the last index of each batch and when the batch reached it, oldest first.
     samples: [Mutex<VecDeque<(u64, Instant)>>; 4],
     /// The revision after each batch of entries, and the last index of the batch.
     revisions: Mutex<VecDeque<(i64, u64)>>,
@@ -70,7 +71,8 @@ impl StageTracker {
     pub(crate) fn ages(&self, index: u64) -> StageAges {
         let age_us = |stage: Stage| {
             let samples = self.samples[stage as usize].lock();
-            // If the oldest moment is later, the right one may have been dropped.
+            // A full queue may have dropped the sample of this entry, unless it still has the
+            // sample of an earlier entry.
             let is_kept = samples.len() < SAMPLES_MAX
                 || samples.front().is_some_and(|(first, _)| *first < index);
             if !is_kept {

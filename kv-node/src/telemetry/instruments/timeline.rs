@@ -126,6 +126,8 @@ impl Timeline {
     }
 }
 
+/// Whether only one member notices such an event, and must pass it on: a backup, an election, or an
+/// outage or recovery. Only outages and recoveries have a `member`.
 fn is_shared(event: &Event) -> bool {
     [BACKUP, ELECTION].contains(&&*event.kind) || event.member.is_some()
 }

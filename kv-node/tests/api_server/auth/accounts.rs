@@ -97,6 +97,7 @@ async fn non_admin_can_read_only_own_user_and_roles() {
         .await
         .unwrap();
     let status = status.into_inner();
+    // The auth revision starts at 1, and `enable_auth` makes seven changes to users and roles.
     assert_eq!((status.enabled, status.auth_revision), (true, 8));
 
     let not_found = etcd_error(Code::FailedPrecondition, "user name not found");
@@ -213,6 +214,7 @@ async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
     let server = TestServer::start().await;
     let (root, _) = enable_auth(&server).await;
 
+    // The hash of "correct horse".
     let bcrypt_hash = "$2a$04$abcdefghijklmnopqrstuujydOTSfIH/d5oUHpsygqV5X9xJLQc6e";
     let add = Command::Auth(AuthCommand::UserAdd {
         name: "ann".into(),
@@ -304,13 +306,14 @@ async fn a_password_can_be_changed_to_a_hash() {
         password: String::new(),
         hashed_password: hashed_password.into(),
     };
-    // The hash of "new".
+    // The bcrypt hash of "new", in base64.
     auth.user_change_password(change(
         "JDJiJDA0JGFiY2RlZmdoaWprbG1ub3BxcnN0dXVzZjk2ZWVVUUxnUVdSNzJSQmVzdklFOENqT0pOTTlP",
     ))
     .await
     .unwrap();
 
+    // Neither the password itself nor its base64 is a hash.
     for invalid_hash in ["new", "bmV3"] {
         let (code, _) = grpc_error(auth.user_change_password(change(invalid_hash)).await);
         assert_eq!(code, Code::InvalidArgument);

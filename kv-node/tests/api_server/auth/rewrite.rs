@@ -1,7 +1,8 @@
 //! Undo, revert, import and watches over HTTP need the permissions of the reads and writes that
 //! they stand for.
 //!
-//! Undo reverses one revision, and revert restores keys to an earlier one.
+//! Undo reverses one revision, and revert restores keys to an earlier one. `enable_auth` returns
+//! the tokens of root and alice. Alice may read and write the key `a`, and only read `r`.
 
 use super::enable_auth;
 use crate::api_server::harness::TestServer;

@@ -346,7 +346,7 @@ async fn open_stream_survives_token_expiry() {
         .into_inner();
     assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
 
-    // A token that is used does not expire.
+    // A token expires after 300 seconds without use, and each use restarts that time.
     for _ in 0..2 {
         now_s.fetch_add(299, Ordering::Relaxed);
         server.kv().put(with_token(&alice, put("a"))).await.unwrap();
@@ -481,7 +481,9 @@ async fn gateway_checks_permissions_for_every_service() {
     let (_, alice) = enable_auth(&server).await;
     let token = [("authorization", &*alice)];
 
-    // "YQ==" is a, which she may access, and "eg==" is z, which she may not.
+    // Each row has a request that Alice may send, and one that she may not, or "" if there is none.
+    // In base64, "YQ==" is a, which she may access, and "eg==" is z, which she may not. "YS8x" and
+    // "ei8x" are the lock keys a/1 and z/1.
     for (path, allowed, denied) in [
         ("lease/grant", r#"{"ID": 1, "TTL": 600}"#, ""),
         (
@@ -517,6 +519,7 @@ async fn gateway_checks_permissions_for_every_service() {
                 .request("POST", &format!("/v3/{path}"), headers, body.to_owned())
                 .await;
             let json: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+            // An error within a stream is nested in the field `error`.
             let message = if json["error"].is_object() {
                 &json["error"]["message"]
             } else {

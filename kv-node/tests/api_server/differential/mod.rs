@@ -71,7 +71,7 @@ fn runner() -> TestRunner {
         cases: env_number("QUORATE_SEQUENCES", SEQUENCES),
         failure_persistence: None,
         max_shrink_iters: 300,
-        // Sequences during which etcd stops responding.
+        // A sequence is rejected if etcd stops responding. About one in a hundred may be.
         max_global_rejects: 2 + env_number("QUORATE_SEQUENCES", SEQUENCES) / 100,
         ..Config::default()
     };

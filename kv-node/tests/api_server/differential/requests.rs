@@ -142,6 +142,7 @@ pub(super) fn range_end() -> BoxedStrategy<Value> {
     one_of(&["b", "b", "c", "e", "\0", "\0", "ac", "a", "\u{ff}\u{ff}"])
 }
 
+/// Mostly a revision that the sequence can reach, and sometimes a future or a negative one.
 fn revision() -> BoxedStrategy<Value> {
     let relative = (0..14).prop_map(|revision| Value::from(format!("+{revision}")));
     prop_oneof![12 => relative, 1 => Just(json!("+1000")), 1 => Just(json!("-1"))].boxed()
@@ -203,7 +204,7 @@ fn compaction() -> BoxedStrategy<Value> {
     ])
 }
 
-/// Leases that outlive the test, or cannot be granted.
+/// Leases that outlive the test, or whose TTL is one second above the maximum.
 fn grant() -> BoxedStrategy<Value> {
     let ttl = prop_oneof![9 => 100_000i64..100_003, 1 => Just(9_000_000_001)];
     lease_request(vec![("TTL", 1.0, ttl.prop_map(Value::from).boxed())])
@@ -217,6 +218,7 @@ fn lease_request(
     object(fields)
 }
 
+/// A transaction with up to `depth` levels of nested transactions.
 pub(super) fn txn(depth: u32) -> BoxedStrategy<Value> {
     object(vec![
         ("compare", 0.7, array(compare(), 3)),
@@ -246,6 +248,7 @@ fn op(depth: u32) -> BoxedStrategy<Value> {
     }
 }
 
+/// A comparison. Its target usually matches its operand, but is sometimes chosen at random.
 fn compare() -> BoxedStrategy<Value> {
     let target = one_of(&["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]);
     let operand = prop_oneof![

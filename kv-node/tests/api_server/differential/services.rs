@@ -18,7 +18,8 @@ use super::{
 
 /// The passwords of the users.
 pub(super) const PASSWORDS: [&str; 2] = ["one", "two"];
-/// The users who send requests. `w` has no password and never does.
+/// The users who send requests; `None` sends no token. Repeated entries are chosen more often. The
+/// user `w` is missing because it has no password.
 pub(super) const USERS: [Option<&str>; 7] = [
     None,
     Some("root"),
@@ -68,6 +69,7 @@ pub(super) fn lock_or_election() -> BoxedStrategy<MethodCall> {
 /// start would cost etcd its quorum. Learners are not updated, because etcd would turn them into
 /// voters.
 pub(super) fn member_request() -> BoxedStrategy<MethodCall> {
+    // No member has the ID 7.
     let id = one_of(&[ADDED_MEMBER, ADDED_MEMBER, "7"]);
     let url_lists: &'static [&'static [&'static str]] = &[
         &["http://127.0.0.1:1"],
@@ -165,7 +167,8 @@ pub(super) fn auth_request() -> BoxedStrategy<MethodCall> {
             request
         });
 
-    // Earlier releases give the status only to root, as they do the list.
+    // Before 3.7, etcd gives the auth status only to root, whereas Quorate gives it to everybody.
+    // The list of users is requested instead, which both restrict to root.
     let is_etcd_3_7_or_later = quorate_oracle::is_at_least(7);
     let status = if is_etcd_3_7_or_later {
         Method::AuthStatus

@@ -110,6 +110,7 @@ impl ComparedServer {
         }
 
         let status = self.execute(Method::AuthStatus, json!({})).await?;
+        // The put ensures that the deletion creates a new revision, which is not compacted.
         self.execute(Method::Put, json!({"key": "a"})).await?;
         let everything = json!({"key": "\0", "range_end": "\0"});
         let deleted = self.execute(Method::DeleteRange, everything).await?;
@@ -128,6 +129,8 @@ impl ComparedServer {
             return Ok(());
         }
 
+        // The sequence may have changed the password of root. The login that succeeds stores a
+        // token.
         for password in PASSWORDS {
             let root = json!({"name": "root", "password": password});
             self.send(&Step::json(Method::Authenticate, root)).await;
@@ -259,6 +262,7 @@ impl ComparedServer {
             request["leader"] = self.variable(ELECTED_LEADER).unwrap_or_default();
         }
         if request["ID"] == ADDED_MEMBER {
+            // If no member was added yet, the request names an ID that does not exist.
             request["ID"] = self.variable(ADDED_MEMBER).unwrap_or_else(|| "7".into());
         }
         request
@@ -303,6 +307,7 @@ fn normalize_response(method: Method, mut value: Value, base: BaseRevisions) -> 
     visit_strings(&mut value, &mut |name, text| {
         let make_relative = |base: i64, text: &mut String| {
             let number: i64 = text.parse().unwrap();
+            // The base is 0 during `reset`, which needs the absolute revisions.
             if base != 0 {
                 *text = format!("{:+}", number - base);
             }
@@ -316,7 +321,8 @@ fn normalize_response(method: Method, mut value: Value, base: BaseRevisions) -> 
         } else if name == "peerURLs"
             && let Some(port) = text.strip_prefix(MEMBER_URL_PREFIX)
         {
-            // The ports of the server itself are lower.
+            // Reverses the mapping of `resolve_request` to port 1 or 2. The ports of the server
+            // itself are below `MEMBER_PORT_BASE`, and stay as they are.
             if let Some(offset) = port
                 .parse::<u16>()
                 .unwrap()
@@ -346,7 +352,8 @@ const INTERCHANGEABLE_ERRORS: [&str; 4] = [
     "etcdserver: mvcc: required revision has been compacted",
 ];
 
-/// Masks what the comparison with 3.5 covers, and 3.7 does differently.
+/// Masks the responses in which etcd 3.7 differs from 3.5. Quorate follows 3.5 there, so they are
+/// compared only when that release is installed.
 fn mask_changes_of_3_7(step: &Step, response: &mut Value) {
     let text = response.to_string();
     if matches!(step.method, Method::Put | Method::Txn)
@@ -362,6 +369,7 @@ fn mask_changes_of_3_7(step: &Step, response: &mut Value) {
     }
 }
 
+/// Masks the leases in the results of `keys_only` ranges, on which etcd 3.5 and 3.7 disagree.
 fn remove_leases_from_valueless_keys(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(remove_leases_from_valueless_keys),

@@ -126,7 +126,8 @@ impl fmt::Display for LastRevision {
 }
 
 impl LastRevision {
-    /// The revision of the last event that a watch sees.
+    /// The revision of the last event that a watch sees. The final writes are, in this order: put
+    /// `a`, put `b`, delete `a`, delete `b`.
     fn last_event_revision(self, create: &Value) -> String {
         let create = &create["create_request"];
         let sees_b = create["key"] == "b" || matches!(create["range_end"].as_str(), Some("\0"));
@@ -142,7 +143,8 @@ impl LastRevision {
 }
 
 impl Watches {
-    /// Makes all watches start at or before the last four writes.
+    /// Makes all watches start at or before the first of the four final writes, so that each of
+    /// them has a last event to wait for.
     pub(super) fn clamp_start_revisions(&self, last: LastRevision) -> Watches {
         let mut watches = self.clone();
         for create in &mut watches.create_requests {
@@ -182,6 +184,7 @@ impl Watches {
 /// Watches and the events that each has seen. They are collected, because the servers may split
 /// them into responses differently.
 pub(super) struct OpenWatches {
+    /// `None` if there are no watches.
     responses: Option<ResponseStream>,
     create_requests: Vec<Value>,
     received: Vec<Vec<Value>>,
@@ -218,6 +221,7 @@ impl OpenWatches {
             )
         });
 
+        // Watches are numbered in the order of their creation, and JSON omits the ID 0.
         let id = response["watch_id"]
             .as_str()
             .map_or(0, |id| id.parse().unwrap());

@@ -115,7 +115,8 @@ impl WatchSession {
         self.requests.send(request).await.unwrap();
     }
 
-    /// Creates a watch and records the response.
+    /// Creates a watch and records the response. `start_revision` is relative to `base_revision`,
+    /// except for 0, which still starts after the current revision.
     async fn create(&mut self, request: WatchCreateRequest) {
         let id = match request.watch_id {
             0 => String::new(),
@@ -233,6 +234,7 @@ fn format_response(response: &WatchResponse, base_revision: i64) -> String {
         )
         .unwrap();
 
+        // These fields must be empty in a deletion. If they are not, the transcript shows them.
         if event.r#type() == EventType::Put
             || kv.version != 0
             || kv.create_revision != 0

@@ -31,6 +31,7 @@ async fn oversized_responses_are_fragmented() {
 
         let mut transcript = String::new();
         let mut received = 0;
+        // Each of the two watches gets five events from each of the two transactions.
         while received < 20 {
             let response = session.next_response().await;
             received += response.events.len();
@@ -172,6 +173,7 @@ async fn at_shutdown_unrequested_progress_goes_only_to_watches_that_could_not_re
             )
         })
         .collect();
+    // Only the idle watch, with ID 0, would resume at a compacted revision.
     assert_eq!(progress, [(0, 3)]);
 }
 
@@ -276,7 +278,7 @@ async fn a_client_that_never_reads_does_not_block_others() {
     server.stop().await;
 }
 
-/// The limit for a million watches works the same way.
+/// Tests the limit for one stream. The higher limit for a whole node works the same way.
 #[tokio::test]
 async fn more_watches_than_a_stream_may_have_are_refused_one_by_one() {
     const EXCESS: usize = 2000;

@@ -1,6 +1,6 @@
 //! Transcripts of what watches see.
 //!
-//! `assert_transcript` runs a scenario on a node, and on etcd if that is installed. In a
+//! `assert_transcript` runs a scenario on a node, and on etcd if `ETCD_ENDPOINT` is set. In a
 //! transcript, `>` begins a request, and `0 at +1` is a response for watch 0 with the revision in
 //! its header. Revisions count from the start of the scenario, also in requests.
 
