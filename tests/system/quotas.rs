@@ -9,6 +9,7 @@ async fn quota_commands_and_rejections_pass_through_the_balancer() {
     let run = |line: &str| client_command(&system.kv_address(), line).run();
     run("put jobs/1 v").assert_success();
 
+    // The put counts 7 bytes for its key and value, and 120 bytes of overhead.
     let lowered = run("quota set jobs/ --bytes 100");
     assert!(lowered.stderr_text().contains("already uses 127 B"));
     lowered.assert_success();

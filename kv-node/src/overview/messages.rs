@@ -17,7 +17,7 @@ use crate::{
     telemetry::instruments::{BucketCounts, LastVote},
 };
 
-/// Who wants the state of a member. Release 0.1.2 sends `null`, for a watcher.
+/// Who wants the state of a member. Release 0.1.2 sends `null`, which counts as `Watcher`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Requester {
@@ -47,21 +47,22 @@ pub(super) struct StateResponse {
     /// The status of the cluster's archive and standby replication.
     /// Empty unless the member leads; `None` before release 0.1.2.
     pub(super) copies: Option<kv_proto::copies::Copies>,
-    /// `--compatible-with`.
+    /// The member's `--compatible-with`, if that flag is set.
     pub(super) compatible_with: Option<String>,
     /// How the member answered the latest request for its vote.
     pub(super) ballot: Option<LastVote>,
-    /// Only from the leader: the members as it sees them, and how long they take to answer a
-    /// heartbeat.
+    /// The leader's report on the health of all members; `None` from other members.
     pub(super) report: Option<AutopilotReport>,
+    /// How long each member takes to answer a heartbeat, by its ID. Empty unless the member leads.
     pub(super) round_trips_us: BTreeMap<u64, u64>,
+    /// The member's timeline of recent events. Empty for `Requester::Routine`.
     pub(super) events: Vec<Event>,
     /// The member's observations, from which problems are diagnosed; `None` before release 0.1.3.
     pub(super) evidence: Option<Evidence>,
 }
 
-/// The backups, elections and outages in the timeline of a member. The response contains those of
-/// the other one.
+/// A request that passes the backups, elections and outages in the sender's timeline to another
+/// member. The response contains those in the recipient's timeline.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SharedEvents {
     pub(super) cluster_id: u64,

@@ -71,7 +71,7 @@ pub(crate) use trace::WriteTimes;
 const STATE_RPC: &str = "state";
 /// The call for how long ago a log entry was appended, synced, committed and applied.
 const STAGES_RPC: &str = "stages";
-/// The call that transfers leadership, for the leader.
+/// The call that asks the leader to transfer leadership.
 const TRANSFER_RPC: &str = "lead";
 /// The call that exchanges the events that only one member notices.
 const EVENTS_RPC: &str = "events";
@@ -160,7 +160,8 @@ impl Overview {
     }
 }
 
-/// `requester` tells a poll for a watching operator from a periodic one, which needs less.
+/// Returns this node's state. `requester` distinguishes a poll for a watching operator from a
+/// periodic one, which needs less. Release 0.1.2 sends `None`, which stands for an operator.
 async fn handle_state(
     overview: Overview,
     requester: Option<Requester>,
@@ -182,6 +183,7 @@ async fn handle_stages(overview: Overview, index: u64) -> Result<StageAges, Stat
     Ok(overview.0.node.instruments().stages().ages(index))
 }
 
+/// Transfers leadership from this node to `member`. Returns whether that member now leads.
 async fn handle_transfer(overview: Overview, member: u64) -> Result<bool, Status> {
     Ok(transfer::transfer_local_leadership(&overview.0.node, member).await)
 }

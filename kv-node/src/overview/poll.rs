@@ -54,8 +54,9 @@ enum PollOutcome {
 #[derive(Default)]
 pub(super) struct PollState {
     responses: BTreeMap<u64, RecentResponses>,
-    /// When each member was first polled. For a member with an older release, the first poll after
-    /// its last response.
+    /// When each member was first polled, which gives the age of a member without a stored
+    /// response. The time is reset whenever a member answers that it does not support the call,
+    /// because that member is alive.
     polled_since: BTreeMap<u64, Instant>,
     /// Members that run a release without this call, and responded the last time.
     unsupported: BTreeSet<u64>,
@@ -64,11 +65,13 @@ pub(super) struct PollState {
 }
 
 impl PollState {
-    /// Lets the next round wait less for this member.
+    /// Makes the next poll use the shorter timeout for a member. `None` has no effect.
     pub(super) fn mark_unresponsive(&mut self, id: Option<u64>) {
         self.unresponsive.extend(id);
     }
 
+    /// Combines the usage that the responding members have counted with the quotas and leases in
+    /// `attribution`, which come from the replicated state.
     pub(super) fn usage(&self, attribution: &Attribution) -> Usage {
         let responding = self
             .responses
@@ -176,8 +179,9 @@ impl Overview {
         }
     }
 
-    /// Another cluster may have reused the address, or the member may have started again without
-    /// its data.
+    /// Whether the response comes from the member `id`. Another cluster may have reused the
+    /// address, or the member may have started again without its data. Releases before 0.1.3 send
+    /// no evidence, so only their cluster ID is checked.
     fn is_from_member(&self, response: &StateResponse, id: u64) -> bool {
         let evidence = response.evidence.as_ref();
         response.cluster_id == self.0.node.identity().cluster_id
@@ -212,6 +216,7 @@ impl Overview {
         results
     }
 
+    /// The stored responses of the members, with this node's view of the alarms, quotas and leases.
     pub(super) fn poll_results(&self, poll_state: &PollState) -> PollResults {
         let node = &self.0.node;
         let members = self.members().into_iter().map(|(id, (member, is_voter))| {

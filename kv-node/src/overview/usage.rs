@@ -74,9 +74,13 @@ pub(super) struct KeySizes {
 /// The figures of a [`Size`], for any set of keys.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Totals {
+    /// The number of keys that are not deleted.
     keys: u64,
+    /// The length of those keys and their current values.
     bytes: u64,
+    /// What a quota counts: all retained writes, each with `WRITE_OVERHEAD_BYTES`.
     pub(super) total_bytes: u64,
+    /// The part of `total_bytes` that a compaction would free.
     pub(super) history_bytes: u64,
 }
 
@@ -152,6 +156,8 @@ async fn scan(store: &Store, quota_prefixes: Vec<Bytes>) -> KeySizes {
         sums.add(key, size);
         all.include(size);
 
+        // Quotas are not nested, so only the last prefix that does not sort after the key can
+        // match.
         let next_quota = quota_prefixes.partition_point(|prefix| prefix[..] <= *key);
         if let Some(index) = next_quota.checked_sub(1)
             && key.starts_with(&quota_prefixes[index])
@@ -192,6 +198,7 @@ struct OpenPrefix {
 impl PrefixAccumulator {
     fn add(&mut self, key: &[u8], size: KeySize) {
         let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
+        // A leading slash does not end a prefix.
         let slashes = key
             .iter()
             .enumerate()
@@ -223,6 +230,7 @@ impl PrefixAccumulator {
     /// Closes the open prefixes from `depth` on, and keeps those that are among the largest.
     fn close_prefixes(&mut self, depth: usize) {
         for OpenPrefix { prefix, totals } in self.open.drain(depth..) {
+            // Skip a prefix if the list is full and its last entry is at least as large.
             if self
                 .largest
                 .get(SHOWN - 1)

@@ -66,11 +66,13 @@ impl LeaseMetrics {
                 }
                 Response::LeaseRevoke => self.revoked.increment(1),
                 Response::LeaseRenew { ttls_s } => {
+                    // A TTL of 0 means that the lease does not exist.
                     let renewed = ttls_s.iter().filter(|ttl_s| **ttl_s > 0);
                     self.renewed.increment(renewed.count() as u64);
                 }
                 Response::LeaseExpire { expired } => {
                     self.revoked.increment(expired.len() as u64);
+                    // A bulk revocation has the same response, but its leases have not expired.
                     if !matches!(command, LogCommand::RevokeLeases { .. }) {
                         self.expired.increment(expired.len() as u64);
                     }

@@ -80,6 +80,7 @@ const WAL_SYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// Whether the duration of gRPC calls is measured.
 static MEASURES_CALLS: AtomicBool = AtomicBool::new(false);
+/// Set by `install`. It holds `None` if the program has installed its own recorder.
 static RECORDER_HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
 /// Installs the process's recorder; further calls do nothing.
@@ -180,6 +181,7 @@ fn describe_process_metrics() {
     super::audit::describe();
     super::archive_status::describe();
     durations::describe();
+    // Creating the handles registers the watch histograms before their first sample.
     std::sync::LazyLock::force(&durations::WATCHES);
     leases::describe();
     operations::describe();
@@ -188,6 +190,7 @@ fn describe_process_metrics() {
     super::findings::describe();
     super::instruments::Rejections::describe();
 
+    // Adding 0 makes a counter appear before its first event.
     slow_applies().increment(0);
     for name in [HEARTBEAT_FAILURES, FAILED_READ_INDEXES, SLOW_READ_INDEXES] {
         counter!(name).increment(0);

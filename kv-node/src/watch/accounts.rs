@@ -18,10 +18,12 @@ use kv_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// A user until it is deleted, whatever its password is.
+/// The identity of a user from its creation to its deletion. A new password does not change it.
 pub(crate) struct Account {
-    /// The user as a caller whose login is never outdated.
+    /// The user as a caller for permission checks. Its auth revision is `u64::MAX`, so that a
+    /// change of credentials never invalidates it.
     pub(crate) caller: Caller,
+    /// Set when the account ends.
     pub(crate) end: OnceLock<AccountEnd>,
 }
 
@@ -29,7 +31,8 @@ pub(crate) struct Account {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AccountEnd {
     Deleted,
-    /// A snapshot or a standby's copy has other credentials, which may be those of another user.
+    /// A snapshot, or the state that a standby has copied from its source, has other credentials,
+    /// which may be those of another user.
     Replaced,
 }
 
@@ -46,16 +49,20 @@ pub(crate) struct Accounts {
 #[derive(Default)]
 struct AccountsState {
     by_name: BTreeMap<String, Entry>,
-    /// The version after the last snapshot or copy, unless a command has changed it since.
+    /// The version at the last call of `record_replaced`, which has nothing to do until the version
+    /// changes. `None` before the first call, and after any auth command.
     replaced_version: Option<Version>,
 }
 
 struct Entry {
     account: Arc<Account>,
+    /// The last known result of `credentials_version`. If a replaced state has another, the user
+    /// may be a different one.
     credentials: Option<Version>,
 }
 
-/// `None` if the user does not exist, or if authentication is disabled.
+/// The auth revision of a user's credentials, with the secret. `None` if the user does not exist,
+/// or if authentication is disabled.
 fn credentials_version(auth: &Auth, name: &str) -> Option<Version> {
     let user = auth.user(name).filter(|_| auth.is_enabled())?;
     Some((user.credentials_revision, auth.secret().copied()))
@@ -129,7 +136,9 @@ impl Accounts {
         self.changes.send_replace(());
     }
 
-    /// Called by the applier after a snapshot or a standby's copy, which can replace all users.
+    /// Called by the applier after it has installed a snapshot, or applied state that a standby has
+    /// copied from its source. Either can replace all users, so accounts with other credentials
+    /// end.
     pub(crate) fn record_replaced(&self) {
         let mut state = self.state.lock();
         self.store.auth(|auth| {

@@ -86,12 +86,13 @@ pub struct Feed {
     id: u64,
     inbox: Arc<Inbox>,
     watches: HashMap<WatchKey, Watch>,
-    /// The watches that are behind, by key.
+    /// The lagging watches, indexed by the keys that they watch.
     lagging: Index<WatchKey>,
     lagging_count: usize,
     /// Notifications that have not been returned yet, because previous values are still missing.
     pending: Vec<Notification>,
-    /// Whether to read history before the inbox.
+    /// Whether the history is read next, rather than the inbox. They take turns, so that neither
+    /// live nor lagging watches starve.
     history_first: bool,
     /// Whether the last notifications came from the history, or from an inbox that was filling up.
     is_late: bool,
@@ -192,8 +193,9 @@ impl Feed {
         self.hub.release_watch(&watch.client);
     }
 
-    /// The latest published revision, if one watch, or all watches, have received everything up to
-    /// it. `None` if notifications are still pending.
+    /// The latest published revision, if the given watch has received everything up to it. Without
+    /// a `watch_key`, all watches must have. `None` if a watch is lagging or has ended, or if
+    /// notifications are still pending.
     pub fn progress(&self, watch_key: Option<WatchKey>) -> Option<i64> {
         // Read the revision before the inbox: everything published by then is in the inbox.
         let published = self.hub.published();
@@ -250,13 +252,16 @@ impl Feed {
         }
     }
 
-    /// Turns the events in the inbox into notifications. Returns whether there were any.
+    /// Turns the events in the inbox into notifications. Returns whether there were any, or the
+    /// inbox was closed.
     fn drain_inbox(&mut self) -> bool {
         self.history_first = true;
         // Read the revision before the inbox: everything published by then is in the inbox.
         let published = self.hub.published();
         let contents = self.inbox.take();
         let last = contents.ready.last().map_or(0, |last| last.event.at.main);
+        // A closed inbox has no events from `from` on. An open one may also have events that were
+        // published after `published` was read.
         let through = match contents.closed_from {
             Some(from) => from - 1,
             None => published.max(last),
@@ -332,7 +337,7 @@ impl Feed {
         self.update_lagging_count(live.len(), 0);
     }
 
-    /// Reads the next part of the history for the watches that are behind.
+    /// Reads the next part of the history for the lagging watches.
     async fn read_history(&mut self) -> Result<(), StoreFault> {
         let lagging = self.watches.values().filter(|watch| !watch.is_live);
         let Some(from) = lagging.map(|watch| watch.next_revision).min() else {
@@ -354,7 +359,8 @@ impl Feed {
         Ok(())
     }
 
-    /// Events from a revision on, including all that the watches that are behind want.
+    /// The next events from a revision on. They include all that the lagging watches want, and may
+    /// include others.
     async fn fetch_history(&self, from: i64) -> Result<EventBatch, HistoryError> {
         // Yield explicitly: if the watches want none of the events, nothing else would.
         tokio::task::coop::consume_budget().await;
@@ -375,6 +381,8 @@ impl Feed {
         })
     }
 
+    /// Turns events from the history into notifications for the lagging watches, and advances those
+    /// watches.
     fn deliver_history(&mut self, batch: EventBatch) {
         let mut deliveries = Vec::new();
         let mut last_revision = 0;
@@ -403,7 +411,7 @@ impl Feed {
         self.group_by_watch(deliveries, through);
     }
 
-    /// Notes that the watches that are behind need nothing before `next`.
+    /// Records that the lagging watches need nothing before `next`.
     fn skip_to(&mut self, next: i64) {
         for watch in self.watches.values_mut().filter(|watch| !watch.is_live) {
             watch.next_revision = watch.next_revision.max(next);
@@ -485,7 +493,8 @@ impl Feed {
         unresolved.sort_unstable_by_key(|event| event.at);
         unresolved.dedup_by_key(|event| event.at);
 
-        // Other feeds have been woken by the same events, and run while this one reads the store.
+        // Other feeds have been woken by the same events, and may look up the same values. Wait for
+        // the lock of the first event, and then read only what is still missing.
         while let Some(first) = unresolved.first().cloned() {
             let _guard = first.lock_previous_lookup().await;
             unresolved.retain(|event| event.needs_previous_lookup());

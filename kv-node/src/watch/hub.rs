@@ -54,6 +54,7 @@ struct HubInner {
 struct Counters {
     /// The total of `holders`, which can be read without the lock.
     watches: AtomicUsize,
+    /// The watches that are behind, which the feeds count as lagging.
     behind: AtomicUsize,
     events: AtomicU64,
     fell_behind: AtomicU64,
@@ -67,7 +68,7 @@ pub(super) struct WatchRegistry {
     pub(super) published: i64,
     recent: RecentEvents,
     last_id: u64,
-    /// Inboxes that received events from the current publication.
+    /// Inboxes that received events from the current call of `Hub::publish`.
     touched: Vec<Arc<Inbox>>,
 }
 
@@ -75,6 +76,7 @@ pub(super) struct WatchRegistry {
 #[derive(Debug)]
 struct LiveWatch {
     inbox: Arc<Inbox>,
+    /// The number in the `WatchKey` by which the feed knows the watch.
     watch: u64,
     /// The first revision to deliver. The watch already has earlier events, or does not want them.
     from: i64,
@@ -160,7 +162,7 @@ impl Hub {
     }
 
     /// Called by the applier if the store has reached `revision` without all events, such as by a
-    /// snapshot.
+    /// snapshot. Closes all inboxes, so that the watches continue from the history.
     pub fn replaced(&self, revision: i64) {
         self.accounts().record_replaced();
 
@@ -262,8 +264,8 @@ impl Hub {
 
     /// The next events from a revision on, of all keys, if they are in memory.
     pub(super) fn recent_events(&self, from: i64) -> Option<EventBatch> {
-        // Only the store knows what a compaction has left, which includes the previous values at
-        // its own revision.
+        // Only the store knows what a compaction has left. Even at the compacted revision, events
+        // in memory may still have previous values that the compaction has removed.
         if from <= self.store().compacted() {
             return None;
         }

@@ -55,7 +55,8 @@ const INBOX_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the events in all inboxes of a node, counting each event once. Beyond it, the
 /// fullest inboxes are emptied.
 const INBOXES_BYTES_MAX: usize = 64 << 20;
-/// A feed that takes this many bytes of events from its inbox at once is late.
+/// A feed that takes this many bytes of events from its inbox at once is late: it lags behind the
+/// writes, which may have to yield to it (see `priority`).
 const LATE_BYTES: usize = INBOX_BYTES_MAX / 4;
 /// How much history is read from the store at a time.
 const HISTORY_LIMITS: kv_store::HistoryLimits = kv_store::HistoryLimits {
@@ -120,6 +121,8 @@ mod tests {
             FEED_WATCHES_MAX,
             "a feed has its own limit"
         );
+        // User 9 opens more feeds than its share can fill. It gets seven eighths of all watches,
+        // and user 8 gets seven eighths of the rest.
         feeds.extend([9, 9, 9, 9, 8].map(fill_feed));
         let share = WATCHES_MAX as u64 / 8 * 7;
         assert_eq!(
@@ -127,6 +130,7 @@ mod tests {
             [(user(9), share), (user(8), share / 8)]
         );
 
+        // Further users take the remaining watches.
         feeds.extend((0..8).map(fill_feed));
         assert_eq!(hub.stats().watches, WATCHES_MAX);
         let mut extra_feed = hub.feed().unwrap();

@@ -58,6 +58,7 @@ async fn exceeded_quota_is_a_definite_rejection_on_every_route() {
         assert_eq!(metadata["quorate-outcome"], "not-executed");
     }
     let store = server.node.store();
+    // The rejected lock has not left a lease behind.
     assert_eq!(store.with_state(|state| state.leases().count()), 0);
 
     let import = r#"{"keys": [{"key": "b", "value": ""}, {"key": "a/2", "value": ""}]}"#;
@@ -92,6 +93,7 @@ async fn every_member_names_the_current_limit() {
     })
     .await;
 
+    // Each member sees a different limit, and every limit is too small for a put.
     for (bytes_max, server) in servers.iter().enumerate() {
         let limits = json!({"bytes_max": bytes_max}).to_string();
         send_ok(&servers[0], "PUT", "/v1/quotas?prefix=a/", &limits).await;
@@ -143,12 +145,14 @@ async fn invalid_quota_changes_are_rejected_with_their_reason() {
 #[tokio::test]
 async fn quota_metrics_are_escaped_and_disappear_with_their_quota() {
     let server = TestServer::start().await;
+    // The prefix ends with a quote, a backslash and a newline, which are special in a label.
     let path = "/v1/quotas?prefix=a/%22%5C%0A";
     send_ok(&server, "PUT", path, ONE_KEY).await;
     send_ok(&server, "PUT", "/v1/kv/a/%22%5C%0A1", "").await;
     send(&server, "PUT", "/v1/kv/a/%22%5C%0A2", "").await;
 
     let page = server.get("/metrics").await;
+    // The stored key has 6 bytes, and each write counts 120 more.
     for line in [
         r#"quorate_prefix_quota_used{prefix="a/%22%5C%0A",resource="bytes"} 126"#,
         r#"quorate_prefix_quota_limit{prefix="a/%22%5C%0A",resource="keys"} 1"#,

@@ -8,6 +8,7 @@ use super::harness::TestServer;
 #[tokio::test]
 async fn burst_of_large_writes_waits_instead_of_failing() {
     let server = TestServer::start().await;
+    // A node proposes about 12 MiB at a time, so half of these writes have to wait.
     let puts = (0..24).map(|number| {
         let mut kv = server.kv();
         let request = PutRequest {

@@ -18,9 +18,11 @@ use crate::support::*;
 type Header = (&'static str, &'static str);
 
 const PYTHON_CLIENT: Header = ("user-agent", "grpc-python/1.60");
+/// Only etcd's Go client sends this header.
 const GO_CLIENT: Header = ("client-api-version", "3.7");
 const NO_LEADER: Header = ("quorate-error", "no_leader");
 const NOT_EXECUTED: Header = ("quorate-outcome", "not-executed");
+/// etcd's Go client repeats a write after this error, but not after other UNAVAILABLE errors.
 const NO_CONNECTION: &str = "there is no connection available";
 
 /// Returns the error message of a call, or else its response.
@@ -58,6 +60,7 @@ async fn start_node_rejecting_two_puts(
                 return grpc_ok(body);
             }
             let mut rejection = Response::builder()
+                // UNAVAILABLE.
                 .header("grpc-status", "14")
                 .header("grpc-message", "refused");
             for (name, value) in metadata {
@@ -98,6 +101,7 @@ async fn calls_wait_for_a_node_and_are_executed_once() {
 #[tokio::test]
 async fn held_calls_count_towards_their_clients_share_of_the_limit() {
     let mut config = test_config();
+    // One client gets at most half of the limit, so its third call is rejected.
     config.limits.in_flight_max = 4;
     let fixture = Fixture::start(config).await;
     fixture.resolver.set("nodes", unused_addresses());
@@ -120,6 +124,7 @@ async fn held_calls_count_towards_their_clients_share_of_the_limit() {
 #[tokio::test]
 async fn timed_out_call_gets_an_error_that_its_client_retries() {
     let fixture = Fixture::start(test_config()).await;
+    // In this header, `m` stands for milliseconds.
     let deadline = ("grpc-timeout", "20m");
 
     for method in [Method::Put, Method::Txn, Method::Authenticate] {
@@ -161,6 +166,8 @@ async fn a_refused_write_is_sent_again_with_its_remaining_time() {
 
 #[tokio::test]
 async fn other_errors_of_a_node_reach_the_client() {
+    // Each case has the metadata of the node's error, and the headers of the call. The first three
+    // errors are not retried. In the last two cases, the client prefers an error to waiting.
     let cases: [(&[Header], &[Header]); 5] = [
         (
             &[
@@ -221,6 +228,7 @@ async fn rest_requests_are_retried_elsewhere_if_a_node_is_at_its_connection_limi
     let other = TestBackend::echo("other").await;
     let fixture = Fixture::with_nodes(&[&full_node, &other]).await;
 
+    // One of the two requests goes to the full node first.
     for _ in 0..2 {
         let put = Request::put("/v1/kv/a")
             .header("host", "a")
@@ -246,6 +254,7 @@ async fn nodes_at_their_connection_limit_are_reported_as_overloaded_to_our_clien
         .insert("quorate-client", "1".parse().unwrap());
     let response = fixture.connect_http2().await.send(put).await.unwrap();
 
+    // RESOURCE_EXHAUSTED.
     assert_eq!(response.headers()["grpc-status"], "8");
     assert_eq!(response.headers()["quorate-error"], "too_many_requests");
     assert_eq!(response.headers()["quorate-outcome"], "not-executed");
@@ -264,12 +273,12 @@ async fn write_waits_longer_for_a_frozen_node_if_its_client_would_not_retry() {
     fixture.resolver.set("nodes", [addr]);
     fixture.wait_until_usable(Kind::Node, 1).await;
 
-    let in_flight_after_native_call = async {
+    let in_flight_after_quorate_call = async {
         call(&fixture, Method::Put, &[("quorate-client", "1")]).await;
         fixture.backend(Kind::Node, addr).unwrap().in_flight
     };
     let (in_flight, error, ()) = tokio::join!(
-        in_flight_after_native_call,
+        in_flight_after_quorate_call,
         call(&fixture, Method::Put, &[PYTHON_CLIENT]),
         async {
             fixture
@@ -281,6 +290,7 @@ async fn write_waits_longer_for_a_frozen_node_if_its_client_would_not_retry() {
         }
     );
 
+    // When the call of Quorate's client ended, that of the Python client was still waiting.
     assert_eq!(in_flight, 1);
     assert!(error.ends_with("connection lost"), "{error}");
 }

@@ -28,6 +28,8 @@ LARGE_VALUES = "first 1,200 writes of 64 kB, 16"
 LEASES = 10
 # `quorate bench` numbers its 100,000 keys with 18 digits, so each prefix covers 100 of them.
 QUOTA_PREFIXES = [f"quorate-bench/{number:016}" for number in range(1000)]
+# The arguments of `quorate bench` for each load. A number after a comma in the name is the number
+# of clients.
 LOADS = {
     # First, so that it does not pay for the background work that heavier loads leave behind.
     LIGHT_LOAD: "watch --watchers 1 --idle 50 --writers 1 --conns 3 --rate 20",
@@ -58,6 +60,8 @@ SPARE_HOSTS = {HOST: "127.0.0.3", OTHER_HOST: "127.0.0.4"}
 
 @dataclass(eq=False)
 class Side:
+    """One of the two clusters that are compared: how to start it, and its results."""
+
     title: str
     node_command: list[str]
     client: Path
@@ -67,7 +71,8 @@ class Side:
     has_users: bool = False
     has_quotas: bool = False
     results: Results = field(default_factory=Results)
-    # Measured after each of its lone puts.
+    # Measures the least that a replicated write can cost on this machine, after each run of the
+    # load LONE_PUT. None if that is not measured.
     floor: Floor | None = None
     floor_rows: list[Row] = field(default_factory=list)
 
@@ -225,7 +230,9 @@ def _measure_interleaved(other: Side, this: Side, args: Namespace) -> None:
 
 @contextmanager
 def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
-    """Also notes its memory, before and after the loads."""
+    """Starts a cluster and writes every key of the benchmark once. Records its memory usage before
+    and after the loads.
+    """
     with empty_cluster(
         side.node_command, side.client, host=side.host, credentials=side.credentials
     ) as cluster:
@@ -244,6 +251,7 @@ def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
             result_of(fill)
         side.results.filled_mib.append(cluster.memory_mib())
 
+        # A single client talks to the first node, which must be a follower in every round.
         cluster.move_leader_to_last_node()
         if side.has_quotas:
             for prefix in QUOTA_PREFIXES:
@@ -293,7 +301,7 @@ def _run_load(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> 
             return cluster.measure(LOADS[load], seconds)
 
     if load == POD_UPDATES:
-        # Those that exist stay as they are.
+        # Create the pods to update. Those that exist stay as they are.
         result_of(cluster.command("bench", "kube", "create", "--pods", PODS, "--watchers", 0))
     return cluster.measure(LOADS[load], seconds, at_leader=load == LONE_PUT)
 

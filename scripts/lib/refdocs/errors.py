@@ -11,6 +11,7 @@ from http import HTTPStatus
 from refdocs import markdown, rust
 from refdocs.rust import BODY_START, Mismatch, Source
 
+# The identifier of an error, as a string literal in snake case.
 NAME = r'"[a-z]+(?:_[a-z]+)*"'
 OUTCOMES = {"Executed::No": "not executed", "Executed::Unknown": "unknown"}
 # The arguments of an error's placeholder, and the cells that it stands for.
@@ -18,6 +19,7 @@ Entry = tuple[str, list[str]]
 
 
 def http_status(expression: str) -> str:
+    # The crate `http` and Python have different names for status 413.
     name = expression.split("::")[-1].replace("PAYLOAD_TOO_LARGE", "REQUEST_ENTITY_TOO_LARGE")
     if name not in HTTPStatus.__members__:
         raise Mismatch(f"expected an HTTP status, but found {expression}")
@@ -59,6 +61,8 @@ def expand_closure(source: Source, call: rust.Call) -> list[str] | None:
 def node_error_rows(source: Source) -> Iterator[list[str]]:
     """The code, status, name, message and outcome of each error that a file defines."""
     for call in source.calls(r"[a-z_]+"):
+        # The helpers that define an error take its name and its message as their last two
+        # arguments.
         if len(call.arguments) < 2 or not re.fullmatch(NAME, call.arguments[-2]):
             continue
         if call.name == "row":
@@ -68,6 +72,7 @@ def node_error_rows(source: Source) -> Iterator[list[str]]:
         elif arguments := expand_closure(source, call):
             yield [*arguments, "not executed"]
 
+    # Other errors are written as struct literals.
     for literal in re.finditer(r"=\s+Row \{", source.text):
         items = rust.list_items_at(source.text, literal.end())
         fields = dict(re.split(r":\s+", item, maxsplit=1) for item in items)
@@ -77,6 +82,7 @@ def node_error_rows(source: Source) -> Iterator[list[str]]:
 
 def check_all_parsed(source: Source, rows: list[list[str]]) -> None:
     """Fails if an error is defined in an unexpected way, which would otherwise go unnoticed."""
+    # Anything that looks like a name and is followed by another argument or field.
     names = set(re.findall(rf"(?<![\\\w])({NAME}),(?!\s*[)\]])", source.text))
     # "unknown" is an outcome.
     unparsed = names - {row[2] for row in rows} - {'"unknown"'}
@@ -96,6 +102,7 @@ def node_errors() -> Iterator[Entry]:
             label = f"`{name}`<br>{markdown.escape(source.string(message))}".removesuffix("<br>")
             # The REST API does not return the errors of gRPC's transport.
             statuses = [] if source.path.endswith("/transport.rs") else [http_status(http)]
+            # The same name can occur with both outcomes.
             key = f"{name} unknown" if outcome == "unknown" else name
             yield key, [label, grpc_code(code), *statuses, outcome]
 
@@ -108,6 +115,8 @@ def rest_errors() -> Iterator[Entry]:
             else:
                 http, name = "BAD_REQUEST", call.arguments[0]
 
+            # The name is a variable. Either the function assigns it, or it is passed through in the
+            # file that defines `Problem`, where the call defines no error.
             if name == "name":
                 function = source.text[source.text.rindex("fn ", 0, call.position) : call.position]
                 if "let name =" in function:
@@ -121,7 +130,9 @@ def rest_errors() -> Iterator[Entry]:
 
 
 def balancer_error_name(source: Source, variant: str, kind: str | None) -> str:
-    """The identifier in the first match arm that covers an error of the balancer."""
+    """The identifier in the first match arm that covers an error of the balancer. `kind` is the
+    kind of backend, or None if the error is the same for all kinds.
+    """
     arm = rf"(ProxyError::[\w:|\s]+?)(?:\s+if kind\s+== Kind::(\w+))?\s+=>{BODY_START}({NAME})"
     for variants, guard, name in re.findall(arm, source.text):
         if f"ProxyError::{variant}" in variants.split() and guard in ("", kind):
@@ -154,7 +165,7 @@ def exit_codes() -> Iterator[Entry]:
 
 
 def quote(crate: str, message: str) -> str:
-    """A message that is in no table, if the crate still has it."""
+    """Escapes a message that is in no table of errors. Fails if the crate no longer has it."""
     if not any(message in source.text for source in rust.sources(crate)):
         raise Mismatch(f"{crate} no longer has this message")
     return markdown.escape(message)
@@ -182,6 +193,7 @@ class ErrorCatalog:
         return {"quote": quote, **{table: partial(self.row, table) for table in self.tables}}
 
     def row(self, *words: str) -> str:
+        """The table cells of the error that a placeholder names. Marks the error as listed."""
         name = " ".join(words)
         if name not in self.cells:
             raise Mismatch("there is no such error")

@@ -6,7 +6,9 @@ from refdocs import markdown, rust
 
 
 def table(treatment: str) -> str:
-    """The flags that are `NoEffect` or `Refused`, a row for each reason."""
+    """A table of the flags whose `treatment` is `NoEffect` or `Refused`. Flags share a row if they
+    have the same reason, and the same values that a node supports anyway.
+    """
     flags = rust.constant("kv-node", "FLAGS", "flags of etcd")
     source = flags.source
 
@@ -15,20 +17,20 @@ def table(treatment: str) -> str:
 
     rows: dict[tuple[str, str], list[str]] = {}
     for flag in rust.list_items(flags.expression):
-        name, accepted, handling = rust.list_items(flag)
-        handling = resolve(handling)
-        if not handling.startswith(("Unsupported::NoEffect(", "Unsupported::Refused(")):
+        name, supported, on_other_value = rust.list_items(flag)
+        on_other_value = resolve(on_other_value)
+        if not on_other_value.startswith(("Unsupported::NoEffect(", "Unsupported::Refused(")):
             raise rust.Mismatch(f"{source.path}: unknown treatment of {name}")
 
-        if handling.startswith(f"Unsupported::{treatment}("):
-            values = [source.string(value) for value in rust.list_items(resolve(accepted))]
-            reason = source.string(rust.list_items(handling)[0])
+        if on_other_value.startswith(f"Unsupported::{treatment}("):
+            values = [source.string(value) for value in rust.list_items(resolve(supported))]
+            reason = source.string(rust.list_items(on_other_value)[0])
             key = (reason, markdown.code_spans(filter(None, values)))
             rows.setdefault(key, []).append(f"--{source.string(name)}")
 
     cells = [
-        [markdown.code_spans(sorted(names), "<br>"), markdown.escape(reason), accepted]
-        for (reason, accepted), names in rows.items()
+        [markdown.code_spans(sorted(names), "<br>"), markdown.escape(reason), supported]
+        for (reason, supported), names in rows.items()
     ]
     return markdown.table(["flags", "reason", "except with"], sorted(cells))
 

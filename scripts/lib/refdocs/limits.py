@@ -12,6 +12,7 @@ def format_count(number: int) -> str:
 
 
 def format_bytes(number: int) -> str:
+    """Uses the largest unit in which the size is a multiple of 0.5, so that nothing is rounded."""
     for shift, unit in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
         if number >= 1 << shift and number % (1 << (shift - 1)) == 0:
             return f"{number / (1 << shift):g} {unit}"
@@ -34,6 +35,10 @@ UNITS: dict[str, Callable[[int], str]] = {
 
 
 def constant_formatter(unit: str) -> Callable[..., str]:
+    """The template function that formats a constant in `unit`. Its `hint` is a part of the comment
+    or path, which selects one of several constants with the same name.
+    """
+
     def value(crate: str, name: str, hint: str = "") -> str:
         found = rust.constant(crate, name, hint)
         return UNITS[unit](found.source.number(found.expression))

@@ -13,8 +13,9 @@ from refdocs.rust import Mismatch, Source
 KINDS = "counter|gauge|histogram"
 # The crates that record the metrics of a server.
 CRATES = {"node": ["kv-node", "crates/store", "crates/wal", "crates/serve"], "web": ["webapp"]}
-# The balancer adds labels by the beginning of the name. The first match counts.
+# The labels that most metrics of the balancer have.
 POOL_LABELS = ["pool", "service", "route"]
+# The labels of the balancer's metrics, by the beginning of the name. The first match counts.
 BALANCER_LABELS = {
     "build_info": ["version"],
     "draining": [],
@@ -69,6 +70,9 @@ def metric_names(source: Source, call: rust.Call) -> list[str]:
 
 
 def label_names(source: Source, call: rust.Call) -> list[str]:
+    """The labels of a macro call: its `name => value` arguments, or the pairs in the variable
+    `labels` if it passes that.
+    """
     if call.arguments[1:] == ["&labels"]:
         pairs = rust.list_items(source.text[source.text.rindex("let labels =", 0, call.position) :])
         return [source.string(rust.list_items(pair)[0]) for pair in pairs]
@@ -81,6 +85,7 @@ def balancer_metrics() -> list[Metric]:
     metrics = []
     for found in re.finditer(rf'"(\w+)",\s*"({KINDS})",\s*({rust.STRING}|help)', source.text):
         name, kind, help = found.groups()
+        # The help text is in a variable of that name, so use its latest assignment.
         if help == "help":
             help = rust.assigned_values(source.text[: found.start()], "help")[-1]
         labels = next(labels for start, labels in BALANCER_LABELS.items() if name.startswith(start))

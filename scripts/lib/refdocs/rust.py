@@ -45,6 +45,7 @@ def exactly_one(found: Sequence[T], what: str) -> T:
 class Call:
     name: str
     arguments: list[str]
+    # The offset of the call in the text of its file.
     position: int
 
 
@@ -59,6 +60,7 @@ class Source:
     def calls(self, name: str) -> Iterator[Call]:
         """The calls of the functions and macros that match a regular expression."""
         for found in re.finditer(rf"(?<![\w.])(?<!fn )({name})\(", self.text):
+            # Skip calls in comments.
             if "//" not in self.text[self.text.rfind("\n", 0, found.start()) + 1 : found.start()]:
                 yield Call(found[1], list_items_at(self.text, found.end()), found.start())
 
@@ -68,12 +70,14 @@ class Source:
         if not modules and (local := list(definitions([self], name))):
             return self, exactly_one(local, f"{name} in {self.path}").expression
 
+        # The sources import this module from `kv_proto`.
         if modules == ["messages"]:
             modules = ["kv_proto", "messages"]
         is_foreign = modules and modules[0].startswith("kv_")
         crate = modules[0].replace("kv_", "crates/") if is_foreign else self.crate
 
         found = list(definitions(sources(crate), name))
+        # If the crate has several constants of this name, the module selects the file.
         if len(found) > 1 and modules:
             found = [
                 candidate
@@ -86,6 +90,7 @@ class Source:
     def string(self, expression: str) -> str:
         """The value of a literal or of a constant."""
         if re.fullmatch(STRING, expression):
+            # Remove line continuations, and unescape quotes and backslashes.
             return re.sub(r"\\(\n\s*|[\"\\])", lambda escape: escape[1].strip(), expression[1:-1])
         if not is_constant(expression):
             raise Mismatch(f"{self.path}: expected a string, but found {expression}")
@@ -99,6 +104,7 @@ class Source:
             source, value = self.resolve(name[0])
             return str(source.number(value))
 
+        # Translate the expression to Python, without casts and trailing commas.
         python = " ".join(expression.split())
         python = re.sub(r" as [iu]\w+|,(?= ?\))", "", python)
         python = python.replace("Duration::from_secs", "1000 * ")

@@ -310,7 +310,8 @@ pub const MULTI_SITE_MISTAKES: [Mistake; 18] = [
     ),
 ];
 
-/// The flag for the kind of run in which a mistake has an effect, if the usual one does not do.
+/// The flag of `quorate-sim` for the kind of run in which a mistake has an effect. `None` if the
+/// mistake needs no such flag.
 pub fn flag_for(mistake: &str) -> Option<&'static str> {
     match mistake {
         "flushed-early" => Some("--aimed=power-cuts"),

@@ -142,7 +142,8 @@ impl Observations {
             return Ok(());
         };
 
-        let hashed = match node.store().hash_kv(0) {
+        let current_revision = 0;
+        let hashed = match node.store().hash_kv(current_revision) {
             // The node now knows of the damage, and has until the end to repair it.
             Err(ReadError::StoreFault(StoreFault::Damaged(_))) if !is_last => return Ok(()),
             hashed => hashed.map_err(|error| format!("cannot hash the data of {id:x}: {error}"))?,
@@ -157,7 +158,9 @@ impl Observations {
             authors_checksum(node).map_err(|reason| format!("the authors of {id:x}: {reason}"))?;
         let quotas = recount::verified_checksum(node.store())
             .map_err(|reason| format!("the quotas of {id:x}: {reason}"))?;
+        // The log ID and the membership that are stored with the applied index.
         let raft = crc32c::crc32c(&point.raft);
+        // Each part has its own rotation, so that equal parts do not cancel each other out.
         let actual = hashed.hash
             ^ raft.rotate_left(3)
             ^ quotas.rotate_left(5)

@@ -27,7 +27,8 @@ pub(crate) struct Plan {
     /// Whether the plan contains no fault that justifies replacing a leader.
     #[serde(default)]
     pub keeps_leader: bool,
-    /// Faults that last, and during which a majority must serve.
+    /// Faults that last, and during which a majority must serve. Unrelated to `Fault::Outage`,
+    /// which interrupts a single link.
     #[serde(default)]
     pub outage: Option<Outage>,
     /// Whether a client sets and changes prefix quotas.
@@ -38,7 +39,7 @@ pub(crate) struct Plan {
 /// The settings of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ClusterSettings {
-    /// The machine of the first founder (initial member).
+    /// The machine of the first founder (initial member). The other founders have the next numbers.
     #[serde(default)]
     pub first_host: usize,
     /// Number of founders.
@@ -58,7 +59,8 @@ pub(crate) struct ClusterSettings {
     /// Further flags of every node.
     #[serde(default)]
     pub flags: String,
-    /// The flags of a second cluster with one node, which must end with the data of the first.
+    /// The flags of a standby: a second cluster with one node, which must end with the data of the
+    /// first. `None` if there is no standby.
     #[serde(default)]
     pub standby_flags: Option<String>,
     /// Whether the peer URLs have host names.
@@ -67,8 +69,8 @@ pub(crate) struct ClusterSettings {
     /// Whether the nodes accept values of 1 MB.
     #[serde(default)]
     pub has_large_values: bool,
-    /// Whether the nodes probe their links. That changes the timing of a run, so plans without it
-    /// keep their seeds.
+    /// Whether the nodes probe their links. It is off in most plans, because it changes the timing
+    /// of a run, and thus what a known seed tests.
     #[serde(default)]
     pub diagnoses: bool,
 }
@@ -298,7 +300,7 @@ impl Plan {
             .map(|scheduled| scheduled.at_ms + scheduled.fault.duration().as_millis() as u64)
             .max()
             .unwrap_or(0);
-        self.duration_s = self.duration_s.min(last_ms / 1000 + 30);
+        self.duration_s = self.duration_s.min(last_ms / 1000 + AFTER_LAST_FAULT_S);
     }
 
     /// A plan with faults of any kind at any time.
@@ -336,17 +338,17 @@ impl Plan {
         let mut random = Random::for_purpose(seed, "busy");
         let mut faults = Vec::new();
         for node in 0..3 {
-            let for_ms = duration_s * 1000;
+            let run_ms = duration_s * 1000;
             let by_ms = random.in_range(100..BUSY_SYNC_MS_MAX);
             let fault = Fault::SlowDisk {
                 node,
                 by_ms,
-                for_ms,
+                for_ms: run_ms,
             };
             faults.push(ScheduledFault { at_ms: 0, fault });
 
             let mut at_ms = random.below(1000);
-            while at_ms < for_ms {
+            while at_ms < run_ms {
                 let for_ms = random.in_range(10..BUSY_DELAY_MS_MAX);
                 let fault = Fault::Freeze { node, for_ms };
                 faults.push(ScheduledFault { at_ms, fault });
@@ -384,12 +386,16 @@ impl Plan {
     }
 }
 
+/// How long a shortened run continues after its last fault has ended, in seconds.
+const AFTER_LAST_FAULT_S: u64 = 30;
+
 /// Maximum delay of a thread, and maximum duration of a sync, on a busy machine.
 const BUSY_DELAY_MS_MAX: u64 = 400;
 const BUSY_SYNC_MS_MAX: u64 = 600;
 
 impl ClusterSettings {
-    /// The machine of the standby.
+    /// The machine of the standby. Its number comes after those of the founders and of the nodes
+    /// that may join.
     pub(crate) fn standby_host(&self) -> usize {
         self.nodes + JOINERS_MAX
     }
@@ -483,9 +489,11 @@ fn draw_faults(
     faults
 }
 
+/// The number of kinds that `draw_fault` distinguishes.
 const FAULT_KINDS: u64 = 15;
 
-/// Draws a fault of a `kind` below [`FAULT_KINDS`]. A join increases `node_count`.
+/// Draws a fault of a `kind` below [`FAULT_KINDS`]. The result is always `Some`. A join increases
+/// `node_count`.
 fn draw_fault(
     random: &mut Random,
     kind: u64,
@@ -497,10 +505,12 @@ fn draw_fault(
     let node = random.below(nodes as u64) as usize;
 
     Some(match kind {
+        // A partition in both directions.
         0 => Fault::Cut {
             links: partition_links(nodes, &draw_node_subset(random, nodes), true),
             for_ms,
         },
+        // A partition in one direction.
         1 => Fault::Cut {
             links: partition_links(nodes, &draw_node_subset(random, nodes), false),
             for_ms,
@@ -543,6 +553,8 @@ fn draw_fault(
         },
         12 => Fault::Reset { node },
         13 => Fault::Transfer { to: node },
+        // The last kind changes the membership. A node can join only while a machine is left for
+        // it.
         _ if nodes < cluster.nodes + JOINERS_MAX && random.chance_percent(60) => {
             *node_count += 1;
             Fault::Join { node: nodes }

@@ -45,6 +45,7 @@ const QUOTA_ADMIN: u32 = 700;
 const QUOTA_PROBE: u32 = 701;
 const COMPACTOR: u32 = 800;
 const READER: u32 = 900;
+const LAST_WRITER: u32 = READER + 1;
 /// Each watch must receive the last write within this time.
 const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -186,6 +187,8 @@ impl Run {
         (self.outcome(&history), history)
     }
 
+    /// If the plan has quotas, checks before any fault that a full quota rejects writes, and that a
+    /// compaction frees it.
     async fn probe_quotas(&self) -> Result<(), &'static str> {
         if !self.plan.has_quotas {
             return Ok(());
@@ -195,6 +198,7 @@ impl Run {
         Box::pin(quotas::check_compaction_frees_space(client)).await
     }
 
+    /// Checks the operators' rewrites against the node with the latest revision.
     async fn check_rewrites(&self) {
         let cluster = self.cluster.lock().await;
         let nodes = cluster.iter().filter_map(Machine::node);
@@ -302,7 +306,8 @@ impl Run {
         }
     }
 
-    /// Starts all nodes that were not removed, and waits until each of them serves reads.
+    /// Starts the founders that are down and were not removed. Returns whether all members then
+    /// serve reads in time.
     async fn recover_cluster(&self) -> bool {
         self.trace.log(format_args!("peace"));
         for machine in self
@@ -322,6 +327,8 @@ impl Run {
         let mut watchers = JoinSet::new();
         let watch_progress = WatchProgress::default();
         for number in 0..self.plan.load.watchers {
+            // The first watcher covers all keys, unless it would then see writes that the history
+            // lacks. The ordinary clients write below `r/`.
             let keys = match number {
                 0 if !self.plan.has_unrecorded_writes() => Keys::Prefix(String::new()),
                 0 | 1 => Keys::Prefix("r/".to_owned()),
@@ -338,7 +345,7 @@ impl Run {
 
     /// Makes one more write, which every watch must receive.
     async fn check_watches_receive_last_write(&self, watch_progress: &WatchProgress) {
-        let mut writer = self.client(READER + 1);
+        let mut writer = self.client(LAST_WRITER);
         let request = Request::Put {
             key: "r/0".to_owned(),
             value: writer.unique_value(),
@@ -374,7 +381,8 @@ impl Run {
         }
     }
 
-    /// Waits until every member responds to a linearizable read.
+    /// Waits until every member responds to a linearizable read. After a timeout, records a
+    /// violation that names the event `since`, and returns `false`.
     async fn wait_until_all_serve(&self, since: &str) -> bool {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let mut reader = self.client(READER);

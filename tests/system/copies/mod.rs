@@ -46,6 +46,7 @@ impl TestEnvironment {
         }
     }
 
+    /// `None` if MinIO is not installed, in which case the test is skipped.
     async fn with_s3() -> Option<TestEnvironment> {
         let mut env = TestEnvironment::without_s3();
         let server = Minio::start(
@@ -62,6 +63,7 @@ impl TestEnvironment {
         self.dir.path().join(name).display().to_string()
     }
 
+    /// The URL of an archive: on the S3 server if there is one, or else in a directory.
     fn url(&self, name: &str) -> String {
         match &self.s3 {
             Some(server) => server.url(name),
@@ -86,6 +88,7 @@ impl TestEnvironment {
         (file, identity.to_public().to_string())
     }
 
+    /// Runs a `quorate` command line, which may fail.
     fn run_unchecked(&self, line: &str) -> Finished {
         self.run_with_variables(line, self.s3_variables())
     }
@@ -176,6 +179,7 @@ impl Site<'_> {
         self.cluster.kill_all();
     }
 
+    /// Kills all nodes and deletes their data.
     fn destroy(&mut self) {
         self.kill();
         for index in 0..self.cluster.nodes.len() {
@@ -198,7 +202,8 @@ impl Site<'_> {
         self.env.run(&self.with_endpoints(line))
     }
 
-    /// Writes keys, and returns the last revision. A busy machine can cause an election.
+    /// Writes keys, and returns the last revision. Each put is retried, because a busy machine can
+    /// cause an election.
     async fn write_keys(&self, prefix: &str, count: usize) -> i64 {
         let mut revision = 0;
         for number in 0..count {
@@ -208,7 +213,8 @@ impl Site<'_> {
         revision
     }
 
-    /// All keys at a revision; the current ones for 0.
+    /// All keys at a revision; the current ones for 0. A given revision is read with a serializable
+    /// request, which is the only kind that a standby serves.
     async fn keys_at(&self, revision: i64) -> Vec<KeyValue> {
         let request = RangeRequest {
             key: "\0".into(),

@@ -5,7 +5,8 @@ use super::{Site, TestEnvironment};
 const ONE_NODE: usize = 1;
 const NO_NEW_FLAGS: &str = "";
 
-/// Two writes of `app/1` and one of `app/2` remain after the compaction, with 126 bytes each.
+/// The prefix, its size and size limit, its keys and key limit, and its rejected writes. Two writes
+/// of `app/1` and one of `app/2` remain after the compaction, with 126 bytes each.
 const USAGE: &str = "app/, 378, 1024, 2, 2, 0\n";
 
 fn assert_quota_enforced(site: &Site<'_>) {

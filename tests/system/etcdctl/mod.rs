@@ -160,6 +160,7 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
     let etcd = populate(etcd).await;
     let expected = dump_and_back_up(etcd, &first).await;
     assert!(
+        // The dump must reach the later revisions of `fill.sh`, and must have saved its backup.
         expected.contains("revision 9\n") && !expected.contains("no backup"),
         "{expected}"
     );
@@ -186,7 +187,9 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
             "{expected}"
         );
         let actual = status(Path::new(quorate_path()), file);
-        // Later releases count only current keys, and add their version.
+        // The columns are the hash, the revision, the number of keys and the size. Since 3.6, etcd
+        // counts only current keys and adds its version, so with it only the first two columns are
+        // compared.
         let is_etcd_3_6_or_later = oracle::is_at_least(6);
         let columns = if is_etcd_3_6_or_later { 2 } else { usize::MAX };
         let compared_columns = |line: &str| line.split(", ").take(columns).collect::<String>();

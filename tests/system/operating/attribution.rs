@@ -36,6 +36,7 @@ async fn full_store_is_attributed_to_history_and_then_to_current_data() {
     let (url, client) = (cluster.endpoints(), cluster.client());
     let value = "x".repeat(50_000);
 
+    // These writes total 900 kB, which is close enough to the quota for a finding.
     put(&client, "billing/invoice", value.repeat(2))
         .await
         .unwrap();
@@ -44,11 +45,13 @@ async fn full_store_is_attributed_to_history_and_then_to_current_data() {
     }
     run_remedy(&url, r#"history, 100 % of it under the prefix "jobs/""#).await;
 
-    // The compaction has not changed the revision.
+    // The compaction has not changed the revision, but the cached sizes must be refreshed. Only the
+    // key `jobs/state` with its current value is left under `jobs/`.
     let largest = client.usage().await.unwrap().largest;
     assert_eq!(largest[0].prefix, "billing/");
     assert_eq!((largest[1].bytes, largest[1].history_bytes), (50_010, 0));
 
+    // Fill the store again, with current data. The command must quote this prefix for the shell.
     for index in 0..15 {
         put_eventually(&client, &format!("it's/{index}"), &value).await;
     }
@@ -62,6 +65,7 @@ async fn commands_of_prefix_quota_findings_make_room() {
     let (url, client) = (cluster.endpoints(), cluster.client());
     let value = "x".repeat(1000);
 
+    // Each quota has room for the first three writes, but not for the fourth.
     for (quota, keys, cause) in [
         (
             "k/ --keys 3",

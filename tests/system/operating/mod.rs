@@ -32,7 +32,8 @@ fn is_installed(program: &'static str, version_arg: &str) -> bool {
     need.is_met(Command::new(program).arg(version_arg).output().is_ok())
 }
 
-/// Runs a script in this directory, and returns its output.
+/// Runs a script from this directory in a temporary one, and returns its output. Its first argument
+/// is the first of four free ports, and `arguments` follow.
 async fn run_script(name: &str, arguments: &[&str]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let bin_dir = quorate_dir();
@@ -147,6 +148,7 @@ fn pkcs12_file_of_each_user_contains_its_certificate_and_key() {
         let password = format!("user-{user}.password");
         for secret in [&file, &password] {
             let mode = fs::metadata(dir.join(secret)).unwrap().permissions().mode();
+            // Only the owner has access.
             assert_eq!(mode & 0o077, 0, "{secret}");
         }
 
@@ -169,6 +171,7 @@ fn pkcs12_file_of_each_user_contains_its_certificate_and_key() {
         let key =
             run("openssl", &["pkey", "-in", &format!("user-{user}-key.pem")]).assert_success();
         assert!(contents.contains(&key));
+        // The command does not print the password.
         assert!(!renewed.contains(read(password).trim()));
     }
 }

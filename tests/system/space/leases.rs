@@ -49,6 +49,7 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
     let run = |line: &str| client_command(endpoint, line).run();
 
     run("put held 1 --ttl 1h").assert_success();
+    // The quota allows one lease without keys per 4 KiB. These 1,024 leases reach that limit.
     for _ in 0..16 {
         for result in join_all((0..64).map(|_| client.lease_grant(3600, 0))).await {
             result.unwrap();
@@ -57,7 +58,8 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
     run("lease grant 3600").assert_failure(1, TOO_MANY_LEASES);
     put(&client, "a", "1").await.unwrap();
 
-    // With authentication, the same address counts as other clients.
+    // With authentication, clients are told apart by user instead of by address, so `app` can still
+    // get a lease.
     for line in [
         "user add root:secret",
         "user add app:secret",
@@ -71,6 +73,7 @@ async fn leaked_leases_stop_only_their_client_and_can_be_pruned() {
     run("--user app:secret lease prune --yes").assert_failure(1, "permission denied");
 
     let prune = |flags: &str| run(&format!("--user root:secret lease prune {flags}"));
+    // There are now 1,025 leases without keys, including that of `app`.
     let recent = prune("--idle-for 1h --yes").assert_success();
     assert!(recent.contains("keeping 1025"), "{recent}");
     assert_eq!(

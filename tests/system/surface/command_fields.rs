@@ -109,7 +109,8 @@ impl FieldCollector {
         json
     }
 
-    /// In the arguments, `{id}` stands for this ID of a lease or member.
+    /// In the arguments, `{id}` stands for this ID of a lease or member. Every command gets a line
+    /// of input, which `user passwd` reads as the password.
     async fn run_all(&mut self, commands: Commands<'_>, id: &Value) {
         let id = format!("{:x}", id.as_u64().unwrap_or_default());
         for (command, arguments) in commands {
@@ -118,8 +119,9 @@ impl FieldCollector {
         }
     }
 
-    /// Commands that keep running. They all do until the last one has printed something, which
-    /// needs a leader of the election.
+    /// Collects the first output of commands that keep running. All of them run until the last one
+    /// has printed, because `elect --listen` needs the leader from `elect`. `deleted_at` is the
+    /// revision that deleted `b`.
     async fn run_streaming_commands(&mut self, deleted_at: &Value) {
         let mut running = Vec::new();
         for (command, arguments) in [
@@ -136,7 +138,8 @@ impl FieldCollector {
         }
     }
 
-    /// Changes a long value. Neither it nor its key is text.
+    /// Imports, undoes, reverts and exports a long value. Neither it nor its key is text, so the
+    /// output has the fields for binary and shortened values.
     async fn rewrite_keys(&mut self) {
         let file = |value: &str| {
             json!({"keys": [{"key": {"base64": "AQ=="}, "value": {"base64": value}}]}).to_string()
@@ -218,9 +221,9 @@ async fn command_fields_match_the_listing() {
 
     let lease = collector.run("lease grant", "3600", "").await;
     collector.run_all(KEY_COMMANDS, &lease["ID"]).await;
-    let last = collector.run("get", "a", "").await;
+    let after_deletion = collector.run("get", "a", "").await;
     collector
-        .run_streaming_commands(&last["header"]["revision"])
+        .run_streaming_commands(&after_deletion["header"]["revision"])
         .await;
     collector.run("txn", "", TRANSACTION).await;
 

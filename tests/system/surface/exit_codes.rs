@@ -15,7 +15,7 @@ use super::servers::{ARCHIVE_FLAG, Node, free_address};
 
 /// Cases, each with a command line. `{node}` is the address of a node, `{nobody}` one that refuses
 /// connections, and `{late}` that of a server whose requests time out. `{archive}` and `{standby}`
-/// belong to the node.
+/// belong to the node. "Cannot ask" means that a command needs a confirmation, but has no terminal.
 const CASES: &[(&str, &str)] = &[
     ("put: done", "put a 1"),
     ("get: found", "get a"),
@@ -191,6 +191,7 @@ async fn respond_with_timeouts(stream: TcpStream) -> Result<(), h2::Error> {
     Ok(())
 }
 
+/// Runs a command, and returns `CASE -> CODE`. The code is -1 if a signal has ended it.
 async fn exit_code_entry(case: &str, invocation: Invocation) -> String {
     let output = invocation.output().await;
     // Shown if the test fails.
@@ -208,6 +209,7 @@ async fn exit_codes_match_the_listing() {
     let closed_address = free_address();
     let timeout_address = start_timeout_server().await;
     write_chaos_run(&node.dir().join("passed"), &[2, 3]);
+    // Revisions that go backwards violate a guarantee.
     write_chaos_run(&node.dir().join("broken"), &[3, 2]);
     write_chaos_run(&node.dir().join("empty"), &[]);
     fs::write(
@@ -241,6 +243,7 @@ async fn exit_codes_match_the_listing() {
         );
     }
 
+    // The promotion fences the primary, which then rejects writes.
     entries
         .insert(exit_code_entry("standby promote: done", standby.client("standby promote")).await);
     entries.insert(exit_code_entry("put: on a fenced primary", node.client("put a 1")).await);

@@ -7,8 +7,9 @@ use quorate_harness::eventually;
 use quorate_surface::Entries;
 use serde_json::Value;
 
-/// Objects whose keys are data: the addresses of backends, the errors that a benchmark has met, and
-/// the IDs of members.
+/// Objects whose keys are data, and so are not collected: the addresses of backends, the errors
+/// that a benchmark has met, and the IDs of members. The leading space separates a path from its
+/// source, so these match only from the root.
 const MAP_PATHS: [&str; 3] = [" .pools[].names", " .errors", " .evidence"];
 /// No test can provoke this field, but an overloaded machine can.
 const NONDETERMINISTIC_FIELD: &str = " .decisions[].error";

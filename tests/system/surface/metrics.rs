@@ -7,8 +7,7 @@ use regex::Regex;
 
 use super::servers::{Node, Server};
 
-/// Metrics that a node has only after some event, first while it has a learner, and then when that
-/// is dead.
+/// Metrics that a node has only after some event. They are awaited while it has a learner.
 const LEARNER_METRICS: [&str; 6] = [
     "etcd_disk_backend_commit_duration_seconds histogram",
     "etcd_disk_backend_snapshot_duration_seconds histogram",
@@ -17,6 +16,7 @@ const LEARNER_METRICS: [&str; 6] = [
     "etcd_network_peer_sent_bytes_total counter",
     "quorate_backup_failures_total counter",
 ];
+/// Metrics that appear only after the learner has died.
 const DEAD_LEARNER_METRICS: [&str; 2] = [
     "etcd_network_peer_sent_failures_total counter",
     "quorate_autopilot_actions_total counter",
@@ -56,6 +56,7 @@ fn check_reference(page: &str) {
 
     for entry in parse_metrics("", page) {
         let (name, expected) = match entry.trim().split_once([' ', '{']).unwrap() {
+            // The reference does not list the label of a histogram's buckets.
             (_, "le}") => continue,
             (name, label) if label.ends_with('}') => {
                 (name, format!("`{}`", label.trim_end_matches('}')))

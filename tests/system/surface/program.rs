@@ -77,7 +77,8 @@ impl Invocation {
         String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned()
     }
 
-    /// The JSON that it prints, once it has ended.
+    /// The JSON that it prints, once it has ended. If the output as a whole is not JSON, for
+    /// example because of warnings, returns the first line that is.
     pub(super) async fn json(self) -> Value {
         let command = format!("{:?}", self.command.as_std());
         let text = self.text().await;

@@ -10,8 +10,8 @@ use serde_json::json;
 use super::fields;
 use super::servers::{ARCHIVE_FLAG, Node};
 
-/// The route of a report, and the command that prints it. Entries omit the query, and arguments
-/// from the first quoted one on.
+/// The route of a report, and the command that prints it. In the listing, the route appears without
+/// its query, and the command only up to its first quoted argument.
 struct Report {
     route: &'static str,
     command: &'static str,
@@ -69,6 +69,7 @@ async fn start_with_dead_learner(flags: &str) -> Node {
 }
 
 async fn unhealthy_cluster_fields() -> Entries {
+    // The learner stays a member for the whole test, and the command `false` makes backups fail.
     let flags = "--reap-after 1h --backup-dir {dir} --backup-interval 4s --backup-command false";
     let node = start_with_dead_learner(flags).await;
     // A node measures only while somebody watches.
@@ -165,7 +166,8 @@ async fn history_fields() -> Entries {
 
 #[tokio::test]
 async fn report_fields_match_the_listing() {
-    // Together, because they mostly wait until the learner counts as dead.
+    // Together, because they mostly wait until the learner counts as dead. With `--reap-after 0`,
+    // it is never removed.
     let (mut entries, kept, removed, replication, history) = tokio::join!(
         Box::pin(unhealthy_cluster_fields()),
         Box::pin(autopilot_fields("--reap-after 0", ".members[].next.why")),

@@ -113,7 +113,8 @@ pub(super) const PROBES: Requests = &[
     "GET /openapi.json",
     "GET /missing",
 ];
-/// Of the console's files only the pages are listed: what they load is their own business.
+/// Of the console's files, only the pages are listed. The files that they load are not part of the
+/// public interface.
 pub(super) const CONSOLE: Requests = &[
     "GET /\nAccept: text/html",
     "OPTIONS /",
@@ -272,6 +273,8 @@ impl RouteCollector {
     }
 }
 
+/// Sends a request. `headers` has one `Name: value` per line. A GET is repeated while the server
+/// answers 503.
 async fn send(server: &Server, method: &str, target: &str, headers: &str, body: &str) -> Response {
     let content_type = if body.starts_with('{') {
         "application/json"

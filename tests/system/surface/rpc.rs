@@ -55,7 +55,8 @@ async fn is_method_served(node: &Server, path: &str) -> bool {
         .unwrap();
 
     let response = response.await.unwrap();
-    // A stream has its status at the end.
+    // A streaming response has its status in the trailers, so a missing header also shows that the
+    // method exists.
     let status = response.headers().get("grpc-status");
     response.status() == StatusCode::OK
         && status.is_none_or(|status| status != STATUS_UNIMPLEMENTED)

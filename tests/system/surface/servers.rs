@@ -36,6 +36,7 @@ impl Server {
             address,
         };
 
+        // A standby always fails that check.
         let url = server.url("/readyz?exclude=standby");
         eventually(&url, || {
             // Panics if the process has exited.
@@ -129,7 +130,8 @@ impl Node {
         require_success(post.json(&alarm).send().await).unwrap();
     }
 
-    /// Starts another node, which stays a learner. Dropping it kills it.
+    /// Starts another node, which stays a learner because of `--max-voters 1`. Dropping it kills
+    /// it.
     pub(super) async fn start_learner(&self) -> Node {
         Node::start(&format!("--name learner --join {}", self.peer_address)).await
     }

@@ -64,7 +64,8 @@ async fn child_process_variables(node: &Node) -> Entries {
             .lines()
             .filter_map(|line| Some(line.split_once('=')?.0));
         for name in names {
-            // The others are inherited.
+            // A variable for a command has that command in its name, as in `_LOCK`. All others, and
+            // those that the test itself has, are inherited.
             if name.contains(&format!("_{}", command.to_uppercase()))
                 && std::env::var_os(name).is_none()
             {
@@ -128,6 +129,7 @@ async fn trace_setting_variables(node: &Node) -> Entries {
     let mut entries = Entries::new();
     for (prefix, setting) in settings {
         let name = format!("{prefix}{setting}");
+        // `OTEL_TRACES_SAMPLER_ARG` is read only for a sampler that takes a ratio.
         let invocation = node
             .client(&format!("web --endpoints {occupied} --listen {occupied}"))
             .env(
@@ -207,6 +209,7 @@ async fn supervisor_variables(node: &Node) -> Entries {
     }
     notifying.kill().await.unwrap();
 
+    // With this variable, a node stops when its standard input is closed, which `start` does.
     let mut orphan = node_command("orphan")
         .env("QUORATE_EXIT_WITH_PARENT", "1")
         .start()
@@ -222,6 +225,7 @@ async fn supervisor_variables(node: &Node) -> Entries {
 
 /// Servers start the requested number of worker threads before they open their ports.
 async fn worker_thread_variables(node: &Node) -> Entries {
+    /// Far more than a server starts by default.
     const THREADS: usize = 200;
     let mut entries = Entries::new();
     for server in ["node", "balancer"] {

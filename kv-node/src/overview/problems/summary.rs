@@ -41,6 +41,8 @@ pub(in crate::overview) fn describe_availability(
         return "Writes are rejected";
     }
 
+    // The tolerance is unknown without a report from the leader, and negative if so many voters are
+    // stalled that no quorum can store a write.
     match cluster.failure_tolerance {
         None => "Reads and writes may fail",
         Some(..0) => "Writes fail",
@@ -48,8 +50,8 @@ pub(in crate::overview) fn describe_availability(
     }
 }
 
-/// The leader reports nothing about a copy that `quorate migrate` makes, so the members' checks
-/// count as well.
+/// Whether the cluster is a standby. If it is the target of `quorate migrate`, the leader's status
+/// does not say so, and only the members' readiness checks do.
 pub(in crate::overview) fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
     let state = copies.standby.as_ref().and_then(Standby::state);
     let mut responding = cluster
@@ -69,6 +71,7 @@ pub(super) fn needs_archive_access(cluster: &Cluster) -> bool {
     any_member_fails_check(cluster, "archive_access")
 }
 
+/// Whether a readiness check fails on any member. Failures have the form `NAME: REASON`.
 fn any_member_fails_check(cluster: &Cluster, check_name: &str) -> bool {
     let nodes = cluster.members.iter().flat_map(|member| &member.node);
     nodes
@@ -135,7 +138,8 @@ pub(in crate::overview) fn describe_tolerance(cluster: &Cluster) -> String {
     }
 }
 
-/// `n3 has`: the voters that do not have the whole log yet.
+/// Names the voters that do not have the whole log yet, with a verb, as in `n3 has`. `None` if
+/// there are none.
 fn describe_lagging_voters(cluster: &Cluster) -> Option<String> {
     let members = cluster.members.iter();
     let lagging = members.filter(|member| member.role == "voter" && member.health == "catching_up");

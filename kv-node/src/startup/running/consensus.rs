@@ -174,8 +174,8 @@ impl Running {
         );
         let renewer = LeaseRenewer::start(lease_route.clone(), proposer.clone());
 
-        // Membership.
-        // The check detects another process that runs on a copy of this data directory.
+        // Membership. A node with a new address may run on a copy of the data directory, while
+        // the member still runs at the old address. The check detects that.
         let duplicate_check = self.duplicate_check(&client);
         peer_logs.set_may_be_duplicate(duplicate_check.has_new_address());
         let sources = MemberSources {
@@ -260,6 +260,7 @@ fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
         // would fill its queue of notifications within two hours. Then it could not continue,
         // because only Raft itself empties that queue.
         enable_tick: false,
+        // A response counts as late after half an election timeout.
         heartbeat_interval: (settings.election_timeout_ms / 2).max(settings.heartbeat_interval_ms),
         election_timeout_min: settings.election_timeout_ms,
         election_timeout_max: lease_ms,

@@ -110,7 +110,9 @@ pub struct Running {
     /// The backup that was in the data directory at the start, and has been checked.
     backup: Option<Backup>,
     audit: Option<AuditLog>,
+    /// This node's identity, shared by its bootstrap and incoming control calls.
     local: Arc<Mutex<LocalNode>>,
+    /// Answers the control calls with which nodes create or join a cluster.
     control: ControlState,
     /// Sends records to members whose stores are damaged.
     repair_server: RepairServer,
@@ -123,6 +125,7 @@ pub struct Running {
     client_limits: Option<Bounds>,
     /// Answers on the client ports until the node serves clients.
     admission: api::StartupAdmission,
+    /// Describes the current step of the startup, such as "restoring a backup".
     progress: watch::Sender<String>,
     /// Stops the client ports, and signals that the node is stopping.
     stop: CancellationToken,
@@ -141,8 +144,8 @@ pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>>
     Box::pin(Running::open_ports(settings))
 }
 
-/// Decides what becomes of a member whose start has failed. Returns whether its next start joins as
-/// a new member.
+/// After a failed start, gives up this member's ID and data if only a new member can take its
+/// place, and the leader can replace it. Returns whether the next start joins as a new member.
 ///
 /// # Errors
 /// When the data directory cannot be changed.
@@ -243,6 +246,8 @@ impl Running {
 
         let mut backup = Backup::find(&settings.data_dir)?;
         let backup_hash = backup.as_mut().map(Backup::check).transpose()?;
+        // A node without data may create a cluster. The variables for a root password in Bitnami's
+        // image of etcd would not protect it, so they are rejected.
         if !has_log && backup.is_none() {
             root_password::check(&settings.bootstrap)?;
         }
@@ -374,6 +379,8 @@ impl Running {
                     .register_calls(calls)
                     .into_router()
                     .merge(api::version_route(settings.etcd_version))
+                    // Calls that need Raft are refused. Their senders are recorded, because they
+                    // show a node without data that its cluster still exists.
                     .fallback(move |headers: http::HeaderMap| async move {
                         if let Some(caller) = PeerCaller::from_headers(&headers) {
                             callers.record(caller);
@@ -440,7 +447,7 @@ impl Running {
 
         // A node without a log bootstraps first, because the cluster may have reserved an ID for
         // it.
-        let early_start = if identity.log_created {
+        let mode_before_log = if identity.log_created {
             None
         } else {
             let log_is_empty = true;
@@ -456,15 +463,15 @@ impl Running {
             .lock()
             .update(|identity| identity.log_created = true)?;
 
-        let start = match early_start {
-            Some(start) => start,
+        let start_mode = match mode_before_log {
+            Some(mode) => mode,
             None => {
                 let log_is_empty = wal.last().is_none() && wal.vote().is_none();
                 self.bootstrap(&client, log_is_empty, had_cluster_id)
                     .await?
             }
         };
-        if start == StartMode::Join {
+        if start_mode == StartMode::Join {
             self.local
                 .lock()
                 .update(|identity| identity.joining = true)?;
@@ -493,7 +500,7 @@ impl Running {
         };
         check_format(&self.settings, &store)?;
 
-        self.restore_backup(&wal, &store, &start).await?;
+        self.restore_backup(&wal, &store, &start_mode).await?;
         // Check that the log and the store belong together, and fetch a snapshot if entries between
         // them are missing.
         reconcile(&wal, &store, &identity, &network, &self.progress).await?;
@@ -517,7 +524,7 @@ impl Running {
             unix_time: env.unix_time.clone(),
         };
         let node = self.start_raft(ids, components).await?;
-        self.initialize_cluster(&node, &start).await?;
+        self.initialize_cluster(&node, &start_mode).await?;
 
         let deps = ServingDependencies {
             network,

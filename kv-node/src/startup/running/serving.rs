@@ -54,15 +54,16 @@ pub(super) struct ServingDependencies {
 }
 
 impl Running {
-    /// Starts to serve peers and clients, and starts the background tasks.
+    /// Starts to serve peers and clients, and starts the background tasks. `is_joining` means that
+    /// this node has asked to join, and does not know yet that it was admitted.
     pub(super) fn serve(&self, node: &Node, deps: &ServingDependencies, is_joining: bool) {
         // The overview collects the cluster's status and diagnoses its problems.
-        let machine = self.machine_info(deps.free_bytes.clone());
+        let environment = self.node_environment(deps.free_bytes.clone());
         let overview = Overview::new(
             node.clone(),
             deps.network.clone(),
             deps.client.clone(),
-            machine,
+            environment,
         );
         block_in_place(|| tokens::file::load(node, &self.settings.data_dir));
 
@@ -195,6 +196,7 @@ impl Running {
             node_id: member_id,
             member,
             join: is_joining,
+            // The announcer updates this before it sends the request.
             receives_heartbeats: false,
         };
         let announcer = Announcer {
@@ -216,7 +218,8 @@ impl Running {
             if reason == JoinRejection::Removed
                 && let Err(error) = block_in_place(|| {
                     // If this node had asked to leave, and stopped before the response arrived, it
-                    // has left.
+                    // has left. That allows emptying the directory, so it is not recorded if the
+                    // directory may hold writes that the cluster lacks.
                     local.lock().update(|identity| {
                         identity.removed = true;
                         identity.left = identity.leaving && !identity.may_be_last_copy;
@@ -256,6 +259,7 @@ impl Running {
         let inner = &node.inner;
         let dir = self.settings.data_dir.clone();
         let backup_options = self.settings.copies.clone();
+        // With an archive, this task keeps compacted revisions on disk until they are archived.
         if let Some(task) =
             archiver::unarchived::start(node.clone(), backup_options, deps.client.clone(), &dir)
         {
@@ -342,6 +346,7 @@ impl Running {
     fn start_corruption_checks(&self, node: &Node, deps: &ServingDependencies) {
         let checks = self.settings.corruption_checks;
         let task = corruption::run(node.clone(), deps.client.clone(), checks);
+        // Without an interval, there are no periodic checks, so the task is expected to end.
         if checks.interval.is_some() {
             tasks::spawn(node, "corruption-checks", task);
         } else {
@@ -491,7 +496,8 @@ impl Running {
             version: self.settings.etcd_version,
             initial_corrupt_check: self.settings.corruption_checks.at_start,
         };
-        let service = api::client_port(node.clone(), overview, profile, deps.faults.is_some());
+        let is_demo = deps.faults.is_some();
+        let service = api::client_port(node.clone(), overview, profile, is_demo);
         self.admission.start(node.clone(), service.clone());
 
         tasks::spawn_finite(
@@ -525,7 +531,7 @@ impl Running {
         tasks::spawn(node, "token-file", save_task);
     }
 
-    fn machine_info(&self, free_bytes: FreeBytesFn) -> NodeEnvironment {
+    fn node_environment(&self, free_bytes: FreeBytesFn) -> NodeEnvironment {
         NodeEnvironment {
             data_dir: self.settings.data_dir.clone(),
             shares_data_dir: self.settings.shares_data_dir,

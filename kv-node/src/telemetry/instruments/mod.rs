@@ -149,8 +149,8 @@ impl Instruments {
         &self.0.ages
     }
 
-    /// Records the answer to a candidate. A vote remains, although this node then rejects the other
-    /// candidates of the term.
+    /// Records the answer to a candidate. A granted vote is not overwritten by the rejections of
+    /// other candidates in the same or an earlier term.
     pub(crate) fn record_vote(&self, vote: LastVote) {
         let mut latest = self.0.last_vote.lock();
         if vote.granted || latest.is_none_or(|latest| !latest.granted || latest.term < vote.term) {

@@ -96,6 +96,7 @@ pub(crate) struct RecentRejections {
 #[derive(Default)]
 pub(crate) struct Rejections(Mutex<Vec<Bucket>>);
 
+/// The rejections during one period of `BUCKET_WIDTH`.
 struct Bucket {
     started_at: Instant,
     counts: BTreeMap<(Limit, ClientId), u64>,
@@ -205,6 +206,7 @@ mod tests {
         }
 
         assert_eq!(rejections.recent()[0].count, 1000);
+        // The extra entry is for `ClientId::Unknown`.
         assert_eq!(rejections.0.lock()[0].counts.len(), BUCKET_ENTRIES_MAX + 1);
     }
 }

@@ -20,7 +20,7 @@ async fn next<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
     Ok(message.expect("in time")?.expect("not the end"))
 }
 
-fn create(key: &'static str) -> pb::WatchRequest {
+fn create_request(key: &'static str) -> pb::WatchRequest {
     pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: key.into(),
@@ -35,7 +35,7 @@ async fn watch(
     token: &str,
     keys: &[&'static str],
 ) -> Streaming<pb::WatchResponse> {
-    let requests: Vec<_> = keys.iter().copied().map(create).collect();
+    let requests: Vec<_> = keys.iter().copied().map(create_request).collect();
     let request = with_token(token, tokio_stream::iter(requests));
     let mut stream = server
         .watch()
@@ -144,6 +144,7 @@ async fn watches_survive_token_expiry_and_a_new_password_but_not_deletion() {
     let mut leaders = elections.observe(request).await.unwrap().into_inner();
     next(&mut leaders).await.unwrap();
 
+    // Tokens expire after 300 s by default.
     now_s.fetch_add(1000, Ordering::Relaxed);
     let root = login(&server, "root", "root's").await.unwrap();
     let password = json!({"name": "alice", "password": "new"});
@@ -175,10 +176,11 @@ async fn slow_watch_does_not_pass_to_a_new_user_of_the_same_name() {
     let endpoint = tonic::transport::Endpoint::from_shared(server.url("")).unwrap();
     let channel = endpoint.initial_stream_window_size(1024_u32).connect_lazy();
     let mut client = pb::watch_client::WatchClient::new(channel);
-    let request = with_token(&alice, tokio_stream::once(create("a")));
+    let request = with_token(&alice, tokio_stream::once(create_request("a")));
     let mut stream = client.watch(request).await.unwrap().into_inner();
     assert!(next(&mut stream).await.unwrap().created);
 
+    // These events exceed the stream's small flow-control window.
     for _ in 0..8 {
         let large = PutRequest {
             value: vec![0; 20_000].into(),
@@ -195,6 +197,7 @@ async fn slow_watch_does_not_pass_to_a_new_user_of_the_same_name() {
     }
     server.kv().put(with_token(&root, put("a"))).await.unwrap();
 
+    // The last put has the value "v". It follows the deletion, so it must not be delivered.
     let mut response = next(&mut stream).await.unwrap();
     while !response.canceled {
         for event in response.events {
@@ -215,7 +218,7 @@ async fn enabling_authentication_asks_open_streams_to_log_in() {
     let mut without_watch = server.watch().watch(queue).await.unwrap().into_inner();
 
     enable_auth(&server).await;
-    requests.send(create("a")).await.unwrap();
+    requests.send(create_request("a")).await.unwrap();
     for stream in [&mut with_watch, &mut without_watch] {
         assert_eq!(
             grpc_error(next(stream).await),

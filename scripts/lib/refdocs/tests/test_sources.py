@@ -26,6 +26,7 @@ def edited(crate, old, new):
 
 class Additions(unittest.TestCase):
     def assert_fails(self, crate, before, added, message):
+        """Inserts `added` in front of the text `before`, and expects a Mismatch with `message`."""
         with edited(crate, before, added + before), self.assertRaisesRegex(Mismatch, message):
             generator.render_pages()
 

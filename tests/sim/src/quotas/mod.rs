@@ -23,9 +23,11 @@ use crate::{
     random::Random,
 };
 
-/// Each covers 11 of the clients' keys. `r/0` has no quota, because a run must end by writing it.
+/// The clients use the keys `r/0` to `r/29`, of which each prefix covers 11. `r/0` has no quota,
+/// because the last write of a run goes to it and must succeed.
 const PREFIXES: [&str; 2] = ["r/1", "r/2"];
 const KEY_COUNT: u64 = 30;
+const FIRST_CRASH_S: u64 = 4;
 const CRASH_INTERVAL_S: usize = 8;
 
 /// The key and the quota of [`check_compaction_frees_space`]. The quota fits seven writes.
@@ -44,7 +46,7 @@ impl Plan {
         self.load.compaction_ms_max = 3000;
 
         let mut random = Random::for_purpose(self.seed, "quotas");
-        for second in (4..self.duration_s).step_by(CRASH_INTERVAL_S) {
+        for second in (FIRST_CRASH_S..self.duration_s).step_by(CRASH_INTERVAL_S) {
             self.faults.push(ScheduledFault {
                 at_ms: second * 1000,
                 fault: draw_crash(&mut random, self.cluster.nodes),

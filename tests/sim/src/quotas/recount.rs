@@ -30,6 +30,8 @@ pub(crate) fn verified_checksum(store: &Store) -> anyhow::Result<u32> {
 
 /// Adds up the values at the compacted revision and all later writes.
 fn recount(store: &Store, prefix: &Bytes) -> anyhow::Result<KeyUsage> {
+    // Before the first compaction, start at revision 1, because reading at 0 returns the current
+    // values.
     let oldest_revision = store.compacted().max(1);
     let oldest_values = read_prefix(store, prefix, oldest_revision)?;
     let mut records: Vec<Record> = oldest_values.into_iter().map(Record::Put).collect();

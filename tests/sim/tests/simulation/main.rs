@@ -50,7 +50,7 @@ fn the_same_seed_gives_the_same_trace() {
     assert_ne!(run(1, 5).trace, run(2, 5).trace);
 }
 
-/// For `scripts/test slow`.
+/// A short form of the next test, so that `scripts/test slow` can include it.
 #[test]
 fn a_few_seeds_have_no_violations() {
     assert_no_violations(20..23);
@@ -156,6 +156,7 @@ fn a_healthy_majority_serves_while_faults_last() {
     // In 114, a renewal waits for a quorum for longer than its lease has left. In 210, the leader
     // has a slow link and a broken one. In 48, each probe of a low-bandwidth link takes seconds.
     for seed in (0..6).chain([48, 114, 210]) {
+        // `--outage` chooses its own duration, and ignores the seconds.
         let outcome = run_with_flags(seed, 0, &["--outage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }

@@ -25,6 +25,7 @@ def operations(document):
 
 
 def resolved(document, value):
+    """The component that a `$ref` such as `#/components/KIND/NAME` names, or else `value`."""
     if "$ref" not in value:
         return value
     _, _, kind, name = value["$ref"].split("/")

@@ -11,7 +11,8 @@ import jsonschema_rs
 import requests
 from document import example_body, example_target, fetch, operations, resolved
 
-# Each caller may do what the earlier ones may.
+# The values of `x-access`, with one caller for each: no login, a user without permissions, a user
+# with access to all keys, and root. Each caller may do what the earlier ones may.
 CALLERS = ["anyone", "user", "keys", "root"]
 REFUSALS = ("user name is empty", "permission denied")
 # With the URLs of their examples, the node would contact other hosts.
@@ -97,6 +98,7 @@ def check_operation(node, document, method, path, operation):
         response = node.send(caller, method, example_target(path, operation), body)
         text = first_message(response, operation)
         try:
+            # The document itself may quote these messages.
             is_refused = path != "/openapi.json" and any(refusal in text for refusal in REFUSALS)
             assert is_refused == (rank < access), f"it is for {operation['x-access']}"
             assert "invalid JSON" not in text, "the example is invalid"
@@ -128,6 +130,7 @@ def main(url):
     node.enable_authentication()
 
     failures = []
+    # Disabling authentication comes last, because nobody is refused afterwards.
     for method, path, operation in sorted(
         operations(document), key=lambda found: found[1] == "/v3/auth/disable"
     ):

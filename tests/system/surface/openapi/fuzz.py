@@ -15,9 +15,10 @@ from document import fetch, operations
 
 
 def tighten(document):
-    """Clients must expect new fields and rare errors.
+    """Makes the document forbid fields and statuses that it does not list.
 
-    Here they mean that the document is incomplete.
+    It allows them, because clients must expect new fields and rare errors. In this test, they mean
+    that the document is incomplete.
     """
     for name, schema in document["components"]["schemas"].items():
         # The names of protobuf's messages contain a dot. They are also requests, in which unknown

@@ -47,6 +47,7 @@ class ServerReference:
         return f"[{text}](#{anchor(self.prefix + heading)})"
 
     def index(self):
+        """The table of all routes, except those of etcd's JSON gateway."""
         rows = [
             [
                 self.link(f"`{method} {path}`", f"{method} {path}"),
@@ -59,6 +60,7 @@ class ServerReference:
         return table(["route", "purpose", "access"], rows)
 
     def sections(self):
+        """Yields the Markdown blocks that describe the routes, common errors and objects."""
         yield f"## {self.document['info']['title']}"
         yield self.document["info"]["description"].strip()
 
@@ -134,6 +136,7 @@ class ServerReference:
         if body := operation.get("requestBody"):
             yield f"Request: {body.get('description') or self.body(body)}"
 
+        # Shared JSON errors are described once, under "Common errors".
         own, common = [], []
         for status, response in operation["responses"].items():
             if "$ref" in response and list(resolved(self.document, response)["content"]) == [
@@ -151,11 +154,12 @@ class ServerReference:
         words, body = ["curl"], example_body(operation)
         if operation.get("x-stream"):
             words.append("-N")
+        # curl chooses GET without a body, and POST with one.
         if method != ("GET" if body is None else "POST"):
             words += ["-X", method]
         words.append(self.address + example_target(path, operation))
         if body is not None:
-            # Only the web app looks at the content type.
+            # Only the web app, which is the server with a prefix, looks at the content type.
             words += ["-H", "Content-Type: application/json"] if self.prefix else []
             words += ["-d", body]
         return shlex.join(words)

@@ -33,6 +33,7 @@ pub(super) fn explain(finding: &mut Finding, attribution: &Attribution, audience
         format_size(attribution.leases.bytes)
     ));
 
+    // `total_bytes` covers current data and history, but not leases.
     let cause = if attribution.leases.bytes > sizes.all.total_bytes {
         let holders = audience.holder_lines("leases", &attribution.lease_holders.with_keys);
         finding.evidence.extend(holders);
@@ -44,7 +45,8 @@ pub(super) fn explain(finding: &mut Finding, attribution: &Attribution, audience
     };
     finding.problem.text += &format!(" Most space is used by {}.", cause.text);
 
-    // Without a command, the remedy is a larger quota, as on a standby.
+    // A finding without a command advises a larger quota, for example on a standby, which would
+    // reject the command. That advice is kept.
     if finding.problem.command.is_some() {
         cause.fix.clone_into(&mut finding.problem.fix);
         finding.problem.command = Some(cause.command);
@@ -91,7 +93,8 @@ fn data_cause(sizes: &KeySizes, audience: Audience) -> Cause {
     }
 }
 
-/// The prefix with the most bytes by a measure, and its percentage of `all_bytes`.
+/// The prefix with the most bytes by `measure`, or a longer one that holds most of them, and its
+/// percentage of `all_bytes`. `None` if no prefix has a large enough share to be the cause.
 fn main_prefix(sizes: &KeySizes, all_bytes: u64, measure: fn(&Size) -> u64) -> Option<(&str, u64)> {
     let parent = sizes.largest.iter().max_by_key(|size| measure(size))?;
     let candidates = sizes.largest.iter().filter(|size| {

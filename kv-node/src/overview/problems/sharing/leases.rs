@@ -14,6 +14,7 @@ use crate::{
 
 const PREVIEW_ADVICE: &str = "Fix the application that leaks leases. As root, check what would be revoked, and then repeat the command without --dry-run:";
 
+/// A finding if the leases without keys are near their limit.
 pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Option<Finding> {
     let keyless = attribution.leases.without_keys;
     let limit = attribution.keyless_leases_max;
@@ -38,11 +39,14 @@ pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Option<
     Some(finding)
 }
 
-/// The client that has granted more than half of `total` leases.
+/// The client that has granted more than half of `total` leases. `holders` has the largest count
+/// first.
 pub(super) fn majority_holder(holders: &[Holder], total: u64) -> Option<&Holder> {
     holders.first().filter(|holder| holder.count > total / 2)
 }
 
+/// The flag that restricts `quorate lease prune` to one client. `None` without a holder, or if its
+/// name cannot be shown to this audience as an argument.
 pub(super) fn holder_flag(holder: Option<&Holder>, audience: Audience) -> Option<String> {
     let name = audience.argument(holder?.name.as_bytes())?;
     Some(format!(" --granted-by {name}"))

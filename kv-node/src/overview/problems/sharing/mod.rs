@@ -40,7 +40,8 @@ impl SharingInput<'_> {
     }
 }
 
-/// Whether it takes a scan of the keys to find the cause of a finding.
+/// Whether it takes a scan of the keys to find the cause of a finding. For a full store, and for a
+/// prefix quota that is limited by size, only a scan can tell current data from history.
 pub(in crate::overview) fn needs_key_sizes(
     findings: &[Finding],
     attribution: &Attribution,

@@ -16,6 +16,8 @@ use crate::{
 const FINDINGS_MAX: usize = 5;
 const LIST_COMMAND: &str = "quorate quota list";
 
+/// Why a quota is reported. `Keys` is the limit on their number, while `Values` and `History` name
+/// what takes up most of the size.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Keys,
@@ -103,6 +105,8 @@ fn find_cause(report: &QuotaReport, attribution: &Attribution) -> Cause {
 
     match totals {
         _ if report.is_limited_by_keys() => Cause::Keys,
+        // A compaction makes room even if the quota has only rejected one large write, so this
+        // comes before `RejectedWrite`.
         Some(totals) if totals.is_mostly_history() => Cause::History,
         _ if report.percent() < limits::QUOTA_PERCENT_MAX => Cause::RejectedWrite,
         Some(_) => Cause::Values,
@@ -110,7 +114,8 @@ fn find_cause(report: &QuotaReport, attribution: &Attribution) -> Cause {
     }
 }
 
-/// Doubles the limit that is in the way, and repeats the other one so that it is kept.
+/// The command that doubles the limit that is in the way. It repeats the other limit, which would
+/// otherwise be removed. `None` if the prefix cannot be shown to this audience as an argument.
 fn raise_command(report: &QuotaReport, audience: Audience) -> Option<String> {
     let QuotaStatus { quota, usage, .. } = &report.status;
     let mut command = format!("quorate quota set {}", audience.argument(&quota.prefix)?);
@@ -122,6 +127,7 @@ fn raise_command(report: &QuotaReport, audience: Audience) -> Option<String> {
     ] {
         let Some(mut limit) = limit else { continue };
         if is_raised {
+            // The usage can exceed a limit that was set later, and doubling 0 would not raise it.
             limit = limit.max(used).max(1).saturating_mul(2);
         }
         command += &format!(" --{flag} {limit}");
