@@ -3,7 +3,8 @@
 //!
 //! A `Machine` is the data directory and the addresses of one node. `static_bootstrap` corresponds
 //! to `--initial-cluster`, and `dynamic_bootstrap(machines, n)` to `--join` with
-//! `--bootstrap-expect=n`. `Node::checks` returns the conditions for readiness.
+//! `--bootstrap-expect=n`. `Node::checks` returns the conditions for readiness. A member has
+//! announced itself once the member list contains its client URLs.
 
 mod auth;
 mod autopilot;
@@ -44,6 +45,10 @@ use crate::common::{
     start_static_cluster, start_with_env, static_bootstrap, stop_all, wait_for_equal_hashes,
     wait_for_leader, wait_for_readyz_message, wait_until,
 };
+
+/// Enough writes for the nodes of these tests to take snapshots and purge the start of their logs.
+/// With this count, `put_keys` writes the keys `k0` to `k399`.
+const WRITES_TO_PURGE_LOG: usize = 400;
 
 /// Runs a node that must not create a cluster, until it waits because it has found another one.
 async fn run_until_foreign_cluster_is_detected(machine: &Machine, config: Config) {
@@ -129,7 +134,7 @@ async fn node_behind_the_purged_log_gets_a_snapshot() {
     let lagging = nodes.pop().unwrap();
     let applied_before_stop = lagging.node.status().applied_index;
     lagging.stop().await;
-    nodes[0].put_keys(400, "v").await;
+    nodes[0].put_keys(WRITES_TO_PURGE_LOG, "v").await;
     wait_until("the log is purged past where the node was", || {
         nodes.iter().all(|test_node| {
             test_node
@@ -161,7 +166,7 @@ async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
     wait_for_equal_hashes(&nodes).await;
 
     // Once the log is purged, the store is rebuilt from a peer's snapshot.
-    nodes[0].put_keys(400, "w").await;
+    nodes[0].put_keys(WRITES_TO_PURGE_LOG, "w").await;
     wait_until("the log is purged", || {
         nodes[2].node.wal().purged().is_some()
     })
@@ -193,11 +198,12 @@ async fn single_node_with_corrupt_store_exits_with_restore_hint() {
     let machine = Machine::new(root.path(), "n0");
     let bootstrap = || static_bootstrap(std::slice::from_ref(&machine));
     let node = start(machine.config("n0", bootstrap())).await;
-    node.put_keys(400, "v").await;
+    node.put_keys(WRITES_TO_PURGE_LOG, "v").await;
     wait_until("the log is purged", || node.node.wal().purged().is_some()).await;
     node.stop().await;
 
     corrupt_index(&machine.dir.join("store"));
+    // The first failed start must not leave a state that the second one accepts.
     for _ in 0..2 {
         let config = machine.config("n0", bootstrap());
         let result = kv_node::run_node(config, Env::real(), std::future::pending()).await;
@@ -206,7 +212,8 @@ async fn single_node_with_corrupt_store_exits_with_restore_hint() {
     }
 }
 
-/// Overwrites the first half of both copies of the index below a directory.
+/// Overwrites the first half of the two files in which a store records where its values are: sled's
+/// `db` and the `MANIFEST`.
 fn corrupt_index(dir: &Path) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -300,7 +307,7 @@ async fn member_that_lost_its_data_cannot_rejoin_with_its_old_id() {
     let error = run_until_error(machines[2].config("n2", static_bootstrap(&machines))).await;
     assert!(error.contains("has already been bootstrapped"), "{error}");
 
-    // The node reuses its data directory.
+    // With `--join`, the node can use the same directory to join as a new member.
     nodes.push(start(machines[2].config("n2", dynamic_bootstrap(&machines, 3))).await);
     assert_ne!(nodes[2].node.identity().member_id, lost_id);
     stop_all(nodes).await;
@@ -308,7 +315,8 @@ async fn member_that_lost_its_data_cannot_rejoin_with_its_old_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn extended_initial_cluster_does_not_create_a_second_cluster() {
-    // The first node has the same ID in the longer list, or another one.
+    // After a static bootstrap, the first node has the ID that the longer list gives it too. After
+    // a dynamic bootstrap, it has another ID.
     Box::pin(extend_with_new_initial_cluster(static_bootstrap)).await;
     Box::pin(extend_with_new_initial_cluster(|machines| {
         dynamic_bootstrap(machines, 1)
@@ -464,8 +472,7 @@ async fn data_dir_overrides_cluster_flags_but_must_match_member_name() {
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
     foreign_node.stop().await;
 
-    // A data directory of another member, which is detected by its name, or because that member is
-    // running.
+    // The data directory of another member is recognized by the name that it stores.
     let error = run_until_error(machines[2].config("n1", static_bootstrap(&machines))).await;
     assert!(
         error.contains("belongs to member \"n2\", but --name says \"n1\""),

@@ -42,7 +42,8 @@ const LOCAL_ID: u64 = 1;
 const LEADER_ID: u64 = 2;
 const PEER_ID: u64 = 3;
 
-/// `consensus/raft/elections.rs` gives up a dead leader in this way.
+/// `consensus/raft/elections.rs` gives up a dead leader with a transfer to the ID 0, which no
+/// member has. While the leader's lease lasts, a follower rejects all candidates.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_to_node_0_ends_the_lease_for_the_rest_of_the_term() {
     let (raft, peers) = start_follower().await;
@@ -55,7 +56,7 @@ async fn a_transfer_to_node_0_ends_the_lease_for_the_rest_of_the_term() {
     assert!(raft.pre_vote(request()).await.unwrap().vote_granted);
 
     // The leader is still followed, but its heartbeats no longer renew the lease.
-    // `elections::rejection` makes up for that.
+    // `elections::vote_rejection` therefore rejects candidates while the leader is heard.
     append(&raft, Some(log_id(1)), Vec::new()).await;
     assert!(raft.vote(request()).await.unwrap().vote_granted);
 }
@@ -120,6 +121,7 @@ async fn a_commit_waits_until_the_stream_is_polled_and_joins_the_next_entries() 
     let (second, ()) = tokio::join!(write(raft.clone()), resume);
     wait_until_idle().await;
 
+    // Each request is summarized as its number of entries and its commit index.
     let summary =
         |request: &AppendRequest| (request.entries.len(), request.leader_commit.unwrap().index);
     let sent: Vec<_> = peers.appends.lock().iter().map(summary).collect();

@@ -74,6 +74,7 @@ fn mutual_tls(ca: &Authority, pair: &Pair) -> Tls {
     }
 }
 
+/// A node that serves only https, with its peer port at the address `peer`.
 fn config(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls) -> Config {
     let machine = Machine::new(dir.path(), name);
     let client = format!("https://{}", machine.client_address);
@@ -197,6 +198,7 @@ async fn mutual_tls_rejects_untrusted_clients_and_members() {
         assert_ne!(rejected.code(), Code::Ok, "{rejected:?}");
     }
 
+    // A client that trusts another CA rejects the node's certificate.
     let rejected = put(
         &mut kv_client(&urls[0], client_files(untrusted_ca.cert(), Some(&alice))),
         "refused",

@@ -54,6 +54,7 @@ fn all_keys() -> Interest {
 /// revisions pass before it continues reading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_of_any_speed_see_every_revision() {
+    // An empty store has revision 1, so the writes get the revisions 2 to `WRITES + 1`.
     const WRITES: i64 = 6_000;
     let store = Store::in_memory(Options::default()).unwrap();
     let hub = Hub::new(store.clone());
@@ -224,9 +225,11 @@ async fn watches_share_live_and_stored_events() {
     };
     let put = |index| apply(index, put_command("a", vec![b'v'; 100_000]));
 
+    // The write with log index `i` gets revision `i + 1`, so the last one gets revision 31.
     (1..=5).for_each(put);
-    let mut live: Vec<Feed> = (0..100).map(|_| watch(0)).collect();
-    // More than an inbox takes.
+    let from_now_on = 0;
+    let mut live: Vec<Feed> = (0..100).map(|_| watch(from_now_on)).collect();
+    // These events exceed the 1 MiB of an inbox. The 100 feeds share the events that they hold.
     (6..=30).for_each(put);
     let stats = hub.stats();
     assert!(
@@ -248,8 +251,9 @@ async fn watches_share_live_and_stored_events() {
         &collect_events_until(&mut watch(2), 31).await
     ));
 
-    // As in etcd, a compaction takes the previous value of its own revision, although others still
-    // hold it.
+    // As in etcd, the event at the compacted revision no longer has a previous value. That is so
+    // even though an earlier watch still holds the event with that value. `stored` begins at
+    // revision 2.
     for (index, revision) in [(31, 4), (32, 30)] {
         assert!(stored[revision as usize - 2].previous().is_some());
         apply(index, Command::Compact(Compact { revision }));

@@ -131,10 +131,13 @@ pub(crate) struct Backend {
     frozen: Arc<Notify>,
     /// Like `frozen`, once it has been so for [`DEFAULT_HOLD`].
     frozen_beyond_grace: Arc<Notify>,
+    /// `None` while it is not frozen.
     frozen_since: Mutex<Option<tokio::time::Instant>>,
     name: Mutex<Option<String>>,
     announcement: Mutex<Option<bytes::Bytes>>,
+    /// 0 until a node has reported it.
     member_id: AtomicU64,
+    /// 0 until a node has reported it.
     cluster_id: AtomicU64,
     /// The ids in the member list that it reported when it was last healthy.
     pub members: Mutex<Vec<u64>>,
@@ -193,7 +196,8 @@ impl Backend {
         }
     }
 
-    /// Whether requests are not restricted in any way.
+    /// Whether it is up, and takes any number of requests up to its limit. This is false in every
+    /// other state, not only during an ejection.
     fn is_circuit_closed(&self) -> bool {
         self.usable_at_ms.load(Relaxed) == 0
     }
@@ -286,7 +290,8 @@ impl Backend {
         *self.name.lock() = name;
     }
 
-    /// The key that announces it.
+    /// The key in the store with which a service announces it. `None` if it was found in another
+    /// way.
     pub(crate) fn announcement(&self) -> Option<bytes::Bytes> {
         self.announcement.lock().clone()
     }
@@ -403,8 +408,8 @@ impl Backend {
         }
     }
 
-    /// Sets whether it is draining, which it is while it is not listed. Returns whether this
-    /// changed its state.
+    /// Sets whether it is draining, which it is once discovery no longer finds its address. Returns
+    /// whether this changed its state.
     pub(crate) fn set_draining(&self, draining: bool) -> bool {
         self.update_health(|health, now| health.set_draining(draining, now))
     }
@@ -449,6 +454,7 @@ impl Drop for BackendLease {
         let previous_in_flight = self.backend.in_flight.fetch_sub(1, Relaxed);
         assert!(previous_in_flight > 0, "a lease was released twice");
 
+        // If this was the trial request of a half open circuit, let the next one through.
         if !self.backend.is_circuit_closed() {
             self.backend.update_health(|health, _| {
                 health.record_request_end();

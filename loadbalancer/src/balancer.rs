@@ -199,6 +199,8 @@ impl Settings {
             tracing::info!(%listen, kind = kind.as_str(), "listening");
         }
 
+        // Redirects stop as soon as the balancer drains, whereas the stats listener stays until the
+        // clients have disconnected.
         if let Some(redirect) = bound.redirect {
             let port = Port {
                 stop: draining.clone(),
@@ -371,6 +373,7 @@ fn port_config(settings: &Settings, tls: Option<ServerTls>, connections_max: usi
     }
 }
 
+/// Returns the socket and its actual address, which differs from `addr` if that has port 0.
 fn bind(flag: &'static str, addr: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
     let bind_error = |source| StartError::Bind { flag, addr, source };
     let listener = kv_serve::internals::bind(addr).map_err(bind_error)?;

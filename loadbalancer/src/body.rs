@@ -78,9 +78,9 @@ impl Body for ProxyBody {
 /// Where the body of a backend's response comes from.
 #[derive(Debug)]
 pub(crate) enum BodySource {
-    /// The connection is taken when the body is dropped.
+    /// With its connection, which is `None` only after `drop` has taken it for reuse.
     Http1(Incoming, Option<Http1Connection>),
-    /// With the length that the head announces.
+    /// With the `Content-Length` of the response, if it has one.
     Http2(Http2Body, Option<u64>),
     /// If the connection breaks, the client still gets a status: unavailable, with an unknown
     /// outcome.
@@ -100,8 +100,11 @@ pub(crate) struct BackendBody {
     in_flight: Option<(BackendLease, Option<ShareGuard>)>,
     /// The bytes that are still to come, if that is known.
     remaining_bytes: Option<u64>,
+    /// Whether the source has yielded its trailers or its end. `lines` may still have data.
     ended: bool,
+    /// Set for a stream from etcd's JSON gateway, which is passed on in whole lines.
     lines: Option<LineBuffer>,
+    /// `None` if the response is not a stream, or has already been interrupted.
     interruption: Option<Interruption>,
 }
 
@@ -143,7 +146,8 @@ impl BackendBody {
         }
     }
 
-    /// Makes the body end with an error once `interruption` resolves.
+    /// Makes the body end with an error once `interruption` resolves. With `None`, it is never
+    /// interrupted.
     pub(crate) fn with_interruption(
         mut self,
         interruption: Option<BoxFuture<'static, ()>>,
@@ -290,13 +294,14 @@ fn cancel_error() -> BoxError {
 impl Drop for BackendBody {
     fn drop(&mut self) {
         let is_complete = self.is_end_stream();
+        // `finish` returns a future if the response has ended, but the request is still being sent.
         if let BodySource::Http1(_, connection) = &mut self.source
             && let Some(upload) = connection
                 .take()
                 .and_then(|connection| connection.finish(is_complete, &self.request))
         {
-            // Otherwise a client could occupy any number of connections to a backend that responds
-            // early.
+            // The request counts as in flight until then. Otherwise a client could occupy any
+            // number of connections to a backend that responds early.
             let in_flight = self.in_flight.take();
             kv_process::spawn(async move {
                 upload.await;
@@ -318,7 +323,7 @@ static BUFFERED_BYTES: AtomicUsize = AtomicUsize::new(0);
 #[derive(Debug, Default)]
 struct LineBuffer {
     text: BytesMut,
-    /// How much of the text has no end of a line.
+    /// How many bytes at the start of `text` are known to contain no newline.
     searched_bytes: usize,
     /// What this stream adds to [`BUFFERED_BYTES`].
     accounted_bytes: usize,
@@ -329,10 +334,11 @@ impl LineBuffer {
         self.text.extend_from_slice(part);
     }
 
-    /// The next line, if it is complete. At the end, the rest is one.
+    /// Returns the next line if it is complete. An incomplete one is returned too if the stream has
+    /// ended or a buffer limit is exceeded.
     fn next_line(&mut self, has_ended: bool) -> Option<Bytes> {
-        // This includes the line that is returned: the server asks for the next one when the client
-        // has read most of it.
+        // The count includes the line that is returned now. That line stays in memory until the
+        // client has read most of it, and only then is this function called again.
         self.set_accounted_bytes(self.text.len());
         let is_full =
             self.text.len() > LINE_BYTES_MAX || BUFFERED_BYTES.load(Relaxed) > BUFFERED_BYTES_MAX;

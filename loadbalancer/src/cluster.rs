@@ -39,6 +39,8 @@ struct ClusterChoice {
 }
 
 impl ClusterChoice {
+    /// Chooses a cluster. `None` drops the choice together with its confirmation. A direct switch
+    /// to another cluster stays confirmed.
     fn set_id(&mut self, id: Option<u64>) {
         if self.id != id {
             self.members.clear();
@@ -70,6 +72,7 @@ impl ClusterChoice {
         self.shares_member_with(backend) == Some(false)
     }
 
+    /// Whether a node must get no requests, because it belongs to another cluster or to a copy.
     fn excludes(&self, backend: &Backend) -> bool {
         self.has_other_id(backend)
             || self.has_other_members(backend)
@@ -82,6 +85,7 @@ impl ClusterChoice {
         mut backends: impl Iterator<Item = &'a Backend> + Clone,
     ) {
         let has_survivor = backends.clone().any(|backend| {
+            // A node that has not been checked yet may still respond.
             let responds = backend.last_check().is_none_or(|check| check.has_response);
             let is_in_chosen_cluster =
                 self.shares_member_with(backend) == Some(true) && !self.excludes(backend);
@@ -133,6 +137,8 @@ impl ClusterSelector {
         }
         choice.is_confirmed |= choice.id == Some(id);
 
+        // Follow changes of the membership, but only as reported by a node that certainly belongs
+        // to the chosen cluster.
         let lists_members = !backend.members.lock().is_empty();
         let is_doubtful = choice.excludes(backend) || choice.terms.has_conflicting_term(check);
         if lists_members && choice.id == Some(id) && !is_doubtful {
@@ -169,6 +175,7 @@ impl ClusterSelector {
     pub(crate) fn choose<'a>(&self, backends: impl Iterator<Item = (&'a Backend, bool)> + Clone) {
         let mut choice = self.choice.lock();
         let seeds = backends.clone().filter(|(_, is_seed)| *is_seed);
+        // The cluster id of each seed, or `None` if it has not reported one.
         let seeds: Vec<Option<u64>> = seeds.map(|(backend, _)| backend.cluster_id()).collect();
         let most_common_id = seeds
             .iter()
@@ -180,6 +187,7 @@ impl ClusterSelector {
             .clone()
             .filter(|(backend, _)| backend.cluster_id() == choice.id && !choice.excludes(backend));
         let keeps_choice = match (choice.id, most_common_id) {
+            // No seed has reported an id, so the choice lasts while one of its nodes is known.
             (Some(_), None) => chosen_nodes.next().is_some(),
             (Some(id), Some(most_common_id)) if choice.is_confirmed => {
                 // A survivor without a quorum may have the only data, while wiped nodes have formed
@@ -192,6 +200,7 @@ impl ClusterSelector {
                 !is_outvoted
                     || chosen_nodes.any(|(backend, _)| health_state(backend) != State::Down)
             }
+            // There is no choice yet, or a provisional one, which follows the seeds.
             _ => false,
         };
         if !keeps_choice {
@@ -199,6 +208,7 @@ impl ClusterSelector {
         }
         choice.switch_members_if_unreachable(backends.clone().map(|(backend, _)| backend));
 
+        // Terms are compared only among nodes that may have the chosen cluster id.
         let comparable = backends
             .clone()
             .filter(|(backend, _)| !choice.has_other_id(backend));
@@ -223,6 +233,8 @@ fn count_seeds(seeds: &[Option<u64>], id: u64) -> usize {
 }
 
 /// Excludes a node of another cluster, or admits it again. Returns whether this changed its state.
+/// `is_new_id` says that the node has just reported another cluster id, which is logged even if it
+/// was excluded before.
 fn update_exclusion(backend: &Backend, choice: &ClusterChoice, is_new_id: bool) -> bool {
     if !choice.excludes(backend) {
         return backend.set_wrong_cluster(false);

@@ -48,7 +48,7 @@ pub struct PoolConfig {
 }
 
 impl PoolConfig {
-    /// Whether there are any backends to serve.
+    /// Whether the listener is needed, because it has backends, routes or files to serve.
     #[must_use]
     pub(crate) fn is_enabled(&self) -> bool {
         self.has_default_backends() || self.has_routes || !self.files.is_empty()

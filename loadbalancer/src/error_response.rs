@@ -314,6 +314,7 @@ pub(crate) fn event_source_error_response(error: ProxyError) -> Response<ProxyBo
         return error_response(error, Kind::Node, ErrorFormat::Json);
     }
 
+    // The field `retry` makes the browser reconnect after 1000 ms.
     let comment = format!("retry: 1000\n: {}\n\n", json_body(&mapping));
     local_response(StatusCode::OK, EVENT_STREAM, comment)
 }
@@ -325,7 +326,8 @@ fn json_body(mapping: &ErrorMapping) -> String {
     fields.to_string()
 }
 
-/// A response from the balancer itself. It must not be cached and contains no scripts.
+/// A response from the balancer itself. It must not be cached, and can load styles, scripts and
+/// data only from the balancer.
 #[must_use]
 pub(crate) fn local_response(
     status: StatusCode,

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::round_robin::hash_pattern;
 
-/// Clients choose the paths, so a set of this size is cleared.
+/// The set is cleared when it reaches this size, because clients can make up any number of paths.
 const FAILING_PATHS_MAX: usize = 256;
 
 /// The paths of one pool whose last request failed. Paths that differ only in IDs count as one.

@@ -68,10 +68,11 @@ impl Files {
             return Err(ProxyError::NotAllowed);
         }
         if self.path.strip_from(parts.uri.path()) == Some("") {
-            // Otherwise, links on the page would lead elsewhere.
+            // The request is for the folder itself, without a slash at the end. Relative links in
+            // its `index.html` need that slash.
             return Ok(redirect_with_trailing_slash(&parts.uri));
         }
-        if !self.is_readable(parts.uri.path()).await {
+        if !self.is_servable(parts.uri.path()).await {
             return Err(ProxyError::NoFile);
         }
 
@@ -121,6 +122,7 @@ impl Files {
             let if_range = headers.remove(IF_RANGE);
             let is_unchanged =
                 if_range.is_none_or(|date| response.headers().get(LAST_MODIFIED) == Some(&date));
+            // The repeated request has neither `If-Range` nor `Range`, so the loop ends with it.
             if is_unchanged || headers.remove(RANGE).is_none() {
                 return Ok(response);
             }
@@ -130,7 +132,7 @@ impl Files {
     /// Whether a path leads to a file or a folder. To open anything else, such as a named pipe,
     /// could block a thread forever. Hidden files, such as `.env` and `.git`, are not served,
     /// except for `.well-known` (RFC 8615).
-    async fn is_readable(&self, path: &str) -> bool {
+    async fn is_servable(&self, path: &str) -> bool {
         let relative = self
             .path
             .strip_from(path)

@@ -51,6 +51,7 @@ impl AllFlags {
             shutdown.await;
 
             tracing::info!("draining");
+            // Until it is dropped, this ends the process if the shutdown hangs.
             let _deadline = kv_serve::internals::shutdown_deadline(drain_timeout);
             balancer.shutdown().await;
             Ok(())
@@ -71,6 +72,7 @@ impl AllFlags {
 
         let credentials = args.login.credentials()?;
         let has_user = credentials.is_some();
+        // The balancer needs its own client of the store to log in, and to read announcements.
         let reads_store = has_user || args.web_service.is_some() || args.web_routes;
         let store = if reads_store && !args.seed.is_empty() {
             Some(new_store_client(&args, credentials)?)

@@ -41,7 +41,7 @@ const ATTEMPTS_MAX: usize = 5;
 /// crashes them.
 const EXECUTIONS_MAX: usize = 2;
 
-/// The response to a request that cannot be forwarded to any backend.
+/// The response to a request that cannot be forwarded to any backend. `None` if it can be.
 pub(crate) fn reject_unsupported(
     parts: &Parts,
     kind: Kind,
@@ -107,7 +107,8 @@ struct Delivery<'a> {
     /// balancer stops waiting for requests that may never finish.
     attempt: Attempt<'a>,
     last_attempt: &'a mut Option<LastAttempt>,
-    /// The error to report if no further attempt succeeds.
+    /// The error to report if no further attempt succeeds. It begins as `NotExecuted`. Once it is
+    /// `Broken`, it must stay so, because the request may have been executed.
     error: ProxyError,
     retries: u32,
     /// How many backends may have executed the request.
@@ -125,6 +126,7 @@ impl Delivery<'_> {
             };
             let backend = Arc::clone(lease.backend());
 
+            // HTTP/1.1 cannot carry gRPC, but another instance of the service may speak HTTP/2.
             if self.attempt.is_grpc
                 && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http)
             {
@@ -145,7 +147,8 @@ impl Delivery<'_> {
         Ok(None)
     }
 
-    /// Chooses a backend. If the request has failed on another one, that counts as a retry.
+    /// Chooses a backend. If the request has failed on another one, that counts as a retry. `None`
+    /// if no backend is left, or the retry budget is used up.
     fn next_backend(
         &mut self,
         failed_backend: Option<Arc<Backend>>,
@@ -179,9 +182,9 @@ impl Delivery<'_> {
     async fn try_backend(&mut self, lease: BackendLease, body: ReplayBody) -> AttemptResult {
         let backend = lease.backend();
         let end_streams = self.attempt.end_streams;
-        // Pings detect a frozen node on the connections of gRPC.
-        // Otherwise missed health checks do, if the backend is concurrent: it answers them during
-        // slow requests.
+        // A request that is safe to repeat can leave a frozen backend for another one. gRPC does
+        // not need this, because pings close its connections. Missed health checks prove a freeze
+        // only if the backend is concurrent, which means that it answers them during slow requests.
         let may_abandon =
             self.may_execute_again() && !self.attempt.is_grpc && backend.is_concurrent();
 
@@ -221,6 +224,8 @@ impl Delivery<'_> {
 
         outcome::record_failure(self.pool, backend, &self.attempt, failure);
         let is_aborted = self.attempt.replay.progress() == UploadProgress::Aborted;
+        // Over HTTP/1, the body may be malformed while the client still waits for a response. Over
+        // HTTP/2, an aborted body means that the stream has been reset.
         if is_aborted && self.attempt.parts.version != Version::HTTP_2 {
             return Err(ProxyError::BadBody);
         }
@@ -228,7 +233,8 @@ impl Delivery<'_> {
             return Err(ProxyError::Timeout);
         }
 
-        // Our client would take the usual error for a lost quorum.
+        // A node at its connection limit is overloaded, and Quorate's client would mistake
+        // `NotExecuted` for a lost quorum. Calls that are held wait for a node instead.
         if failure.is_connection_limit()
             && self.attempt.hold.is_none()
             && self.error == ProxyError::NotExecuted
@@ -236,6 +242,7 @@ impl Delivery<'_> {
             self.error = ProxyError::Full;
         }
 
+        // The backend may have executed the request, in this attempt or before it reconnected.
         if !failure.is_not_executed() || self.attempt.has_lost_connection {
             if !self.may_execute_again() || is_aborted {
                 return Err(ProxyError::Broken);
@@ -247,6 +254,7 @@ impl Delivery<'_> {
         Ok(None)
     }
 
+    /// Whether the request may go to another backend even if the current one has executed it.
     fn may_execute_again(&self) -> bool {
         self.attempt.is_idempotent && self.executions + 1 < EXECUTIONS_MAX
     }
@@ -262,6 +270,8 @@ impl Delivery<'_> {
             return false;
         }
 
+        // A call that is held can wait for a node, or try another one at once. Other clients handle
+        // refusals themselves, and are only spared a node that is at its connection limit.
         match self.attempt.hold {
             Some(hold) => hold.continues_after_rejection() || self.picker.has_usable(),
             None => hold::is_at_connection_limit(headers) && self.picker.has_usable(),

@@ -3,7 +3,8 @@
 use http::{HeaderMap, HeaderValue};
 use kv_proto::internals::{self, ERROR_HEADER, OUTCOME_HEADER};
 
-/// etcd's message for an unknown outcome, which its clients recognize.
+/// etcd's message for an unknown outcome, which its clients recognize. It is not to be confused
+/// with `internals::UNKNOWN_OUTCOME`, a value of the outcome header.
 pub(crate) const UNKNOWN_OUTCOME: &str =
     "etcdserver: request timed out, possibly due to connection lost";
 
@@ -14,7 +15,8 @@ pub(crate) const UNKNOWN_OUTCOME: &str =
 pub(crate) fn broken_stream_trailers() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(4);
     add_status(&mut trailers, tonic::Code::Unavailable, UNKNOWN_OUTCOME);
-    add_error_code(&mut trailers, "connection_lost", true);
+    let may_be_executed = true;
+    add_error_code(&mut trailers, "connection_lost", may_be_executed);
     trailers
 }
 

@@ -196,8 +196,8 @@ impl ForwardedRequest<'_> {
         if self.length.is_none() {
             // Otherwise hyper would drop the body of a GET.
             headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-            // Without this, hyper drops the trailers (RFC 9112, 7.1.2): some servers take them for
-            // headers.
+            // hyper sends only the trailers that `Trailer` announces. They are dropped on purpose,
+            // because some servers take them for headers (RFC 9112, 7.1.2).
             headers.remove(TRAILER);
         }
         if is_websocket {
@@ -286,15 +286,19 @@ impl ForwardedRequest<'_> {
     /// The headers that are the same in both versions.
     fn common_headers(self, host: &HeaderValue) -> HeaderMap {
         let original = &self.parts.headers;
+        // `keep-alive` is removed in any case. Leaving it out keeps this set empty for most
+        // requests.
         let connection_options: HashSet<HeaderName> = tokens(original, &CONNECTION)
             .filter(|option| !option.eq_ignore_ascii_case("keep-alive"))
             .filter_map(|option| option.parse().ok())
             .collect();
 
+        // Leave room for the headers that are added.
         let mut headers = HeaderMap::with_capacity(original.len() + 4);
         let mut cookies = Vec::new();
         for (name, value) in original {
             match *name {
+                // These are written anew, below or by the caller.
                 HOST | CONTENT_LENGTH | TE => {}
                 _ if HOP_BY_HOP.contains(name) => {}
                 _ if connection_options.contains(name)

@@ -85,13 +85,14 @@ async fn post(address: &str, path: &str, request: Value) -> Value {
 
 async fn assert_watch_and_keepalive_streams(address: &str) {
     let created = |id: &str| json!({"result": {"watch_id": id, "created": true}});
+    // The gateway ignores `?method=`.
     let mut watch = Socket::open(address, "/v3beta/watch?method=DELETE").await;
     assert_eq!(
         watch.request(WATCH_REQUEST).await,
         json!({"result": {"created": true}})
     );
 
-    // Larger than a fragment.
+    // The event is larger than 32 KiB, so the node sends it in several WebSocket frames.
     let value = BASE64_STANDARD.encode([b'v'; 40_000]);
     let put = post(address, "kv/put", json!({"key": "YQ==", "value": value})).await;
     let revision = &put["header"]["revision"];
@@ -101,6 +102,7 @@ async fn assert_watch_and_keepalive_streams(address: &str) {
         json!({"result": {"events": [{"kv": kv}]}})
     );
 
+    // One message can contain two requests, and one request can span two messages.
     assert_eq!(
         watch.request(WATCH_REQUEST.repeat(2).into_bytes()).await,
         created("1")
@@ -179,7 +181,7 @@ async fn the_token_is_in_the_subprotocols_or_a_cookie() {
     let token = post(address, "auth/authenticate", root).await;
     let token = token["token"].as_str().unwrap();
 
-    for (name, value, expected) in [
+    for (name, value, expected_error) in [
         ("sec-websocket-protocol", format!("Bearer, {token}"), ""),
         ("sec-websocket-protocol", format!("Bearer,{token}"), ""),
         ("cookie", format!("csrf_token=1; token={token}"), ""),
@@ -197,7 +199,7 @@ async fn the_token_is_in_the_subprotocols_or_a_cookie() {
             .unwrap_or_default();
         assert_eq!(
             reason.rsplit(": ").next(),
-            Some(expected),
+            Some(expected_error),
             "{name}: {value}"
         );
     }
@@ -224,11 +226,14 @@ async fn sockets_enforce_origin_and_size_limits_and_close_on_shutdown() {
         );
     }
 
+    // A message may have twice the size limit of gRPC messages, which is `MAX_REQUEST_BYTES` plus
+    // 512 KiB. This one is larger.
     let mut large = Socket::open(address, "/v3/kv/put").await;
     large
         .send(" ".repeat(2 * MAX_REQUEST_BYTES + (2 << 20)))
         .await;
     assert_eq!(large.expect_close().await, CloseCode::Size);
+    // A message may leave at most 32 KiB of an unfinished JSON object behind.
     let mut incomplete = Socket::open(address, "/v3/watch").await;
     let rejection = incomplete
         .request(format!("{{{}", " ".repeat(40_000)))

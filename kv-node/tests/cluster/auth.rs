@@ -17,6 +17,7 @@ use super::*;
 #[derive(Clone)]
 pub(super) struct Client {
     channel: Channel,
+    /// Empty if requests are sent without a token.
     token: String,
 }
 
@@ -50,6 +51,7 @@ impl Client {
         request
     }
 
+    /// Returns the token of the user. This client keeps its own token.
     pub(super) async fn login(&self, name: &str, password: &str) -> String {
         let request = AuthenticateRequest {
             name: name.into(),
@@ -105,6 +107,7 @@ impl Client {
             .map(drop)
     }
 
+    /// Lets the role `app` read and write the key `app`, which `put` and `get` use.
     pub(super) async fn grant_app_permission(&self) {
         let request = AuthRoleGrantPermissionRequest {
             name: "app".into(),
@@ -231,9 +234,8 @@ async fn joining_node_gets_users_from_the_snapshot() {
     client.with_token(&root).grant_app_permission().await;
     let alice = client.login("alice", "alice's").await;
 
-    // Write far more than `snapshot_count` entries, so that the log no longer reaches back to the
-    // beginning.
-    first.put_keys(400, "v").await;
+    // The joining node needs a snapshot once the log no longer reaches back to the beginning.
+    first.put_keys(WRITES_TO_PURGE_LOG, "v").await;
     wait_until("a purged log", || first.node.wal().purged().is_some()).await;
 
     let join = Bootstrap::Dynamic {
@@ -248,6 +250,8 @@ async fn joining_node_gets_users_from_the_snapshot() {
     stop_all(vec![first, joiner]).await;
 }
 
+/// etcd reports a success and sets no password, and its clients may rely on that. Quorate's own
+/// client, which sends the header `quorate-client`, gets an error instead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn password_change_of_passwordless_user_fails_only_for_quorate_client() {
     let launcher = Launcher::new(1);

@@ -41,6 +41,7 @@ async fn fetch_backup(machine: &Machine) -> Vec<u8> {
     file
 }
 
+/// Puts a backup into a data directory, from where the node restores it at its first start.
 fn place_restore_file(file: &[u8], machine: &Machine) {
     std::fs::create_dir_all(&machine.dir).unwrap();
     std::fs::write(machine.dir.join(RESTORE_FILE), file).unwrap();
@@ -88,9 +89,10 @@ async fn backup_taken_during_writes_restores_a_cluster() {
     let written: i64 = writer.await.unwrap();
 
     let backup_summary = summary(&file);
-    assert_eq!(backup_summary.compacted, -1);
-    // Every revision adds one key here, so the backup is from a single revision, somewhere among
-    // the writes.
+    let never_compacted = -1;
+    assert_eq!(backup_summary.compacted, never_compacted);
+    // An empty store has revision 1, and every further revision adds one key here. The backup must
+    // therefore be from a single revision, after the 200 keys and among the concurrent writes.
     let keys = Database::open(&file[..]).unwrap().records().count();
     assert_eq!(keys as i64, backup_summary.revision - 1);
     assert!((201..=201 + written).contains(&backup_summary.revision));
@@ -111,7 +113,8 @@ async fn backup_taken_during_writes_restores_a_cluster() {
     assert_ne!(nodes[0].node.identity().cluster_id, old_cluster_id);
     for test_node in &nodes {
         assert_eq!(test_node.get("k199").await.unwrap().len(), 2000);
-        let hashed = test_node.node.store().hash_kv(0).unwrap();
+        let current_revision = 0;
+        let hashed = test_node.node.store().hash_kv(current_revision).unwrap();
         assert_eq!(
             (hashed.hash, hashed.revision),
             (expected_hash, backup_summary.revision)
@@ -137,6 +140,8 @@ async fn backup_taken_during_writes_restores_a_cluster() {
     stop_all(nodes).await;
 }
 
+/// Returns the backup of a new cluster whose only write, at revision 2, sets the key `a` to
+/// `value`.
 async fn small_backup(root: &Path, value: &str) -> Vec<u8> {
     let machine = create_machines(root, 1);
     let test_node = start_static_cluster(&machine).await.remove(0);
@@ -215,7 +220,8 @@ async fn initial_member_without_the_backup_does_not_block_the_majority() {
             place_restore_file(file, &new_machines[2]);
         }
 
-        // The third founder only responds, as if it had not asked the others yet.
+        // The third member is opened but not started. It answers the others, as if it had not asked
+        // them yet.
         let _third = Running::open(config(2)).await.unwrap();
         let second = async {
             wait_for_readyz_message(
@@ -278,8 +284,8 @@ async fn misplaced_or_corrupt_backup_is_rejected() {
     assert!(error.contains("cannot be restored"), "{error}");
 }
 
-/// A member that starts with a wrong flag waits for the others. It must not keep the ID that it had
-/// meanwhile.
+/// A member that starts with a wrong cluster token waits for the others. It must not keep the
+/// member ID that it has derived from that token.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_flag_can_be_corrected_while_waiting_to_bootstrap() {
     let root = tempfile::tempdir().unwrap();
@@ -335,8 +341,8 @@ async fn skipped_revisions_count_as_compacted() {
     test_node.stop().await;
 }
 
-/// Waits until a node has a backup in its own timeline. It does not ask the others for this
-/// response, unlike for `/v1/cluster`.
+/// Waits until a node has a backup in its own timeline. This uses the peer port, because the
+/// response to `/v1/cluster` also contains what the other nodes know.
 async fn wait_for_backup_event(machine: &Machine) {
     let peer = format!("http://{}", machine.peer_address);
     let mut peer = ControlClient::connect(peer).await.unwrap();

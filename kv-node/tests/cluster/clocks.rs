@@ -56,6 +56,8 @@ async fn the_leader_corrects_the_time_of_a_follower() {
         changes.time_of(start_position.revision + 1),
         Some(LEADER_TIME_MS)
     );
+    // Drop the changes after the leader's time. With the follower's time, the lease would be
+    // dropped from `metadata`, which holds the changes that have no revision.
     let revision_max = i64::MAX;
     changes.end_at(revision_max, LEADER_TIME_MS);
     assert_eq!(

@@ -16,7 +16,7 @@ fn put(key: &'static str, value: &str) -> Command {
     })
 }
 
-/// The values of the key `a`: a small one, after `history_mib` large ones.
+/// The values of the key `a`: `history_mib` values of 1 MiB, and then a small one.
 fn values(history_mib: usize) -> Vec<String> {
     let mut values = vec!["v".repeat(1 << 20); history_mib];
     values.push("1".to_owned());
@@ -39,6 +39,7 @@ fn env_with_forged_store(history_mib: usize) -> Env {
         let puts = values(history_mib)
             .into_iter()
             .map(|value| put("a", &value));
+        // The puts go into the last entries: the large values, the small one, and the key `b`.
         let first_put = entries.len() - history_mib - 2;
         for (entry, put) in entries[first_put..]
             .iter_mut()
@@ -84,6 +85,7 @@ async fn start_with_forged_member(
     nodes.pop().unwrap().stop().await;
     let test_node =
         start_with_env(env_with_forged_store(history_mib), config(2, forged_checks)).await;
+    // An empty store has revision 1, and each put has added one.
     assert_eq!(test_node.node.store().revision(), 3 + history_mib as i64);
     nodes.push(test_node);
     nodes
@@ -133,6 +135,7 @@ async fn a_difference_is_found_beyond_the_first_slice_of_a_store() {
         at_start: true,
         interval: None,
     };
+    // Members compare the hashes of their histories in slices of 16 MiB.
     let history_mib = 17;
     assert_corruption_detected(
         start_with_forged_member(root.path(), history_mib, CorruptionChecks::OFF, at_start).await,

@@ -44,7 +44,8 @@ fn value_files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// Changes a byte of a large value.
+/// Changes a byte of a large value wherever it is stored. The value is found by searching the files
+/// for 16 bytes from inside it, which are stored as they are because they do not compress.
 fn corrupt_value(machine: &Machine, number: usize) {
     let pattern = large_value(number).slice(5000..5016);
     let mut copies = 0;
@@ -64,11 +65,12 @@ fn corrupt_value(machine: &Machine, number: usize) {
 /// Leaves the store of a stopped node as a crash may: without a saved index.
 fn discard_saved_index(machine: &Machine) {
     let open = || kv_store::Store::open(&machine.dir.join("store"), Default::default()).unwrap();
-    // A distrusted store is verified in full when it is next opened.
+    // After `distrust`, the next open verifies the whole store, and discards the saved index.
     open().distrust();
     open();
 }
 
+/// Whether the node has given up its store, and moved it aside to build a new one.
 fn has_quarantined_store(machine: &Machine) -> bool {
     machine.dir.join("store.damaged-1").exists()
 }
@@ -155,6 +157,7 @@ async fn compact(test_node: &TestNode) {
 async fn members_that_are_all_damaged_repair_each_other_while_they_serve() {
     let launcher = Launcher::new(3);
     let nodes = start_filled_cluster(&launcher).await;
+    // Each member loses two of the three large values, so each value stays intact on one member.
     for (number, machine) in launcher.machines.iter().enumerate() {
         corrupt_value(machine, number);
         corrupt_value(machine, (number + 1) % 3);
@@ -173,6 +176,8 @@ async fn members_without_saved_index_repair_each_other() {
     stop_all(start_filled_cluster(&launcher).await).await;
     launcher.machines.iter().for_each(discard_saved_index);
 
+    // The first member loses all values, the second one the end of its first value file, and the
+    // third one the first large value.
     for path in value_files(&launcher.machines[0].dir) {
         fs::remove_file(path).unwrap();
     }
@@ -294,6 +299,7 @@ async fn an_idle_watch_gets_its_progress_when_damage_ends_its_stream() {
     let nodes = launcher.start_cluster().await;
     corrupt_value(&launcher.machines[0], 0);
 
+    // Watch 1 is idle. Watch 2 starts in the past, so it reads the damaged value.
     let requests =
         [(1, "idle".to_owned(), 0), (2, large_key(0), 1)].map(|(watch_id, key, start_revision)| {
             let create = pb::WatchCreateRequest {

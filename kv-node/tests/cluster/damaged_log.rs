@@ -14,8 +14,10 @@ use std::{
 use super::*;
 
 const KEYS: usize = 30;
+const VALUE_BYTES: usize = 2500;
 
-/// Logs that are never purged by themselves, and have three segments after [`write_keys`].
+/// A launcher for nodes whose logs are not purged, and have three segments of 32 KiB after
+/// [`write_keys`].
 fn launcher(count: usize) -> Launcher {
     let launcher =
         Launcher::new(count).with_settings(|_, settings| settings.snapshot_count = 100_000);
@@ -33,7 +35,7 @@ fn launcher(count: usize) -> Launcher {
 async fn write_keys(test_node: &TestNode) {
     for key in 0..KEYS {
         test_node
-            .put(&format!("k{key}"), &incompressible_bytes(2500))
+            .put(&format!("k{key}"), &incompressible_bytes(VALUE_BYTES))
             .await;
     }
 }
@@ -43,11 +45,13 @@ async fn assert_writable_and_intact(test_node: &TestNode) {
     for key in 0..KEYS {
         assert_eq!(
             test_node.get(&format!("k{key}")).await.unwrap(),
-            incompressible_bytes(2500)
+            incompressible_bytes(VALUE_BYTES)
         );
     }
 }
 
+/// The path of a log segment, counted from 1. Its first 4096 bytes are a header, so the tests
+/// damage the header at offset 20, and records at the offsets 5000 and 8192.
 fn segment_path(machine: &Machine, number: u32) -> PathBuf {
     machine.dir.join(format!("wal/{number:010}.wal"))
 }
@@ -98,6 +102,7 @@ async fn single_node_recovers_from_log_damage_covered_by_its_store() {
         test_node.stop().await;
 
         fault(&launcher.machines[0]);
+        // The first start repairs the damage, and the second one must accept the result.
         for _ in 0..2 {
             let test_node = launcher.start(0).await;
             assert_writable_and_intact(&test_node).await;
@@ -133,6 +138,8 @@ async fn a_single_node_with_an_older_log_continues_from_its_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unrecoverable_single_node_leaves_its_log_for_salvage() {
+    // The end of the log is lost in two ways, or log and store are both affected, or both copies of
+    // the identity are lost.
     let faults: [fn(&Machine); 4] = [
         |machine| fs::remove_file(segment_path(machine, 3)).unwrap(),
         |machine| overwrite(&segment_path(machine, 3), 8192, &[0; 24 << 10]),
@@ -222,7 +229,7 @@ async fn a_leader_sends_a_snapshot_instead_of_a_damaged_entry() {
         test_node.put("still", "running").await;
     }
 
-    // The other member finds its damage at the next start.
+    // The follower has not read its damaged entry, and finds it at the next start.
     stop_all(nodes).await;
     let nodes = launcher.start_cluster().await;
     for test_node in &nodes {

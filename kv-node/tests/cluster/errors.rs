@@ -23,6 +23,7 @@ use super::{
 };
 use crate::common::ELECTION_TIMEOUT_MS;
 
+/// For tests that stall links for a while, and need the leader to stay the same meanwhile.
 const LONG_ELECTION_TIMEOUT_MS: u64 = 3000;
 
 /// Three nodes with a leader, on a network whose links a test can stall or break.
@@ -407,7 +408,7 @@ async fn a_lagging_follower_rejects_membership_changes() {
         .await
         .unwrap();
 
-    // Also for the third member, which would otherwise take over.
+    // The link from the third member is stalled too, because that member would otherwise take over.
     let follower_port = cluster.port(follower);
     cluster.network.set_rule(move |_, to| {
         if to == follower_port {
@@ -430,8 +431,8 @@ async fn a_lagging_follower_rejects_membership_changes() {
     cluster.stop().await;
 }
 
-/// The error differs from etcd's, which would make its client libraries end the watch for which
-/// they log in.
+/// The text of the error deliberately differs from etcd's. etcd's client library logs in for every
+/// stream, and ends a watch permanently if that fails with etcd's text.
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_fail_without_a_leader() {
     let cluster = TestCluster::start(SHORT_ELECTION_TIMEOUT_MS).await;

@@ -86,7 +86,7 @@ async fn unknown_member_field_is_preserved() {
     let applied_before_stop = nodes[lagging].node.status().applied_index;
     let test_node = nodes.remove(lagging);
     test_node.stop().await;
-    nodes[0].put_keys(400, "v").await;
+    nodes[0].put_keys(WRITES_TO_PURGE_LOG, "v").await;
     wait_until("the log is purged past where the node was", || {
         nodes.iter().all(|test_node| {
             test_node
@@ -133,6 +133,8 @@ async fn control_calls_work_with_release_0_1_0() {
     let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer_address)).await;
     let hello = hello.unwrap().bytes().await.unwrap();
 
+    // Neither mock has the gRPC call. The first answers it like an unknown path, and the second
+    // like a node that is starting.
     let running = Router::new().route("/quorate/hello", get(async move || hello));
     let starting = running
         .clone()
@@ -266,6 +268,8 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
         "the learner does not respond"
     );
 
+    // A mock stands in for the learner. It speaks protocol 1, which allows neither store format 4
+    // nor undo. Protocol 2 allows both.
     let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer_address)).await;
     let mut hello: Value = hello.unwrap().json().await.unwrap();
     hello["seen"]["node_id"] = json!(learner);
@@ -285,7 +289,7 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     )
     .await;
 
-    // Both members ask once a second.
+    // Both members ask once a second. After six requests, a premature upgrade would have happened.
     wait_until("the learner was asked repeatedly", || {
         request_count.load(Ordering::SeqCst) >= 6
     })

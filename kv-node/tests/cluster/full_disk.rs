@@ -18,7 +18,7 @@ struct RestClient {
 }
 
 impl RestClient {
-    /// Retries a write until it succeeds.
+    /// Writes a key with its own name as the value, and retries until that succeeds.
     async fn put(&self, key: &str) {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
@@ -125,6 +125,7 @@ async fn store_is_reopened_once_space_is_available() {
     );
 
     fixture.disk.set_full(false);
+    // The simulated disk resets `has_run_full` when a store is opened.
     wait_until("the store is reopened", || !fixture.disk.has_run_full()).await;
     fixture.assert_recovered_and_stop().await;
 }
@@ -134,6 +135,8 @@ async fn node_retries_if_disk_fills_again_while_reopening() {
     let open_count = Arc::new(AtomicUsize::new(0));
     let counter = open_count.clone();
     let fixture = FullDiskFixture::start(move |disk| {
+        // The first open is the start of the node. The second one follows the failure, and must
+        // find the disk full again.
         if counter.fetch_add(1, Ordering::SeqCst) == 1 {
             disk.set_full(true);
         }

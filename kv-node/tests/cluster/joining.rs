@@ -74,14 +74,16 @@ async fn initial_member_without_log_remembers_its_cluster() {
     let root = tempfile::tempdir().unwrap();
     let machines = create_machines(root.path(), 3);
 
-    // The second member only responds, so the first one finds a majority but no leader.
+    // The second member is opened but not started. It answers the first one, which therefore finds
+    // a majority but no leader.
     let second = Running::open(machines[1].config("n1", static_bootstrap(&machines)));
     let mut second = second.await.unwrap();
     let first = start(machines[0].config("n0", static_bootstrap(&machines))).await;
     let original_identity = first.node.identity();
     first.stop().await;
 
-    // As if it had crashed right after it had stored its cluster.
+    // Leave the directory as if the node had crashed after it stored the cluster ID, and before it
+    // created its log.
     let file = machines[0].dir.join("identity.json");
     let identity = std::fs::read_to_string(&file).unwrap();
     std::fs::write(

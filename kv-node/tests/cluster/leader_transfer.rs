@@ -5,6 +5,7 @@
 
 use crate::common::{Launcher, TestNode, stop_all, wait_until, wait_until_ready};
 
+/// Sets the leader priority of the member with this hexadecimal ID, and returns the HTTP status.
 async fn set_priority(launcher: &Launcher, member: &str, priority: &str) -> u16 {
     let address = &launcher.machines[0].client_address;
     wait_until_ready(address).await;
@@ -26,6 +27,7 @@ async fn the_highest_priority_leads_and_can_be_changed() {
     let nodes = launcher.start_cluster().await;
     wait_until("the flag counts", || nodes[2].is_leader()).await;
 
+    // The highest priority is 255, and no member has the ID 1.
     assert_eq!(
         set_priority(&launcher, &hex_member_id(&nodes[1]), "256").await,
         400

@@ -4,7 +4,7 @@
 
 use crate::common::Launcher;
 
-/// etcd has the same minimum TTL with these timeouts.
+/// As in etcd, the minimum is 1.5 election timeouts, rounded up to whole seconds.
 #[tokio::test(flavor = "multi_thread")]
 async fn minimum_lease_ttl_exceeds_the_election_timeout() {
     let launcher = Launcher::new(1).with_settings(|_, settings| {

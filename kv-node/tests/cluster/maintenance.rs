@@ -55,6 +55,7 @@ async fn oversized_log_is_purged_except_for_its_tail() {
     test_node.stop().await;
 }
 
+/// Starts a node whose log is opened with options that `adjust` has changed.
 async fn start_with_log(
     config: Config,
     adjust: impl Fn(kv_wal::Options) -> kv_wal::Options + Send + Sync + 'static,
@@ -148,13 +149,15 @@ async fn start_single_node(root: &Path, adjust: impl FnOnce(&mut Config)) -> Tes
     start(config).await
 }
 
-/// The command fails once. It must then run again, with the same backup.
+/// The command that copies each backup fails the first time, because it then only creates its
+/// directory and `ls` finds no file. It must run again, with the same backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_are_saved_on_schedule() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("backups");
     let copies = root.path().join("copies");
-    // The node may be stopped while it copies a backup.
+    // The copy gets its final name only when it is complete, because the node may be stopped while
+    // the command runs.
     let command = format!(
         "mkdir {0} || (cp \"$QUORATE_BACKUP\" {0}/new && mv {0}/new {0}/$(basename \"$QUORATE_BACKUP\")); ls {0}/*.db",
         copies.display()
@@ -192,6 +195,7 @@ async fn backups_are_saved_on_schedule() {
     assert!(list_backups(&dir).len() >= 2);
     for name in list_backups(&copies) {
         let backup = std::fs::read(copies.join(&name)).unwrap();
+        // Every backup has the format of etcd's database, which contains a bucket named `meta`.
         assert!(backup.windows(4).any(|part| part == b"meta"), "{name}");
     }
 }
@@ -228,6 +232,7 @@ async fn a_full_quota_raises_an_alarm_that_clears_automatically() {
     };
     assert!(is_no_space);
 
+    // Free space: the deletion is revision 4, and the compaction removes the deleted value.
     for command in [
         Command::DeleteRange(kv_core::DeleteRange {
             key: "a".into(),

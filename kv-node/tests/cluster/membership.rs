@@ -7,7 +7,8 @@ use kv_proto::etcdserverpb::{MoveLeaderRequest, maintenance_client::MaintenanceC
 
 use super::*;
 
-/// The static list of founders, for a node that joins the existing cluster.
+/// Lists these machines as the members of an existing cluster, as `--initial-cluster` does with
+/// `--initial-cluster-state=existing`.
 pub(super) fn existing_cluster_bootstrap(machines: &[Machine]) -> Bootstrap {
     match static_bootstrap(machines) {
         Bootstrap::Static { members, token, .. } => Bootstrap::Static {
@@ -53,7 +54,7 @@ impl TestNode {
     }
 }
 
-/// Waits until all members have announced themselves, which membership changes require.
+/// Waits until all members have published their client URLs, which membership changes require.
 async fn wait_until_announced(nodes: &[TestNode]) {
     wait_until("all announced", || {
         nodes[0]
@@ -73,7 +74,8 @@ async fn learners_stay_learners_until_they_are_promoted() {
     nodes[0].put("a", "1").await;
     wait_until_announced(&nodes).await;
 
-    let added = nodes[0].add_member(&machines[1], true).await.unwrap();
+    let is_learner = true;
+    let added = nodes[0].add_member(&machines[1], is_learner).await.unwrap();
     let promote = Change::Promote { id: added.id };
     let rejection = |result: Result<Changed, ChangeError>| match result.unwrap_err() {
         ChangeError::Refused(rejection) => rejection,
@@ -84,7 +86,7 @@ async fn learners_stay_learners_until_they_are_promoted() {
         Refusal::LearnerNotReady
     );
     assert_eq!(
-        rejection(nodes[0].add_member(&machines[2], true).await),
+        rejection(nodes[0].add_member(&machines[2], is_learner).await),
         Refusal::TooManyLearners
     );
 

@@ -61,7 +61,8 @@ async fn assert_all_serve(nodes: &[TestNode], addresses: &[String], value: &str)
     }
 }
 
-/// Restarts a node, and waits until it has announced itself, which the zone shows.
+/// Restarts a node, and waits until the cluster has its new member record. To make that visible,
+/// the node gets a new zone, which must appear in the member list in its `identity.json`.
 async fn restart(nodes: &mut Vec<TestNode>, i: usize, config: Config, zone: &str) {
     nodes.remove(i).stop().await;
     let dir = config.data_dir.clone();
@@ -81,6 +82,8 @@ fn read_identity(dir: &Path) -> String {
     std::fs::read_to_string(dir.join("identity.json")).unwrap()
 }
 
+/// Waits until all members have been reached at their new peer URLs. Until then, the member lists
+/// also contain the former ones.
 async fn wait_until_all_moved(machines: &[Machine]) {
     wait_until("no former address is left", || {
         machines
@@ -125,7 +128,7 @@ async fn peer_url_update_keeps_cluster_available_and_overrides_stale_flags() {
     stop_all(nodes).await;
 }
 
-/// There is no leader that could tell them where the others are.
+/// After a restart of all members, there is no leader that could tell them where the others are.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_members_move_at_once_after_their_updates() {
     let root = tempfile::tempdir().unwrap();

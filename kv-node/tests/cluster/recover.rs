@@ -7,6 +7,7 @@ use kv_node::recover::{Args, run as run_recover};
 
 use super::*;
 
+/// The arguments of `recover`. Without `into`, it is a dry run that changes nothing.
 fn recover_args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -> Args {
     Args {
         survivors: survivors
@@ -114,8 +115,8 @@ async fn recovery_uses_the_most_up_to_date_survivor() {
     );
     stop_all(nodes).await;
 
-    // A return to the fenced data, at the address of a member of the successor, fences that in
-    // turn.
+    // The operator can go back to the fenced data by recovering from it. If that third cluster runs
+    // at the address of a member of the second one, it fences the second one in turn.
     std::fs::rename(&new_machine.dir, root.path().join("aside")).unwrap();
     run_recover(&recover_args(
         &[&machines[3]],
@@ -156,6 +157,7 @@ async fn recovery_keeps_unacknowledged_log_entries() {
             .await
     });
     let outcome = proposal.await.unwrap();
+    // The leader may have noticed the loss of its quorum first, and refused the write.
     let was_appended = leader_node.node.status().last_log_index > last_index_before;
     leader_node.stop().await;
 

@@ -10,7 +10,8 @@ use crate::common::{
     Launcher, TestNode, find_leader, start_with_env, stop_all, wait_until, wait_until_ready,
 };
 
-/// Starts a node with the disk that its flags ask for.
+/// Starts a node. Unlike `Launcher::start`, this opens the store with the format that
+/// `--compatible-with` allows.
 async fn start(launcher: &Launcher, index: usize) -> TestNode {
     let settings = launcher.settings(index);
     start_with_env(settings.env(), settings).await
@@ -50,6 +51,7 @@ async fn start_partly_upgraded(flags: &[String]) -> (Launcher, Vec<TestNode>) {
     let mut nodes = launcher.start_cluster().await;
     wait_until_ready(&launcher.machines[0].client_address).await;
 
+    // Only the first node has the old version. It is stopped until another one leads.
     nodes.remove(0).stop().await;
     let ignored_node = None;
     wait_until("an upgraded node leads", || {
@@ -81,6 +83,7 @@ async fn undo_and_standby_work_with_mixed_protocol_versions() {
         let revision = test_node.node.store().revision();
         test_node.put(&format!("wrong/{index}"), "").await;
         assert_eq!(undo(&launcher, &primary, index).await, 200);
+        // The wrong write and its undo take one revision each.
         wait_until("the standby has the undo", || {
             standby[index].node.store().revision() >= revision + 2
         })
@@ -131,7 +134,8 @@ async fn compatible_with_on_one_member_blocks_the_format_upgrade() {
     );
     assert_eq!(undo(&launcher, &nodes, 2).await, 409);
 
-    // The subject is that nothing happens, although nodes check every second.
+    // Nodes check every second whether they may upgrade their stores. Give them time to do so, and
+    // verify that they have kept format 3, which release 0.1.1 can open.
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     assert!(
         nodes

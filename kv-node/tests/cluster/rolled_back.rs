@@ -15,8 +15,9 @@ fn copy_dir(from: &Path, to: &Path) {
     assert!(copied.unwrap().success());
 }
 
-/// Takes the last node out of `nodes`, and leaves its directory as it was before its latest writes.
-/// Returns its ID.
+/// Stops the second and the third of three nodes, and removes them from `nodes`. The directory of
+/// the third one, which has this `config`, is left as it was before its latest writes. Returns the
+/// ID of the third one.
 async fn roll_back(nodes: &mut Vec<TestNode>, config: &Config) -> u64 {
     let dir = &config.data_dir;
     let copy = config.data_dir.with_extension("copy");
@@ -31,6 +32,8 @@ async fn roll_back(nodes: &mut Vec<TestNode>, config: &Config) -> u64 {
         nodes[0].is_leader() || third.is_leader()
     })
     .await;
+    // The first node must lead, so that it receives and remembers the third one's confirmation. It
+    // later recognizes the rollback by that.
     let first_id = nodes[0].node.identity().member_id;
     while !nodes[0].is_leader() {
         third

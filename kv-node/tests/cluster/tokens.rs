@@ -1,4 +1,5 @@
-//! A simple token stays valid on all members while it is in use, and expires otherwise.
+//! A token of the kind `--auth-token=simple` stays valid on all members while it is in use, and
+//! expires otherwise.
 
 use std::{sync::Arc, time::SystemTime};
 
@@ -15,7 +16,8 @@ use super::{
 };
 use crate::common::{ManualClock, wait_until_ready};
 
-/// The pause between a client's calls. With a TTL of 300 s, none of them may be forgotten.
+/// The pause between a client's calls. A token expires 300 s after its last use, so it survives one
+/// pause but not two.
 const PAUSE: Duration = Duration::from_secs(200);
 
 /// A cluster in which root has logged in. One more node can join it.
@@ -46,6 +48,7 @@ impl TestCluster {
         let client = Client::new(&launcher.machines[0]);
         enable_auth(&client).await;
         let token = client.login("root", "root's").await;
+        // Wait until all nodes have applied the changes to authentication.
         for test_node in &nodes {
             test_node
                 .node
@@ -70,6 +73,7 @@ impl TestCluster {
         Client::new(&self.launcher.machines[index]).with_token(&self.token)
     }
 
+    /// Advances the clocks by `pause`, and then reads through a node with root's token.
     async fn read_after(&self, pause: Duration, index: usize) -> Result<(), Code> {
         self.clock.advance(pause);
         let client = self.client(index);

@@ -39,6 +39,7 @@ pub(crate) struct Launcher {
     pub(crate) machines: Vec<Machine>,
     /// Further flags for each node. They win over those of the launcher.
     pub(crate) flags: Vec<Vec<String>>,
+    /// The number of initial members with `--join`. `None` for a static list of all machines.
     bootstrap_expect: Option<usize>,
     settings_adjustments: Vec<Adjustment<Settings>>,
     env_adjustments: Vec<Adjustment<Env>>,

@@ -1,4 +1,4 @@
-//! The directory and the addresses that a node keeps over its starts.
+//! The directory and the addresses that a node keeps across restarts.
 
 use std::{
     collections::BTreeMap,
@@ -39,9 +39,9 @@ impl Machine {
         }
     }
 
-    /// A node as a program describes it, without flags. It is for tests in which a machine starts
-    /// under other names or with other lists of members than [`Launcher`](super::Launcher) would
-    /// give it.
+    /// The public `Config` of a node on this machine, built without flags. It is for tests in which
+    /// a machine starts under other names or with other lists of members than
+    /// [`Launcher`](super::Launcher) would give it.
     pub(crate) fn config(&self, name: &str, bootstrap: Bootstrap) -> Config {
         Config {
             name: name.to_owned(),

@@ -21,7 +21,8 @@ use tonic::transport::Endpoint;
 
 use super::{Machine, wait_until};
 
-/// What happens to data that two nodes exchange over the connections of the first one.
+/// What happens to the data, in both directions, on the connections that one node has opened to
+/// another.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkState {
     Open,
@@ -34,12 +35,13 @@ pub(crate) enum LinkState {
 /// Decides by two peer ports: that of the node that connected, and that of the other node.
 type LinkRule = Box<dyn Fn(u16, u16) -> LinkState + Send>;
 
-/// The connections of all nodes to their peers.
+/// The connections of all nodes to their peers. A node is identified by its peer port.
 #[derive(Clone)]
 pub(crate) struct TestNetwork(Arc<Mutex<NetworkState>>);
 
 struct NetworkState {
     rule: LinkRule,
+    /// The tasks that use connections. They are woken when the rule is replaced.
     wakers: Vec<Waker>,
     /// By the peer port of the receiver.
     sent_bytes: BTreeMap<u16, usize>,
@@ -122,6 +124,7 @@ impl TestNetwork {
         .await;
     }
 
+    /// Returns the state of a link, and registers the task to be woken when the rule is replaced.
     fn link_state(&self, from: u16, to: u16, context: &mut Context<'_>) -> LinkState {
         let mut state = self.0.lock().unwrap();
         let is_over_limit = state.send_limit.is_some_and(|(limited_port, bytes)| {
@@ -133,7 +136,8 @@ impl TestNetwork {
             (state.rule)(from, to)
         };
 
-        // Also register tasks that only wait for the other side, which may never respond.
+        // Register the task even if the link is open. It may go on to wait for data that never
+        // arrives, and must notice if the link breaks meanwhile.
         let waker = context.waker();
         if !state
             .wakers
@@ -187,7 +191,8 @@ struct Connection {
     network: TestNetwork,
     from: u16,
     to: u16,
-    /// The only lasting reference, so it also shows that the connection is open.
+    /// The network has only a weak reference to this counter, and learns from it when the
+    /// connection has been dropped.
     sent_bytes: Arc<AtomicUsize>,
 }
 

@@ -79,6 +79,7 @@ impl TestNode {
                 ),
             }
 
+            // The outcome is unknown, or the key has changed. Check whether an attempt took effect.
             if let Some(written) = self
                 .read(key)
                 .await

@@ -13,7 +13,8 @@ use super::property;
 /// The environment variable with the name of the mistake to enable.
 const MISTAKE_ENV_VAR: &str = "QUORATE_TEST_MISTAKE";
 
-/// Runs the property test with a mistake enabled, and prints the result.
+/// Runs the property test with a mistake enabled, and prints whether the guarantees were "kept" or
+/// "broken". `assert_detected` runs this in a child process.
 #[test]
 #[ignore = "enables a mistake for the rest of the process"]
 fn make_a_mistake() {

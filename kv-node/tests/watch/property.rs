@@ -42,22 +42,23 @@ pub(crate) fn check(config: ProptestConfig) -> Result<(), TestError<Vec<Step>>> 
 pub(crate) enum Step {
     /// The leader appends commands to the log.
     Write(Vec<Command>),
-    /// A node applies this many entries.
+    /// The node with the first number applies as many entries as the second number says.
     Follow(usize, usize),
     /// A snapshot of the latest state replaces a node's store.
     Replace(usize),
     /// A node removes compacted records from its store.
     Sweep(usize),
+    /// A watch is added to a feed.
     Watch {
         feed: usize,
         spec: WatchSpec,
-        /// The start revision, relative to the node's; `None` for now.
+        /// The start revision, relative to the node's; `None` to watch from now on.
         start: Option<i64>,
     },
     /// A watch continues in another feed, usually on another node.
     Move(prop::sample::Index, usize),
     Cancel(prop::sample::Index),
-    /// Reads the notifications of a feed this many times.
+    /// The feed with the first number is read as many times as the second number says.
     Read(usize, usize),
     /// A feed (the watches of one stream) is replaced by an empty one.
     Drop(usize),
@@ -110,6 +111,7 @@ fn command() -> impl Strategy<Value = Command> {
 }
 
 fn spec() -> impl Strategy<Value = WatchSpec> {
+    // A single key, all keys from `key` on, or a range that ends after the last generated key.
     let range_end = prop_oneof![
         2 => Just(Bytes::new()),
         1 => Just(Bytes::from_static(b"\0")),
@@ -119,6 +121,7 @@ fn spec() -> impl Strategy<Value = WatchSpec> {
         |(key, range_end, (previous, no_put, no_delete))| WatchSpec {
             interest: Interest { key, range_end },
             start_revision: 0,
+            // Half of the watches have no filter, and none filters out both kinds of events.
             filter: Filter {
                 no_put: no_put && no_delete,
                 no_delete: no_delete && !no_put,
@@ -166,7 +169,7 @@ struct Model {
     history: Vec<(Revision, Record)>,
     nodes: [Node; NODES],
     feeds: Vec<Feed>,
-    /// By feed.
+    /// The watches, by the index of their feed and their key in it.
     watches: BTreeMap<(usize, WatchKey), WatchState>,
 }
 
@@ -225,7 +228,7 @@ impl Model {
                 start,
             } => {
                 let node = self.node(feed);
-                // 0 would mean now.
+                // A start revision of 0 means "from now on", so an explicit one must be at least 1.
                 spec.start_revision =
                     start.map_or(0, |start| (node.hub.published() + start).max(1));
                 let received_revision = match spec.start_revision {
@@ -265,6 +268,7 @@ impl Model {
         self.watches.insert((feed, key), state);
     }
 
+    /// Removes the watch that `index` selects, and returns it. `None` if there are no watches.
     fn cancel(&mut self, index: prop::sample::Index) -> Option<WatchState> {
         let keys: Vec<_> = self.watches.keys().copied().collect();
         let (feed, key) = *keys.get(index.index(keys.len().max(1)))?;
@@ -280,6 +284,7 @@ impl Model {
             self.check_notification(feed, notification);
         }
 
+        // If the feed reports progress, none of its watches may lack an event up to that revision.
         if let Some(revision) = self.feeds[feed].progress(ALL_WATCHES) {
             assert_eq!(revision, self.node(feed).hub.published());
             for (_, state) in self.watches.iter().filter(|((owner, _), _)| *owner == feed) {
@@ -354,6 +359,8 @@ impl Model {
         }
     }
 
+    /// Checks the previous value of an event. It may be missing if the event creates the key, or if
+    /// a compaction has reached the event's revision.
     fn check_previous(&self, feed: usize, event: &Event) {
         let previous = self.history.iter().rev().find(|(revision, record)| {
             revision.main < event.at.main && record.key() == event.record.key()

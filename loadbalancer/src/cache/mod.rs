@@ -48,7 +48,7 @@ pub(crate) struct CacheSlot<'a> {
     /// Whether the pages of the address are removed when this is dropped. That includes a write
     /// whose client has left.
     invalidates_on_drop: bool,
-    /// Whether the client has refused a page that others still get.
+    /// Whether there is a fresh page, but the request demands a newer one, as when a user reloads.
     is_reload: bool,
 }
 
@@ -99,11 +99,12 @@ impl Cache {
 }
 
 impl CacheSlot<'_> {
-    /// The response, if it is known.
+    /// The cached response. `None` if the request has to be forwarded.
     #[must_use]
     pub(crate) fn get(&mut self) -> Option<Response<Bytes>> {
         let request = self.lookup.request;
-        // Most requests have no page, and their headers need not be checked.
+        // Look for a page first: most requests have none, and then their headers need not be
+        // checked.
         let page = self
             .cache
             .store
@@ -139,8 +140,9 @@ impl CacheSlot<'_> {
         } else if let Some(recording) = self.start_recording(&response) {
             return response.map(|body| RecordingBody::new(body, recording));
         } else if self.is_reload && self.lookup.request.method == Method::GET {
-            // The client must not get the older page again after it has seen that it is gone or no
-            // longer shared.
+            // The reload got a response that cannot be cached. If that shows that the page is gone
+            // or no longer shared, the client must not get the older page again. Statuses such as
+            // 304 and 503 show neither.
             self.invalidates_on_drop = matches!(status.as_u16(), 200..=303 | 307 | 308 | 404 | 410);
         }
 
@@ -156,6 +158,8 @@ impl CacheSlot<'_> {
         );
     }
 
+    /// Begins to copy a response into the cache. `None` if it must not be kept. A body of unknown
+    /// length is recorded until it turns out to be too large.
     fn start_recording<B>(&self, response: &Response<B>) -> Option<Recording> {
         let request = self.lookup.request;
         let page = CachedPage::new(self.lookup, response.status(), response.headers())?;
@@ -174,6 +178,7 @@ impl CacheSlot<'_> {
             version_at_request: self.version_at_request,
             page,
             body: Vec::new(),
+            // The permit starts empty, and grows with the body.
             memory: Arc::clone(&self.cache.memory)
                 .try_acquire_many_owned(0)
                 .ok()?,

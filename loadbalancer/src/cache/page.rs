@@ -97,6 +97,7 @@ impl CachedPage {
     }
 
     pub(super) fn with_body(mut self, body: Vec<u8>) -> CachedPage {
+        // The original may have been chunked. Status 204 must not have a length (RFC 9110, 8.6).
         if self.status != StatusCode::NO_CONTENT {
             self.headers.insert(CONTENT_LENGTH, body.len().into());
         }
@@ -131,6 +132,7 @@ impl CachedPage {
         self.variant == other.variant
     }
 
+    /// Whether this is the variant that a request for its address needs. Its age is not checked.
     pub(super) fn matches(&self, lookup: CacheLookup<'_>) -> bool {
         let variant = &self.variant;
         let headers = &lookup.request.headers;

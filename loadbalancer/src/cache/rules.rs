@@ -12,18 +12,18 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use crate::client_info::is_client_address_header;
 use crate::headers::tokens;
 
-/// Services can allow years, for caches that they can empty after a release. This one cannot be
-/// emptied.
+/// The longest time for which a response is kept. Services can allow years, for caches that they
+/// can empty after a release. This one cannot be emptied.
 pub(super) const LIFETIME_MAX: Duration = Duration::from_secs(60);
 
-/// Statuses that describe an address. Others, such as 400, 403 and 429, are about one request, and
-/// server errors should not last.
+/// Statuses that hold for everybody who requests a URL. Others, such as 400, 403 and 429, are about
+/// one request, and server errors should not last.
 const CACHEABLE_STATUSES: [u16; 14] = [
     200, 203, 204, 300, 301, 302, 303, 307, 308, 404, 405, 410, 414, 451,
 ];
 
-/// Requests with one of these headers are for the service: they have credentials, or want only a
-/// part or a certain version.
+/// Requests with one of these headers bypass the cache: they have credentials, or want only a part
+/// or a certain version.
 const BYPASS_HEADERS: [HeaderName; 5] = [
     AUTHORIZATION,
     IF_MATCH,
@@ -65,7 +65,7 @@ impl Freshness {
             .and_then(parse_seconds)
             .unwrap_or_default();
 
-        // A line that cannot be read may say `private`.
+        // A header that is not ASCII cannot be parsed, and might contain `private`.
         let is_shareable = CACHEABLE_STATUSES.contains(&status.as_u16())
             && !headers.contains_key(SET_COOKIE)
             && is_readable(headers, &CACHE_CONTROL)
@@ -104,7 +104,7 @@ pub(super) fn vary_header_names(response: &HeaderMap) -> Option<Vec<HeaderName>>
 pub(super) fn is_cacheable_request(request: &HeaderMap) -> bool {
     !BYPASS_HEADERS.iter().any(|name| request.contains_key(name))
         && tokens(request, &CONNECTION).all(|option| is_one_of(option, &ALLOWED_CONNECTION_OPTIONS))
-        // An offer of h2c is ignored.
+        // The balancer ignores an upgrade to h2c, so such a request is an ordinary one.
         && tokens(request, &UPGRADE).all(|protocol| protocol.eq_ignore_ascii_case("h2c"))
         && !directives(request).any(|(name, _)| name.eq_ignore_ascii_case("no-store"))
 }

@@ -53,7 +53,7 @@ impl Equivalent<Key> for Address<'_> {
     }
 }
 
-/// The latest first.
+/// The pages of one address, the latest first.
 type Variants = Arc<[Arc<CachedPage>]>;
 
 #[derive(Debug, Clone)]
@@ -66,7 +66,7 @@ impl Weighter<Key, Variants> for PageWeighter {
     }
 }
 
-/// The number of a write.
+/// The sequence number of a write, which is a request that invalidates an address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Version(u64);
 

@@ -48,7 +48,8 @@ pub(crate) async fn run_once(
         .await
 }
 
-/// The last result of a check. The check ends when nobody holds this any more.
+/// The last result of a periodic check, or `None` before the first one. The check ends when nobody
+/// holds this any more.
 pub(crate) type CheckResults = watch::Receiver<Option<LastCheck>>;
 
 /// Everything that the result of a check depends on.
@@ -95,6 +96,7 @@ impl HealthChecks {
         let mut running = self.running.lock();
         if let Some(sender) = running.get(&target).filter(|sender| !sender.is_closed()) {
             let mut results = sender.subscribe();
+            // The new subscriber gets the last result at once, instead of waiting for the next.
             results.mark_changed();
             return results;
         }
@@ -126,6 +128,7 @@ impl HealthChecks {
                     let mut running = self.running.lock();
                     // The last subscriber may have left while another one was joining.
                     if sender.is_closed() {
+                        // `subscribe` may already have replaced this check with a new one.
                         if running.get(&target).is_some_and(|current| current.same_channel(&sender)) {
                             running.remove(&target);
                         }
@@ -152,6 +155,8 @@ pub(crate) async fn apply_results(
     login: Arc<Login>,
     changed: Arc<Notify>,
 ) {
+    // At 0, the next successful check asks the node for its ids. Every change of its state resets
+    // the count, so that the ids are verified again.
     let mut checks_until_identify = 0u32;
     while results.changed().await.is_ok() {
         let Some(check) = results.borrow_and_update().clone() else {

@@ -162,7 +162,7 @@ impl Probe {
         }
 
         match summarize_body(&response.body) {
-            // The first line of a page says nothing.
+            // The first line of an HTML page would not explain the failure.
             line if line.is_empty() || line.starts_with('<') => {
                 CheckOutcome::fail(format!("{path} {}", response.status))
             }
@@ -170,7 +170,8 @@ impl Probe {
         }
     }
 
-    /// `None` if there is no response in time.
+    /// Requests the path. If the server has no `/readyz` and has announced no path, this and all
+    /// later checks use `/health`. `None` if there is no response in time.
     async fn get_with_fallback(
         &mut self,
         deadline: Instant,
@@ -187,7 +188,8 @@ impl Probe {
         Ok(response)
     }
 
-    /// The status decides: a body that is slow, endless or broken fails no check.
+    /// Requests the path once. `None` if the head of the response does not arrive in time. Only the
+    /// status decides, so a body that is slow, endless or broken fails no check.
     async fn get(&self, deadline: Instant) -> Result<Option<ProbeResponse>, CheckError> {
         let Ok(head) = timeout_at(deadline.into(), self.send_request()).await else {
             return Ok(None);
@@ -310,7 +312,8 @@ async fn check_grpc(dial: &Dialer, timeout: Duration) -> CheckOutcome {
 }
 
 fn evaluate_grpc_error(status: &tonic::Status) -> CheckOutcome {
-    // A status with a source was made up by the client.
+    // A status with a source does not come from the server: tonic has created it from an error of
+    // the connection.
     let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
     match (causes.last(), status.code()) {
         (Some(cause), _) => CheckOutcome::fail(format!("no gRPC response: {cause}")),

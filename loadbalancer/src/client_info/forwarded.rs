@@ -16,10 +16,12 @@ pub(super) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// What the headers of a trusted proxy say about the origin of a request.
 #[derive(Debug)]
 pub(super) struct ForwardedHeaders<'a> {
-    /// The client and the proxies before that one, in this order. The client can have made up the
-    /// first ones.
+    /// The addresses of the client and of the proxies that come before the trusted one, in this
+    /// order. The client can have made up the first ones.
     pub hops: Vec<&'a [u8]>,
     /// The last address that is not that of a trusted proxy, as with nginx's `real_ip_recursive`.
+    /// The search also ends at the start of the list and at a hop without an address, and then
+    /// yields the last trusted address that it has passed. `None` if there is no such address.
     pub client: Option<IpAddr>,
     /// The scheme that the client has used.
     pub scheme: Option<&'a [u8]>,
@@ -48,7 +50,9 @@ impl<'a> ForwardedHeaders<'a> {
             hops.extend(list_elements(headers, &REAL_IP));
         }
 
-        // Walk back from the nearest hop to the first one that is not trusted.
+        // Walk back from the nearest hop to the first one that is not trusted. If the hops come
+        // from `Forwarded`, the `element` where the walk stops also has the client's scheme and
+        // host.
         let mut client = None;
         let mut element = None;
         for (index, hop) in hops.iter().enumerate().rev() {

@@ -27,6 +27,7 @@ pub(crate) struct ClientInfo {
     pub(crate) is_secure: bool,
     /// The client's address as a header value for backends, formatted once for all its requests.
     ip_header: HeaderValue,
+    /// `None` unless the request has come through a trusted proxy.
     proxy: Option<Box<ProxyInfo>>,
 }
 
@@ -94,7 +95,8 @@ impl ClientInfo {
     }
 
     /// All that a trusted proxy tells backends besides addresses, such as the host, the port and a
-    /// prefix. They build links from it, so it is part of the address of a page.
+    /// prefix. Backends build links from it, so the cache keeps a separate response for each value.
+    /// Empty without a trusted proxy.
     pub(crate) fn site_key(&self) -> &[u8] {
         self.proxy.as_ref().map_or(&[], |proxy| &proxy.site_key)
     }
@@ -114,9 +116,11 @@ impl ClientInfo {
         };
 
         if has_prefix(FORWARDED_PREFIX) {
+            // Only a trusted proxy's other `X-Forwarded-*` headers pass, if spelled with dashes.
             let is_written = [FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO].contains(name);
             return self.proxy.is_none() || is_written || text.contains('_');
         }
+        // The second condition matches `X-Real-IP`, with dashes or underscores.
         name == FORWARDED || (text.len() == REAL_IP.as_str().len() && has_prefix(REAL_IP.as_str()))
     }
 
@@ -128,7 +132,8 @@ impl ClientInfo {
             .clone()
     }
 
-    /// Calls `add` with the forwarding headers of a request for `host`.
+    /// Calls `add` with the forwarding headers of a request for `host`. If a trusted proxy has
+    /// reported a host, that one is used instead.
     pub(crate) fn add_forwarding_headers(
         &self,
         request: &Parts,
@@ -142,6 +147,7 @@ impl ClientInfo {
         add(FORWARDED_FOR, self.forwarded_for());
         let scheme = if self.is_secure { "https" } else { "http" };
         add(FORWARDED_PROTO, HeaderValue::from_static(scheme));
+        // `X-Real-IP` and `Forwarded` are only corrected, and not added to a request without them.
         if request.headers.contains_key(REAL_IP) {
             add(REAL_IP, self.ip_header.clone());
         }

@@ -139,6 +139,7 @@ struct BackendEntry {
     origin: Origin,
     health_path: Option<HealthPath>,
     check_task: AbortHandle,
+    /// Since when no seed, announcement or member has led to its address. `None` while one does.
     unlisted_since: Option<Instant>,
 }
 
@@ -153,14 +154,16 @@ pub(crate) struct Discovery {
     config: DiscoveryConfig,
     pool: Arc<Pool>,
     names: NameCache,
+    /// Notified by the health checks when the state or the ids of a backend change.
     changed: Arc<Notify>,
-    /// Announcements that the last refresh has rejected.
+    /// Announcements that the last refresh has rejected. Each stays reported until it is dropped.
     rejected: Vec<Rejection>,
     /// Seeds that cannot be backends. The reason has been logged.
     rejected_seeds: BTreeSet<Seed>,
     members: Vec<Member>,
     /// The cluster that `members` belongs to.
     members_cluster_id: Option<u64>,
+    /// The node that supplied the last member list. If `None`, the next refresh chooses one.
     member_source: Option<MemberSource>,
     entries: BTreeMap<SocketAddr, BackendEntry>,
     /// How many addresses of seeds and members were ignored because there are too many.
@@ -208,7 +211,7 @@ impl Discovery {
             let needs_refresh = tokio::select! {
                 () = stop.cancelled() => return,
                 _ = ticks.tick() => true,
-                // Fails without a service, because the sender has been dropped.
+                // If the pool has no service, the sender has been dropped and this never matches.
                 Ok(()) = instances.changed() => true,
                 () = changed.notified() => false,
             };
@@ -288,8 +291,8 @@ impl Discovery {
             .into_iter()
             .map(|(key, instance)| Announcement { key, instance })
             .collect();
-        // The key of an instance that has crashed can outlast the start of its successor at the
-        // same address.
+        // The newest announcement of an address comes first and wins. The key of an instance that
+        // has crashed can outlast the start of its successor at the same address.
         announced
             .sort_by_key(|announcement| std::cmp::Reverse(announcement.instance.create_revision));
 
@@ -348,6 +351,7 @@ impl Discovery {
             .into_iter()
             .flatten()
             .filter(|(header, _)| Some(header.cluster_id) == self.members_cluster_id);
+        // Prefer the list of the node with the latest term.
         if let Some((_, members)) = from_chosen_cluster.max_by_key(|(header, _)| header.raft_term) {
             self.members = members;
         }
@@ -375,7 +379,8 @@ impl Discovery {
         let Some(source) = source else { return };
 
         match source.fetch_members(&self.config.login).await {
-            // Another node has taken over the address. The next identification will detect that.
+            // A node of another cluster has taken over the address, which the next identification
+            // will detect. A cluster id of 0 means that the node has not reported one.
             Ok((cluster_id, _))
                 if cluster_id != 0 && self.cluster.id().is_some_and(|id| id != cluster_id) =>
             {
@@ -553,6 +558,7 @@ impl Discovery {
             std::mem::replace(&mut entry.check_task, check).abort();
             entry.health_path = candidate.health_path().cloned();
         }
+        // Nodes get their names from the member list instead.
         if self.pool.kind == Kind::Web {
             candidate.apply_labels(&entry.backend);
         }
@@ -583,6 +589,7 @@ impl Discovery {
                 .members
                 .iter()
                 .find(|member| Some(member.id) == backend.member_id());
+            // A node of another cluster may have the id of a member, but must not get its name.
             if backend.state().0 == State::WrongCluster {
                 backend.set_name(None);
             } else if let Some(member) = member.filter(|member| !member.name.is_empty()) {
@@ -591,7 +598,8 @@ impl Discovery {
         }
     }
 
-    /// Updates the pool, with one backend for each node.
+    /// Gives the pool its list of backends. A node with several addresses appears only once, and an
+    /// address from the member list only after the node there has reported the expected id.
     fn publish(&self) {
         let mut chosen: Vec<&BackendEntry> = Vec::new();
         let mut draining: Vec<Arc<Backend>> = Vec::new();

@@ -33,7 +33,8 @@ impl NameCache {
         }
     }
 
-    /// Resolves names again. The caller reports those in `announced` that have never been resolved.
+    /// Resolves names again, and logs each new failure. The exceptions are names in `announced`
+    /// that have never been resolved, because the caller reports those as rejected announcements.
     pub(super) async fn resolve(&mut self, names: BTreeSet<Seed>, announced: &BTreeSet<Seed>) {
         let resolver = Arc::clone(&self.resolver);
         let lookups = futures::stream::iter(names).map(move |seed| {

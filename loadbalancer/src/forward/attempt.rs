@@ -49,7 +49,7 @@ pub(crate) struct Attempt<'a> {
     pub has_lost_connection: bool,
     /// Set for a call that waits while no node can serve it.
     pub hold: Option<CallHold>,
-    /// The service's own timeout for the head of the response.
+    /// The service's own timeout for the head of the response. If `None`, the balancer's applies.
     timeout: Option<Duration>,
 }
 
@@ -80,6 +80,7 @@ impl<'a> Attempt<'a> {
             replay,
             end_streams,
             is_grpc: format == ErrorFormat::Grpc,
+            // A handshake has no body, so its upload is complete from the start.
             is_websocket: headers::is_websocket_handshake(parts)
                 && replay.progress() == UploadProgress::Complete,
             is_read_only,
@@ -111,7 +112,8 @@ impl<'a> Attempt<'a> {
     /// frozen.
     pub(super) fn stream_interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
         let stopping = self.end_streams.clone().cancelled_owned();
-        // A node with a stalled disk misses its checks too, and holds these watches itself.
+        // A held call that does not require a leader gets a grace period. The node may only have a
+        // stalled disk, in which case it misses its checks but keeps such a watch waiting itself.
         let frozen = if self.hold.is_some_and(|hold| !hold.policy.requires_leader) {
             backend.wait_until_frozen_beyond_grace()
         } else {
@@ -138,6 +140,7 @@ impl<'a> Attempt<'a> {
         backend: &Backend,
         mut body: ReplayBody,
     ) -> Result<Response<BodySource>, UpstreamError> {
+        // gRPC needs HTTP/2, which nodes speak beside HTTP/1.1. A WebSocket needs HTTP/1.1.
         let is_http1 = match backend.dial.protocol {
             Protocol::Http => !self.is_grpc,
             Protocol::Http2 => self.is_websocket,
@@ -158,7 +161,8 @@ impl<'a> Attempt<'a> {
             };
 
             let is_repeatable = match &result {
-                // A node only sends GOAWAY when it stops.
+                // A node sends GOAWAY only when it stops or has too many connections, so a new
+                // HTTP/2 connection would not help.
                 Err(UpstreamError::Closing(_)) => is_http1 || backend.kind == Kind::Web,
                 // An idle connection ended after the request was sent, so it may have been read.
                 Err(UpstreamError::Stale(_)) => self.is_idempotent,
@@ -270,6 +274,8 @@ impl<'a> Attempt<'a> {
             // No timeout: the head of a stream may come with its first message. Calls have
             // deadlines of their own.
             return match pending_response.await {
+                // A service cancels a call at its deadline. Pass that on as a cancellation, so that
+                // the client can tell it from a lost connection.
                 Err(UpstreamError::Reset(Reason::CANCEL)) if backend.kind == Kind::Web => {
                     let mut response = Response::new(BodySource::Cancelled);
                     let grpc = HeaderValue::from_static("application/grpc");

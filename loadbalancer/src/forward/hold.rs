@@ -80,7 +80,9 @@ impl CallHold {
         self.has_retried = true;
     }
 
-    /// Tells the node that it need not hold the call for long, and how much time is left.
+    /// Tells the node that it need not hold the call for long, because the balancer will repeat it.
+    /// That does not apply if the client requires a leader, and so prefers an error to waiting.
+    /// After a failed attempt, this also shortens the timeout to the time that is left.
     pub(super) fn add_headers(&self, request: &mut HeaderMap) {
         if !self.policy.requires_leader {
             request.insert(BALANCER_RETRY_HEADER, HeaderValue::from_static("true"));
@@ -94,6 +96,7 @@ impl CallHold {
             .as_millis()
             .max(1)
             .to_string();
+        // A longer timeout cannot be written in milliseconds, so the client's own header stays.
         if remaining_ms.len() <= TIMEOUT_DIGITS_MAX {
             let value = HeaderValue::try_from(remaining_ms + "m").expect("digits and a letter");
             request.insert(TIMEOUT_HEADER, value);
@@ -116,7 +119,8 @@ impl CallHold {
         !is_retried_by_balancer && !self.policy.survives_interruption()
     }
 
-    /// Whether the call is still held after a node has refused it.
+    /// Whether the call is still held after a node has refused it. A client that requires a leader
+    /// prefers the error to waiting.
     pub(super) fn continues_after_rejection(&self) -> bool {
         !self.policy.requires_leader && !self.is_expired()
     }

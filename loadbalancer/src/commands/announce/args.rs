@@ -69,7 +69,7 @@ pub enum Invalid {
     /// Balancers would ignore the announcement, or a part of it.
     #[error("cannot announce this: {0}")]
     Announcement(String),
-    /// The address stands for all interfaces.
+    /// The address stands for all interfaces. The second field is the name of this machine.
     #[error(
         "--address {0} is where a server listens, not where others reach it: use a name or an address of this machine, \
          such as http://{1}:{port}, or http://127.0.0.1:{port} if the balancer runs here",
@@ -104,6 +104,7 @@ impl Args {
             announcement = announcement.protocol(protocol);
         }
 
+        // The address is parsed first, because the default name needs its port.
         let (seed, _) = parse_announcement(&announcement)?;
         if seed
             .host

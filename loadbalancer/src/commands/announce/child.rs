@@ -22,7 +22,8 @@ use tokio::signal::unix::{self, SignalKind};
 /// The first arguments of the helpers.
 const LAUNCHER_ARG: &str = "__launch";
 const GUARD_ARG: &str = "__guard";
-/// Variables that are not for the command. That of the user can include the password.
+/// Environment variables that the command does not inherit. `ETCDCTL_USER` can include the
+/// password.
 const WITHHELD_VARIABLES: [&str; 4] = [
     "ETCDCTL_USER",
     "ETCDCTL_PASSWORD",
@@ -42,8 +43,10 @@ const EXIT_SIGNAL_BASE: i32 = 128;
 pub(super) struct Child {
     /// Also the ID of its process group.
     pid: Pid,
+    /// `None` until the command has ended and has been reaped.
     exit_code: Option<u8>,
     sigchld: unix::Signal,
+    /// The pipe to the guard's standard input. Closing it makes the guard end the command.
     _guard: PipeWriter,
 }
 
@@ -59,6 +62,8 @@ impl Child {
 
         let (guard_stdin, guard) = io::pipe()?;
         let pid = Pid::from_child(&helper_command(LAUNCHER_ARG)?.args(command).spawn()?);
+        // The guard has its own process group, so that Ctrl-C does not end it. If it cannot be
+        // started, the command is killed, because nothing else would be sure to end it.
         helper_command(GUARD_ARG)?
             .arg(pid.as_raw_nonzero().to_string())
             .stdin(guard_stdin)
@@ -140,7 +145,7 @@ fn exit_code(status: WaitStatus) -> u8 {
         .unwrap_or(u8::MAX)
 }
 
-/// Fails if all of its processes have ended.
+/// Sends a signal to the process group of `leader`. Fails if all of its processes have ended.
 fn signal_group(leader: Pid, signal: Signal) -> io::Result<()> {
     // The group does not exist until the launcher has created it.
     let sent = rustix::process::kill_process_group(leader, signal);
@@ -190,7 +195,7 @@ pub fn run_helper() -> Option<ExitCode> {
     Some(ExitCode::SUCCESS)
 }
 
-/// Returns only if the command cannot be run.
+/// Starts a new session, and replaces this process with the command. Returns only if that fails.
 fn launch(command: &mut Command) -> ExitCode {
     let error = match rustix::process::setsid() {
         Ok(_) => command.exec(),

@@ -112,10 +112,10 @@ impl Announcer {
     ) -> Result<u8, kv_client::Error> {
         let mut event = None;
         let until_event = async { event = Some(next_event(child, signals).await) };
-        let has_served = self.announce(client, until_event).await?;
+        let was_announced = self.announce(client, until_event).await?;
 
         // Let requests finish, unless the command exits or a second signal arrives.
-        if has_served && matches!(event, Some(SupervisorEvent::Stop(_))) {
+        if was_announced && matches!(event, Some(SupervisorEvent::Stop(_))) {
             tokio::select! {
                 () = drain::wait(self.seed.port, self.drain_timeout) => {}
                 next = next_event(child, signals) => event = Some(next),
@@ -125,13 +125,15 @@ impl Announcer {
         if let Some(SupervisorEvent::Stop(signal)) = event {
             tracing::info!("asking the command to stop");
             match signal {
-                // As a terminal does: a shell does not act on it until its own command has ended.
+                // Like a terminal, send SIGINT to all processes. A shell script does not act on it
+                // until the program that it runs has ended.
                 Signal::INT => child.signal_all(signal),
                 // A server with workers stops them in its own order.
                 _ => child.signal(signal),
             }
         }
 
+        // Wait for the exit. Any further stop signal goes to all processes of the command.
         loop {
             match next_event(child, signals).await {
                 SupervisorEvent::Stop(signal) => child.signal_all(signal),
@@ -156,6 +158,7 @@ impl Announcer {
             () = self.wait_until_healthy() => {}
         }
 
+        // This never completes, so that only `try_keep` ends the `select!`.
         let report = async {
             self.warn_about_rejected_paths(&client).await;
             std::future::pending().await
@@ -180,6 +183,7 @@ impl Announcer {
                 }
                 // The user of a service need not be allowed to read the other services.
                 Err(error) if error.is_refusal() => return,
+                // The announcement is not in the store yet, or the store is unavailable.
                 Ok(None) | Err(_) => {}
             }
         }
@@ -207,7 +211,8 @@ enum SupervisorEvent {
     Exited(u8),
 }
 
-/// Passes on all other signals in the meantime. Cancel-safe.
+/// Waits until the command ends or SIGTERM or SIGINT arrives, and passes all other signals on to
+/// the command in the meantime. Cancel-safe.
 async fn next_event(child: &mut Child, signals: &mut SignalListener) -> SupervisorEvent {
     loop {
         tokio::select! {

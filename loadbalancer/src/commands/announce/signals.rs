@@ -20,8 +20,9 @@ const HANDLED_SIGNALS: [Signal; 7] = [
 
 pub(super) struct SignalListener {
     streams: Vec<(Signal, unix::Signal)>,
-    /// Like all our servers, this one can be tied to its parent. The future also completes on the
-    /// first SIGTERM or SIGINT.
+    /// Completes when the parent process exits, if this process is tied to it, which counts as
+    /// SIGTERM. It also completes on the first SIGTERM or SIGINT, so it becomes `None` after
+    /// either, and that signal is not reported twice.
     parent_exit: Option<BoxFuture<'static, ()>>,
 }
 
@@ -30,7 +31,8 @@ impl SignalListener {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let mut streams = Vec::new();
         for signal in HANDLED_SIGNALS {
-            // Under `nohup`, the command inherits that SIGHUP is ignored, unless it is caught here.
+            // `nohup` makes this process ignore SIGHUP, and the command inherits that. With a
+            // handler here, the command would get the default action instead.
             if signal == Signal::HUP && is_ignored(&status, signal) {
                 continue;
             }
@@ -43,7 +45,7 @@ impl SignalListener {
         })
     }
 
-    /// Cancel-safe.
+    /// Waits for the next signal. Cancel-safe.
     pub(super) async fn next(&mut self) -> Signal {
         let signal = poll_fn(|context| {
             for (signal, stream) in &mut self.streams {
