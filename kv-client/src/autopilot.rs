@@ -23,8 +23,8 @@ use crate::{Client, Error, failover};
 
 /// Maximum size of a response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
-/// Timeout for the other endpoints if one reaches no majority. A node needs about a second for its
-/// first report.
+/// Timeout for asking all endpoints, after the first report came from a node that reaches no
+/// majority. A node needs about a second for its first report.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum age of a member's last response for it to count as reachable, in milliseconds.
@@ -89,7 +89,7 @@ pub struct AutopilotDecision {
     pub action: String,
     /// The names of the members concerned.
     pub members: Vec<String>,
-    /// Why the change may have failed.
+    /// Why the change may have failed; `None` if it succeeded.
     pub error: Option<String>,
 }
 
@@ -387,6 +387,8 @@ pub(crate) fn make_retryable_if_not_executed(status: Status) -> Status {
         return status;
     }
 
+    // The client retries even a write after this message. It shows the user the real reason from
+    // `quorate-reason` instead.
     let mut retryable = Status::unavailable(messages::NO_LEADER);
     if let Ok(reason) = status.message().parse() {
         retryable.metadata_mut().insert("quorate-reason", reason);

@@ -69,7 +69,8 @@ pub fn set_forwarded_for(client: &Client, address: &'static str) {
     assert!(result.is_ok(), "a client has one address");
 }
 
-/// Makes a client and its clones read this file whenever their password is rejected.
+/// Makes a client and its clones read this file whenever their password is rejected. Does nothing
+/// with `None`.
 ///
 /// # Panics
 /// If a file was set before.
@@ -280,7 +281,8 @@ impl Client {
 /// All calls go through these methods. The futures of encoded calls are boxed, so that the code
 /// that sends them is compiled in this crate and not in every crate that uses it.
 impl Client {
-    /// Sends a read. Tries other endpoints until one responds.
+    /// Sends a read. Tries other endpoints until one responds. With `needs_leader`, a member
+    /// without a leader rejects it at once.
     pub(crate) async fn read<C: Call>(
         &self,
         request: &C,

@@ -43,7 +43,7 @@ pub async fn grant_implicit_lease(client: &Client, key: &[u8], ttl_s: i64) -> Re
     loop {
         let id = implicit_lease_id(key, rand::random_range(1..=i32::MAX));
         match client.lease_grant(ttl_s, id).await {
-            // The ID may be in use.
+            // The random ID may be in use, so try once more with another one.
             Err(Error::Rejected {
                 code: Code::FailedPrecondition,
                 ..
@@ -53,7 +53,9 @@ pub async fn grant_implicit_lease(client: &Client, key: &[u8], ttl_s: i64) -> Re
     }
 }
 
-/// Must equal the function of this name in `kv_core`, which this published crate cannot depend on.
+/// The ID by which Quorate recognizes a lease for a single put: `nonce` in the upper half, and a
+/// hash of it and the key in the lower half. Must equal the function of this name in `kv_core`,
+/// which this published crate cannot depend on.
 fn implicit_lease_id(key: &[u8], nonce: i32) -> i64 {
     // FNV-1a.
     let mut hash = 0x811c_9dc5_u32;

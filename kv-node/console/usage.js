@@ -1,4 +1,5 @@
-// Converts the figures of /v1/cluster/usage into entries of ranked lists.
+// Converts the figures of /v1/cluster/usage into entries of ranked lists. An entry's `weight` sets
+// the length of its bar relative to the others, and `figure` is the text beside its name.
 
 import { bytes, keyCount, number } from "./dom.js";
 
@@ -11,6 +12,7 @@ export function sizeEntry(size) {
 }
 
 export function holderEntry({ kind, name, count }) {
+  // An empty name stays empty, so that the list shows the client as unknown.
   return { name: name && `${kind} ${name}`, weight: count, figure: number(count) };
 }
 

@@ -62,6 +62,8 @@ impl State {
         }
 
         let result = match command {
+            // A change of a quota is encoded as a change of the role `QUOTA_ROLE`. Without
+            // `Enforce`, it must be applied as one, as a release without quotas would do.
             Command::Auth(change) => match (mode, QuotaChange::from_command(command)) {
                 (QuotaMode::Enforce, Some(change)) => self.change_quota(change, effects),
                 _ => self.apply_auth(change, effects),
@@ -108,7 +110,8 @@ impl State {
         })
     }
 
-    /// Applies a [`crate::internals::LogCommand::RevokeLeases`].
+    /// Applies a [`crate::internals::LogCommand::RevokeLeases`]. A lease is spared if one of its
+    /// keys was written after the revision `keys_until`. With `None`, any key spares it.
     pub(crate) fn apply_revocation<V: Values>(
         &mut self,
         values: &V,
@@ -215,6 +218,7 @@ impl State {
         Ok(Response::Auth)
     }
 
+    /// Sets or removes a quota, and stores all quotas as the permissions of `QUOTA_ROLE`.
     fn change_quota(
         &mut self,
         change: QuotaChange,
@@ -231,6 +235,7 @@ impl State {
         Ok(Response::Auth)
     }
 
+    /// Adds the changed users, roles and settings to `effects`, or their removal if they are gone.
     fn store_auth(&self, changed: Vec<ChangedPart>, effects: &mut Effects) {
         for part in changed {
             match self.auth.metadata_entry(&part) {

@@ -158,6 +158,7 @@ impl Command {
         let can_have_origin = match &self {
             Command::Put(_) | Command::DeleteRange(_) | Command::Auth(_) => true,
             Command::LeaseGrant(_) | Command::LeaseRevoke(_) => true,
+            // Without IDs, it only advances the cluster clock.
             Command::LeaseExpire(expire) => !expire.ids.is_empty(),
             // The caller and the origin add a level each. Neither gRPC nor JSON can carry a
             // transaction that is too deep for that.
@@ -270,6 +271,7 @@ impl Attribution<'_> {
             return;
         }
 
+        // Any other command with an origin writes at most one revision.
         let Some(revision) = revisions.next() else {
             return;
         };
@@ -363,6 +365,7 @@ mod tests {
         );
         assert_eq!(send(put("a", 0), Caller::Node), [(4, 7, Author::Node)]);
 
+        // Each `€` takes three bytes, so 85 of them fit into `NAME_BYTES_MAX`.
         let long_name = send(put("a", 0), user("€".repeat(100)));
         assert_eq!(long_name, [(5, 7, client(&"€".repeat(85)))]);
 

@@ -1,8 +1,9 @@
 //! Applies the changes of a standby.
 //!
-//! A standby accepts no writes but copies, which keep their revisions. So a client cannot tell the
-//! clusters apart after the promotion. Leases do not expire in the meantime, because the other
-//! cluster decides when they end.
+//! A standby accepts no writes from clients. It only applies batches of another cluster's data
+//! (`Copied`), which keep their revisions. So a client cannot tell the clusters apart after the
+//! promotion. Leases do not expire in the meantime, because the other cluster decides when they
+//! end.
 //!
 //! `quorate migrate` makes etcd reject writes with its own alarm CORRUPT, which is an entry of
 //! etcd's log: every write is either before it, and copied, or rejected. A standby that passed
@@ -22,8 +23,8 @@ use crate::{
     StandbyChange, StandbyError, State,
 };
 
-/// The TTL of a lease that is only known from a key, in seconds. The last copy before the promotion
-/// corrects it.
+/// The TTL of a lease that is only known from a key, in seconds. The last batch before the
+/// promotion corrects it.
 pub(crate) const UNKNOWN_TTL_S: i64 = 60;
 
 impl State {
@@ -63,6 +64,8 @@ impl State {
             return self.redirect(new_source, effects);
         }
 
+        // A cluster that is not a standby can only become one, and only if nothing was ever written
+        // to it (`is_unused`).
         let Some(source) = self.source else {
             let StandbyChange::Begin(source) = change else {
                 return Err(StandbyError::NotStandby.into());
@@ -86,7 +89,7 @@ impl State {
                 };
                 self.set_source(Some(source), effects);
             }
-            // `Abandon` may be retried too.
+            // `Abandon` may be retried too. A `cutover` of 0 means that none is in progress.
             StandbyChange::Abandon { .. } if source.cutover == 0 => {}
             StandbyChange::Abandon { id } | StandbyChange::Promote { id, .. }
                 if *id != source.cutover =>
@@ -108,19 +111,22 @@ impl State {
         Ok(Response::Standby)
     }
 
-    /// See [`StandbyChange::redirect`].
+    /// Sets a new source, see [`StandbyChange::redirect`]. A cutover in progress is kept.
     fn redirect(&mut self, new_source: Source, effects: &mut Effects) -> Result<Response, Error> {
+        // Such a source names the successor for which this cluster must stop its writes.
         let stops_writes = new_source.awaits_successor() || new_source.has_diverged();
         let cutover = match (self.source, stops_writes) {
             (None, true) => 0,
             (None, false) if self.is_unused() => 0,
             // The command was addressed to a standby, but this cluster has since been promoted.
             (None, false) => return Err(StandbyError::NotStandby.into()),
+            // A diverged cluster may have writes that its successor lacks, so it cannot follow any
+            // source.
             (Some(source), _) if source.has_diverged() => {
                 return Err(StandbyError::OtherCutover.into());
             }
-            // Only one successor gets its confirmation, and none while this cluster is taking over
-            // itself.
+            // A cluster stops its writes for only one successor, and for none while it is taking
+            // over itself.
             (Some(source), true)
                 if source.cluster_id != new_source.cluster_id || source.cutover != 0 =>
             {
@@ -147,6 +153,8 @@ impl State {
         self.source = source;
     }
 
+    /// Applies a batch from the source, skipping the revisions that this cluster already has. An
+    /// invalid batch changes nothing.
     fn apply_copy(&mut self, copied: &Copied, effects: &mut Effects) -> Result<(), Error> {
         let already_applied = copied
             .records
@@ -187,6 +195,7 @@ impl State {
         }
 
         self.revision = self.revision.max(copied.revision);
+        // The compacted revision must never exceed the current one.
         if copied.compacted <= self.revision {
             self.compacted = self.compacted.max(copied.compacted);
         }
@@ -198,6 +207,7 @@ impl State {
             self.replace_auth(auth_entries, effects);
             self.quotas = QuotaTable::from_auth(&self.auth);
         }
+        // The copied records were not added to the cached usage of the quotas.
         self.quotas.clear_caches();
         Ok(())
     }
@@ -218,7 +228,8 @@ impl State {
             effects.set_metadata(entry);
         }
 
-        // Exactly what a restarted node restores.
+        // The stored entries can differ from the copied ones. Building the state from them gives
+        // exactly what a restarted node restores.
         self.auth = restore_auth(&mut stored.into_iter().filter_map(|entry| match entry {
             MetadataEntry::Auth(entry) => Some(entry),
             _ => None,

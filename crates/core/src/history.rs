@@ -5,6 +5,8 @@
 //!
 //! The state of a key at a revision is its last write at or below that revision. If that is a
 //! deletion, or if there is none, the key did not exist.
+//!
+//! A compaction turns old writes into *garbage*, which a later *sweep* removes.
 
 use thin_vec::ThinVec;
 
@@ -212,7 +214,7 @@ impl KeyHistory {
             .partition_point(|entry| predicate(entry.revision()))
     }
 
-    /// The write that a read at `main` sees.
+    /// The put that a read at `main` sees; `None` if the key did not exist then.
     pub(crate) fn visible_at(&self, main: i64) -> Option<&HistoryEntry> {
         if self.latest.main_revision <= main {
             return self.latest.as_put();
@@ -221,7 +223,7 @@ impl KeyHistory {
         self.get(index)?.as_put()
     }
 
-    /// The write that a read just before `revision` sees.
+    /// The put that a read just before `revision` sees; `None` if the key did not exist then.
     pub(crate) fn visible_before(&self, revision: Revision) -> Option<&HistoryEntry> {
         let index = self.count_while(|at| at < revision).checked_sub(1)?;
         self.get(index)?.as_put()

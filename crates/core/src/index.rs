@@ -63,8 +63,8 @@ impl KeyIndex {
         self.keys.get(key)
     }
 
-    /// Calls `visit` for every key from `first` on, whether it exists or not, in key order, until
-    /// it returns false.
+    /// Calls `visit` for every key from `first` on, including deleted ones, in key order, until it
+    /// returns false.
     pub(crate) fn visit_all(
         &self,
         first: &[u8],
@@ -182,6 +182,7 @@ impl KeyIndex {
     ) {
         self.keys.update(range, |key, history| {
             let deletion = HistoryEntry::deletion(at, key.len());
+            // The `?` skips keys that are already deleted.
             let change = StatsDelta::from_write(Some(history.current_put()?), &deletion);
             update_history(&mut self.memory_bytes, key.len(), history, |history| {
                 history.push(deletion)
@@ -224,8 +225,8 @@ impl KeyIndex {
     }
 
     /// Removes unreachable writes from up to `max_keys` keys, starting at `from`. Passes them to
-    /// `on_drop`, ordered by key, then by revision. Returns the key to continue with. Subtrees
-    /// without such writes do not count.
+    /// `on_drop`, ordered by key, then by revision. Returns the key to continue with, or `None` at
+    /// the end. The keys of subtrees without such writes do not count towards `max_keys`.
     pub(crate) fn sweep(
         &mut self,
         from: &[u8],
@@ -262,6 +263,7 @@ impl KeyIndex {
             },
         );
 
+        // A key must be subtracted from the statistics of its subtrees before it is removed.
         for key in emptied_keys {
             self.keys.update(KeyRange::One(&key), |_, history| {
                 Some(StatsDelta::from_removal(history))

@@ -57,6 +57,8 @@ impl State {
         })
     }
 
+    /// Calls `visit` with the histories of up to `max_keys` keys of a range, including deleted
+    /// keys. Returns the key to continue with, or `None` at the end of the range.
     pub(crate) fn visit_slice(
         &self,
         keys: KeyRange<'_>,

@@ -45,8 +45,8 @@ impl State {
         self.leases.expiries()
     }
 
-    /// etcd checks the TTL before it checks whether the ID is taken. [`crate::Command::validate`]
-    /// has already checked the TTL.
+    /// Creates a lease, unless its ID is taken. [`crate::Command::validate`] has already checked
+    /// the TTL, so an invalid TTL is reported first, as in etcd.
     pub(crate) fn grant_lease(
         &mut self,
         grant: &LeaseGrant,
@@ -112,8 +112,9 @@ impl State {
         Response::LeaseExpire { expired }
     }
 
-    /// Revokes those of the leases whose keys were all written by the revision `keys_until`.
-    /// Without one, revokes those that have no keys.
+    /// Revokes those of the leases that have no key written after the revision `keys_until`. With
+    /// `None`, revokes only those that have no keys. The response has the form of an expiry,
+    /// because `Response` has no variant for a bulk revocation.
     pub(crate) fn revoke_leases<V: Values>(
         &mut self,
         values: &V,

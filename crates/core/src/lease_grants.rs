@@ -1,4 +1,5 @@
-//! Who has granted the leases, and which leases a refresh of their key has replaced.
+//! Who has granted the leases, and which leases have been replaced. Each put with a TTL gets its
+//! own lease. That lease is *replaced* when the next such put of the key leaves it without keys.
 //!
 //! A member learns both from the commands that it applies, and stores neither. After a restart or a
 //! snapshot it knows less than the others, so no outcome of a command may depend on this module.
@@ -71,7 +72,7 @@ pub struct LeaseCounts {
     pub count: u64,
     /// Those that have no keys.
     pub without_keys: u64,
-    /// Those without keys that a refresh has replaced, and that the leader is to revoke.
+    /// Those without keys that have been replaced, and that the leader is to revoke.
     pub replaced: u64,
 }
 
@@ -84,7 +85,7 @@ pub struct LeaseGrants {
     replaced: BTreeSet<i64>,
 }
 
-/// States are equal if their replicated parts are.
+/// Always equal, because none of this is replicated, and comparing two `State`s must ignore it.
 impl PartialEq for LeaseGrants {
     fn eq(&self, _: &LeaseGrants) -> bool {
         true
@@ -144,6 +145,7 @@ impl LeaseGrants {
         }
     }
 
+    /// Notes that a lease without keys has received one. It then no longer counts as replaced.
     pub(crate) fn record_first_key(&mut self, id: i64, grantor: &Grantor) {
         let was_replaced = self.replaced.remove(&id);
         for counts in self.counts_mut(grantor) {
@@ -163,6 +165,8 @@ impl LeaseGrants {
         }
     }
 
+    /// The grantor under which a lease is counted: `Unknown` if this one is new and `GRANTORS_MAX`
+    /// is reached.
     fn tracked_as<'a>(&self, grantor: &'a Grantor) -> &'a Grantor {
         if self.by_grantor.len() < GRANTORS_MAX || self.by_grantor.contains_key(grantor) {
             grantor
@@ -171,6 +175,7 @@ impl LeaseGrants {
         }
     }
 
+    /// The grantor's counts and the total, which always change together.
     fn counts_mut(&mut self, grantor: &Grantor) -> [&mut LeaseCounts; 2] {
         let counts = self.by_grantor.get_mut(grantor);
         [

@@ -44,7 +44,7 @@ impl Lease {
     fn detach(&mut self, key: &Key) -> u64 {
         self.keys.remove(key);
         if self.keys.is_empty() {
-            // A set keeps its last node.
+            // An emptied `BTreeSet` keeps its last node allocated. Replacing it frees that memory.
             self.keys = BTreeSet::new();
         }
         self.additional_bytes(key)
@@ -265,6 +265,8 @@ impl LeaseTable {
             let old_lease = self.by_id.get_mut(&old_id).expect("a key's lease exists");
             self.attached_bytes -= old_lease.detach(&key);
             if old_lease.keys.is_empty() {
+                // An implicit lease is granted for a single put with a TTL. Once another such put
+                // has replaced it, nobody needs it, and the leader revokes it.
                 let is_replaced = is_implicit_lease(lease, key.as_slice())
                     && is_implicit_lease(old_id, key.as_slice());
                 self.grants
@@ -291,6 +293,7 @@ impl LeaseTable {
         Some(())
     }
 
+    /// The entries to store: the clock, unless it has never advanced, and all leases.
     pub(crate) fn metadata(&self) -> impl Iterator<Item = MetadataEntry> {
         let clock = (self.clock_ms > 0).then_some(MetadataEntry::Clock { ms: self.clock_ms });
         let leases = self.by_id.iter().map(|(&id, lease)| MetadataEntry::Lease {

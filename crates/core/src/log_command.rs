@@ -49,7 +49,7 @@ pub enum LogCommand<'a> {
     WithQuotas {
         /// The command, with its caller.
         command: Command,
-        /// When it was sent, and from where, unless the command contains that.
+        /// When it was sent, and from where; `None` if that is unknown, or is inside the command.
         origin: Option<Origin<'a>>,
     },
     /// Revokes leases, whatever time they have left, unless they have received keys meanwhile.
@@ -57,6 +57,7 @@ pub enum LogCommand<'a> {
         /// A [`Command::LeaseExpire`] that lists them, with its caller. Its timestamp is ignored.
         command: Command,
         /// Keys that were written up to this revision are deleted. Any other key spares its lease.
+        /// With `None`, no key is deleted: only leases without keys are revoked.
         keys_until: Option<i64>,
     },
 }
@@ -89,7 +90,8 @@ impl LogCommand<'_> {
     /// The [`Command`] to apply to this state. A large revision is unpacked for that.
     ///
     /// # Panics
-    /// For an amendment, which the node has to decide first.
+    /// For an amendment. The node must first check it against the cluster configuration, and pass
+    /// on only the command inside.
     pub fn resolve_command(&self, state: &State) -> Cow<'_, Command> {
         match self {
             Self::Plain(command)

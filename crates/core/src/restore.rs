@@ -51,6 +51,8 @@ impl Restorer {
         Restorer {
             saved_keys: Some(Default::default()),
             index: KeyIndex::default(),
+            // Every record must come after this one, because an empty store is already at
+            // `FIRST_REVISION`.
             last_revision: Revision {
                 main: State::FIRST_REVISION,
                 sub: i64::MAX,
@@ -85,8 +87,8 @@ impl Restorer {
             };
 
             self.last_revision = self.last_revision.max(history.latest().revision());
-            // A deleted key has a lease if it was written again before its slice was saved. That
-            // record follows.
+            // The saved lease can come from a later write than the saved history. So a deleted key
+            // can have one. It is attached when the record of that write follows.
             if saved.lease != 0 && history.current_put().is_some() {
                 self.attached.insert(saved.key.into(), saved.lease);
             }

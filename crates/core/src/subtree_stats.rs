@@ -1,11 +1,12 @@
 //! Per-subtree statistics of the key index: the number of keys, now and at recent revisions,
 //! their size, and whether there is garbage to sweep.
 //!
-//! Every page of a list reports how many keys are left, at the revision of the first page. So the
-//! current number of keys is not enough, and visiting whatever has changed since would make a list
-//! quadratic again on a busy cluster. Instead, a subtree remembers the revisions of its latest
-//! creations and deletions, and takes those back that came after the read. Updates leave no trace.
-//! For a revision that it no longer remembers, its children are asked, and in the end the keys.
+//! Every page of a paginated read reports how many keys are left, at the revision of the first
+//! page. So the current number of keys is not enough, and visiting whatever has changed since would
+//! make the whole read quadratic on a busy cluster. Instead, a subtree remembers the revisions of
+//! its latest creations and deletions, and discounts those that came after the read. Updates are
+//! not recorded. For a revision that it no longer remembers, its children are asked, and in the end
+//! the keys.
 //!
 //! *Garbage* is the writes that a compaction has made unreachable, and a *sweep* removes them.
 
@@ -153,6 +154,7 @@ impl SubtreeStats {
 
         let changes_max = (self.live_keys / KEYS_PER_CHANGE).clamp(CHANGES_MIN, CHANGES_MAX);
         let count = change.key_delta.unsigned_abs();
+        // The change alone exceeds the limit, so earlier revisions can no longer be counted here.
         if count > changes_max {
             return self.discard_changes_through(change.revision);
         }

@@ -29,6 +29,7 @@ pub fn check_quota_change(state: &State, change: &QuotaChange) -> Result<(), Quo
 /// The quota behind a [`crate::Error::NoSpace`] that this state has returned for a command at
 /// `revision`. `None` if the whole store was full, or if the quota has since been removed.
 pub fn quota_violation(state: &State, command: &Command, revision: i64) -> Option<QuotaViolation> {
+    // If an alarm forbids the command, the alarm caused the error, and not a quota.
     state.alarms.check(command).ok()?;
     match command.bare() {
         Command::Put(put) => state.quotas.violation_since(&put.key, revision),
@@ -74,6 +75,7 @@ pub fn visit_key_sizes(
             current_bytes: history.current_put().map(|entry| entry.bytes()),
             total_bytes: history.usage_bytes(state.compacted),
         };
+        // The size is 0 for a deleted key whose writes are all compacted but not yet removed.
         if size.total_bytes > 0 {
             visit(key, size);
         }

@@ -93,12 +93,12 @@ pub struct PrefixQuota {
     pub bytes: u64,
     /// Number of existing keys.
     pub keys: u64,
-    /// The limit on `bytes`.
+    /// The limit on `bytes`; `None` for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<u64>,
-    /// The limit on `keys`.
+    /// The limit on `keys`; `None` for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys_max: Option<u64>,
-    /// How much is used of the limit that is nearest. It can exceed 100.
+    /// How full the quota is by bytes or by keys, whichever is higher. It can exceed 100.
     pub percent: u64,
 }

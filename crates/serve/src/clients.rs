@@ -40,8 +40,9 @@ pub(crate) const STREAMS_MAX: u32 = 1 << 15;
 /// Maximum number of concurrent requests on a connection.
 const REQUESTS_MAX: usize = STREAMS_MAX as usize / 2;
 
-/// The last 1/N of the connections is reserved for clients that have fewer than that. Other clients
-/// cannot evict their idle connections either, so a leak of busy connections does not affect them.
+/// The last 1/N of the connections is reserved for clients that hold less than 1/N of them. Other
+/// clients cannot evict the idle connections of those clients either, so a leak of busy connections
+/// does not affect them.
 const RESERVE_DIVISOR: usize = 16;
 
 /// Limits for all clients together, on all ports that share this value. Clones share the same
@@ -194,6 +195,8 @@ impl Clients {
     fn reserve_connection(&self, client: IpAddr) -> Option<Place> {
         let pool = &self.0.connections;
         let reserved = self.reserved_for_others(client);
+        // A client that must leave connections free can only make room by evicting from clients
+        // that hold at least `reserved` connections, including itself.
         if reserved > 0 && !pool.shrink_below(self.0.connections_max - reserved, reserved) {
             return None;
         }
@@ -356,6 +359,7 @@ mod tests {
             let guards: Vec<_> =
                 request_clients.iter().filter_map(|client| connections[usize::from(*client)].begin_request()).collect();
             let free = REQUEST_LIMIT - guards.len();
+            // Each of the four clients can at most halve the free slots.
             prop_assert!(free >= REQUEST_LIMIT >> 4, "{free}");
 
             let new_client = clients.connect(address(9)).unwrap();
@@ -433,6 +437,7 @@ mod tests {
 
         let leaked: Vec<_> =
             std::iter::from_fn(|| clients.connect(leaker)?.begin_request()).collect();
+        // 64 connections, minus the reserve of 4 and the balancer's one.
         assert_eq!(leaked.len(), 59);
         assert!(clients.connect_if_free(leaker).is_none());
 

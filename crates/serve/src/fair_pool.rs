@@ -140,13 +140,15 @@ impl Room {
         reservations.total_size < limit
     }
 
-    /// Reservations without progress since this time are stalled.
+    /// Reservations without progress since this time are stalled. `None` if the pool is younger
+    /// than the stall timeout, so that none can be.
     fn stall_cutoff_ms(&self) -> Option<u64> {
         let timeout_ms = u64::try_from(self.0.stall_timeout.as_millis()).unwrap_or(ALWAYS_ACTIVE);
         self.now_ms().checked_sub(timeout_ms)
     }
 
-    /// Milliseconds since the pool was created, counted from 1.
+    /// Milliseconds since the pool was created, counted from 1. The result is never `NO_PROGRESS`
+    /// or `ALWAYS_ACTIVE`.
     fn now_ms(&self) -> u64 {
         u64::try_from(self.0.created_at.elapsed().as_millis())
             .map_or(ALWAYS_ACTIVE - 1, |ms| ms + 1)
@@ -252,7 +254,8 @@ impl ReservationTable {
     }
 
     /// Evicts reservations without progress since `stall_cutoff_ms`, until `additional` fits below
-    /// `target_size`. `is_exempt` gets the ID of a reservation and the total size of its client.
+    /// `target_size`. Without a cutoff, nothing is evicted. `is_exempt` gets the ID of a
+    /// reservation and the total size of its client.
     fn evict_stalled(
         &mut self,
         target_size: usize,

@@ -103,8 +103,8 @@ const HTTP2_HEAD_BYTES_MAX: u32 = 2 << 20;
 /// Flow-control window of an HTTP/2 connection. This is the largest possible value, so that only
 /// the windows of requests matter.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// A port with large windows for requests also accepts large frames, because a sender makes a
-/// system call for each.
+/// The maximum frame size is a request's flow-control window divided by this. A port with large
+/// windows thus accepts large frames, because a sender makes a system call for each.
 const FRAMES_PER_WINDOW: u32 = 32;
 /// Maximum size of such a frame. Each connection can keep a buffer of this size.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
@@ -262,6 +262,7 @@ impl Port {
         let has_finished = tokio::time::timeout(self.drain_timeout, all_ended)
             .await
             .is_ok();
+        // A port with a drain timeout of zero is meant to cut off its connections.
         if !has_finished && !self.drain_timeout.is_zero() {
             tracing::warn!(
                 open = connections.len(),
@@ -351,6 +352,7 @@ impl Port {
     ) {
         let result = tokio::select! {
             biased;
+            // `None` means that a response was aborted because its reservation was evicted.
             result = response_abort::run_until_evicted(serve) => result.unwrap_or(Ok(())),
             reason = connection.wait_for_close_reason(self.timing.first) => Err(reason.into()),
         };
@@ -372,6 +374,7 @@ impl Port {
                 let is_tls = self.stop.run_until_cancelled(begins_tls(&stream)).await;
                 match is_tls.transpose()? {
                     Some(true) => Some(tls),
+                    // `None` means that the port has stopped, which `serve_http` handles.
                     Some(false) | None => None,
                 }
             }
@@ -445,8 +448,9 @@ impl Port {
 
         let http1::Parts { io, read_buf, .. } = http.into_parts();
         let (stream, stream_receiver) = lend_until_dropped(io.into_inner().put_back(read_buf));
-        // A client may still be sending a request that has been rejected. Idle clients must not
-        // delay a port that stops. `linger` discards input until the client closes its side.
+        // `linger` discards input until the client closes its side, because the client may still be
+        // sending a request that has been rejected. Idle clients must not delay a port that stops,
+        // so then it only applies after an upgrade, for which `run_handler` returns true.
         if upgrade.run_handler(Box::new(stream)).await || !self.stop.is_cancelled() {
             linger(stream_receiver).await;
         }
@@ -478,6 +482,8 @@ impl Port {
             .run_http2(stream, connection, service, &self.stop)
             .await;
 
+        // Closing the socket at once could reset the connection before the client has read the last
+        // responses and the GOAWAY.
         if self.stop.is_cancelled() {
             linger(stream_receiver).await;
         }
@@ -524,6 +530,8 @@ impl Port {
         service: BoxService,
         stop: &CancellationToken,
     ) -> Result<(), BoxError> {
+        // `BatchingStream` yields to other tasks, so that their responses are sent together.
+        // `poll_connection` does not poll the connection during such a yield.
         let stream = BatchingStream::new(AuthorityRewriter::new(stream), connection.clone());
         let yield_state = stream.yield_state();
         let service = service_fn(move |request| {

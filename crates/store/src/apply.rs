@@ -95,7 +95,8 @@ pub(crate) fn apply(
         _ => live.record_fault(fault),
     })?;
 
-    // `effects` has those of one command at a time, and keeps its memory.
+    // `written` collects the effects of all commands. `effects` has those of the current one, and
+    // is reused to avoid allocations.
     let mut written = Effects::default();
     let mut effects = Effects::default();
     let mut outcomes = Vec::with_capacity(entries.len());

@@ -164,7 +164,8 @@ impl CommandLine {
 /// The parser of [`Args`] under a program's name, with the full help for every command. As with
 /// etcdctl, empty environment variables are ignored.
 ///
-/// The command has no flags that `Args` would drop, or `del --dry-run` would delete.
+/// The parser rejects the flags for which `Args` has no field. If it ignored them, `del --dry-run`
+/// would delete keys.
 #[must_use]
 pub fn command(program: &str) -> clap::Command {
     with_name_and_help(Args::command(), program)

@@ -4,8 +4,10 @@ use kv_proto::internals::{ErrorCode, messages};
 use kv_tls::internals::PEER_CA_HINT;
 use tonic::Code;
 
-/// What to do if no server has answered, for a reason that is not the lack of a leader.
+/// What to do if no server has answered. `None` if the reason is the lack of a leader, or is not
+/// recognized.
 pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
+    // The first pattern that matches wins, so specific ones come before general ones.
     const HINTS: [(&str, &str); 16] = [
         (
             messages::TOO_MANY_CONNECTIONS,
@@ -70,6 +72,8 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
         ),
     ];
 
+    // An empty cluster serves no clients while its archive (its continuous backup) has data, or
+    // cannot be read.
     if message.contains("this cluster is empty") {
         return Some("the cluster waits because of its archive: see `status`");
     }

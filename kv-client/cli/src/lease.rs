@@ -123,8 +123,9 @@ impl Session {
         self.with_lease_hint(id, outcome).await
     }
 
-    /// If the lease was not found, but its digits as a decimal number are the ID of one, says so.
-    /// It is never used in its place.
+    /// Lease IDs are hexadecimal on the command line, but decimal in JSON. If the lease was not
+    /// found, and its digits are the decimal ID of an existing lease, the hint says so. The command
+    /// is never run on that other lease.
     pub(super) async fn with_lease_hint<T>(
         &self,
         id: i64,
@@ -214,15 +215,17 @@ impl Session {
         }
     }
 
-    /// Unlike the holder of a lock, this has no claim to give up when the TTL has passed without a
-    /// response. The lease may well exist, because its TTL starts again with each new leader.
+    /// Renews a lease until the store says that it has ended. Unlike the holder of a lock, this
+    /// does not give up when the TTL has passed without a response. The lease may well exist,
+    /// because its TTL starts again with each new leader.
     async fn renew_until_expired(&self, id: i64) -> CommandResult {
         loop {
             let first = retry_renewal(id, || self.client.lease_keep_alive_once(id)).await?;
             self.show_renewal(id, &first)?;
 
             let mut lease = retry_renewal(id, || self.client.keep_alive(id)).await?;
-            // After a loss, the next renewal asks the store what has become of the lease.
+            // When `renewed` reports the lease as lost, the outer loop asks the store whether it
+            // still exists.
             while let Ok(ttl) = lease.renewed().await {
                 let header = Some(lease.header());
                 self.show_renewal(id, &LeaseKeepAliveResponse { header, id, ttl })?;

@@ -38,7 +38,8 @@ const CRITICAL: Exit = Exit::Program(2);
 
 impl Session {
     pub(super) async fn show_overview(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
-        // These are etcdctl's forms of its own status.
+        // The report does not support etcdctl's own formats, so each endpoint's status is printed
+        // instead.
         if matches!(self.write_out, Some(WriteOut::Fields | WriteOut::Protobuf)) {
             let hint = "use -w table, simple or json";
             return if is_check {
@@ -69,7 +70,7 @@ impl Session {
                 code: Code::Unimplemented,
                 ..
             }) => self.show_endpoints(args, is_check, survey).await?,
-            Err(error) => return Err(self.report_request_failure(error)),
+            Err(error) => return Err(self.failure_with_login_hint(error)),
         };
 
         Ok(if is_check { check_exit } else { Exit::Ok })
@@ -89,6 +90,8 @@ impl Session {
             self.status(args, WriteOut::Table).await
         };
 
+        // Without a report, the cluster's health is unknown. So the survey does not wait for slow
+        // endpoints, and is only used to detect several clusters.
         let looks_healthy = false;
         let Some(finding) = survey.finish(looks_healthy).await.multiple_clusters else {
             return outcome;
@@ -162,7 +165,9 @@ impl Session {
         Err(Failure::new(Exit::NoQuorum, "there is no leader", hint))
     }
 
-    fn report_request_failure(&self, error: Error) -> Failure {
+    /// Converts the error of the request for the report. A client with credentials may have failed
+    /// at its login, so its hint names a check that needs none.
+    fn failure_with_login_hint(&self, error: Error) -> Failure {
         let mut failure = Failure::from(error);
         if failure.is_quorum_error() && self.config.credentials.is_some() {
             failure.hint = LOGIN_FAILURE_HINT.to_owned();
@@ -222,6 +227,7 @@ fn check_exit_code<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Fin
         .members
         .iter()
         .all(|member| member.health == "healthy");
+    // The failure tolerance is `None` if the leader has not reported, which is a warning.
     if severities.is_empty() && are_healthy && cluster.failure_tolerance.is_some() {
         Exit::Ok
     } else {
@@ -278,8 +284,9 @@ fn format_report(cluster: &Cluster, findings: &[Finding]) -> String {
     format!("{}\n{members}\n{findings}{note}", headline(cluster))
 }
 
-/// Explains why a working cluster with an even number of nodes tolerates no more failures than a
-/// smaller one. That is no fault, so it is not a finding.
+/// A note about a working cluster: what is planned for a learner, or else that an even number of
+/// voters tolerates no more failures than a smaller one. Neither is a fault, so it is not a
+/// finding.
 fn cluster_size_note(cluster: &Cluster) -> Option<String> {
     let are_all_running = cluster
         .members

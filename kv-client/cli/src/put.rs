@@ -37,6 +37,7 @@ impl Session {
         let source = ValueSource::from_args(args, extra);
         let value = source.read().await?;
         let is_input_empty = value.is_empty() && !matches!(source, ValueSource::Argument(_));
+        // etcdctl fails on empty standard input, and scripts that were written for it rely on that.
         if is_input_empty && matches!(source, ValueSource::Stdin) && self.caller == Caller::Etcdctl
         {
             return Err(Failure::usage(
@@ -88,7 +89,8 @@ impl Session {
         }
     }
 
-    pub(crate) fn show_put(&self, response: &PutResponse, has_prev_kv: bool) -> CommandResult {
+    /// Prints the response. It has a table format only if the previous value was requested.
+    pub(crate) fn show_put(&self, response: &PutResponse, wants_prev_kv: bool) -> CommandResult {
         let formats = OutputFormats::new(
             || json::put(response),
             || output::format_put(response, self.global.notation()),
@@ -96,7 +98,7 @@ impl Session {
         .fields(|| fields::put(response))
         .protobuf(response);
 
-        self.show(if has_prev_kv {
+        self.show(if wants_prev_kv {
             formats.table(|| output::kv_table(response.prev_kv.as_slice()))
         } else {
             formats
@@ -159,6 +161,8 @@ async fn put_with_ttl_if_unchanged(
     let lease = grant_implicit_lease(client, &put.key, ttl_s).await?;
     let outcome = put_if_unchanged(client, PutRequest { lease, ..put }, expected).await;
 
+    // The lease is only revoked if the key was certainly not written. After an unknown outcome,
+    // revoking it could delete the key.
     if matches!(
         outcome,
         Ok(PutOutcome::Conflict(_)) | Err(Error::Rejected { .. })

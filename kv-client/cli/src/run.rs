@@ -60,7 +60,8 @@ pub fn print_completion(shell: clap_complete::Shell, command: clap::Command) {
     let _ = output::print(completion(shell, command));
 }
 
-/// Runs a line of `repl`. The output of a script is read later, by somebody who has a shell.
+/// Runs a line of `repl`. If the lines come from a script, hints are written for a shell rather
+/// than for the prompt, because that is where they will be used.
 fn run_repl_line(line: Cli) -> LocalBoxFuture<'static, Exit> {
     if std::io::stdin().is_terminal() {
         run_and_report(line, Caller::Prompt)
@@ -78,6 +79,8 @@ pub(crate) fn run_and_report(
         let outcome = match global.resolve().await {
             Ok(()) => dispatch(&global, action.as_ref(), caller).await,
             Err(failure) => {
+                // The directory of a restore that fails before it runs is marked too, so that no
+                // node starts on it without the data.
                 if let Some(Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Restore(
                     restore,
                 )))) = &action
@@ -103,8 +106,8 @@ pub(crate) fn run_and_report(
     })
 }
 
-/// What a command needs that has been denied. `None` if the command has said so itself, or it
-/// depends on the data.
+/// The permissions that a denied command needs. `None` if the command has already named them, or if
+/// they depend on the data.
 async fn missing_permission_hint(global: &Global, action: &Action) -> Option<String> {
     let required = match action {
         Action::Get { get, .. } => {
@@ -199,7 +202,8 @@ impl Global {
 
 /// Prints a failure, and returns its exit code.
 fn print_failure(global: &Global, mut failure: Failure) -> Exit {
-    // Some hints suggest a serializable read, which logs in as well.
+    // Some hints suggest a serializable read. With `--user`, that needs a login, which fails
+    // without a majority too.
     if failure.exit == Exit::NoQuorum && failure.is_quorum_error() && global.user.is_some() {
         failure.hint += "; without a majority, --user can see the status, but only a user certificate (--cert) can read keys";
     }
@@ -250,7 +254,7 @@ async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> 
     }
 }
 
-/// Runs the commands that need only a few calls.
+/// Runs the commands that use a `Session`. `dispatch` runs the others itself.
 async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) -> CommandResult {
     let session = Session {
         caller,
@@ -303,6 +307,7 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
             session.reject_timestamp_as_revision(args.rev).await?;
             let mut args = args.clone();
             if let Some(time) = time {
+                // The watch starts with the first change after that time.
                 args.rev = session.revision_at(*time).await? + 1;
             }
             session.watch(&args).await

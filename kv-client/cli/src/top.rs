@@ -98,7 +98,7 @@ impl Session {
             ..Screen::default()
         };
         let screen_text = render_screen(&mut screen, ONCE_SIZE, SystemTime::now());
-        // The last lines say what the keys do.
+        // Leave out the help for keyboard shortcuts in the last lines.
         let lines: Vec<&str> = screen_text
             .lines()
             .take(usize::from(ONCE_SIZE.height) - KEY_HELP.len())
@@ -139,8 +139,8 @@ impl Session {
                     }
                     // Behind a balancer, some nodes may run an older release.
                     Err(Error::Rejected { code, .. }) if code == Code::Unimplemented && !screen.is_empty() => {}
-                    // Later, it may be temporary: a node may have too many requests. The last
-                    // screen then stays.
+                    // A rejection ends `top` only before the first report. Later, it may be
+                    // temporary, as when a node has too many requests, so the last screen stays.
                     Err(error @ Error::Rejected { .. }) if screen.is_empty() => return Err(error.into()),
                     Err(error) => screen.report_error = Some(plain(error)),
                 },
@@ -246,7 +246,8 @@ fn spawn_report_poller(client: Client) -> mpsc::Receiver<Result<Cluster, Error>>
                 .as_ref()
                 .is_ok_and(|cluster| cluster.leader.is_some());
             if has_leader && !had_leader {
-                // A login without a leader hides what only root may see.
+                // A token from a login without a leader hides what only root may see. Discarding it
+                // makes the client log in again.
                 client.give_up_token();
             }
             had_leader = has_leader;

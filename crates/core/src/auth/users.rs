@@ -244,6 +244,8 @@ impl Auth {
 
     fn disable(&mut self) -> Vec<ChangedPart> {
         self.settings.secret = None;
+        // Existing tokens must stay invalid if authentication is enabled again. `apply` increments
+        // the revision to this value afterwards.
         self.settings.valid_from = self.settings.revision + 1;
         vec![ChangedPart::Settings]
     }
@@ -266,6 +268,7 @@ impl Auth {
             password: password.filter(|_| !no_password),
             no_password,
             roles: BTreeSet::new(),
+            // `apply` increments the auth revision to this value afterwards.
             credentials_revision: self.settings.revision + 1,
         };
         self.users.insert(name.to_owned(), user);
@@ -287,6 +290,7 @@ impl Auth {
         name: &str,
         password: Option<PasswordHash>,
     ) -> Result<Vec<ChangedPart>, AuthError> {
+        // The auth revision of this change. Tokens from earlier revisions become invalid.
         let revision = self.settings.revision + 1;
         let user = self.user_mut(name)?;
         if !user.no_password {
@@ -296,7 +300,9 @@ impl Auth {
         Ok(self.finish_user_change(name))
     }
 
-    /// The password stays the same, so this does not increment the auth revision.
+    /// Replaces the hash `old` with another hash of the same password, unless the user's hash has
+    /// changed meanwhile. The password stays the same, so this does not increment the auth
+    /// revision.
     fn rehash(&mut self, name: &str, old: &PasswordHash, new: &PasswordHash) -> Vec<ChangedPart> {
         match self.users.get_mut(name) {
             Some(user) if user.password.as_ref() == Some(old) => {

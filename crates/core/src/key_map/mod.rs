@@ -79,7 +79,7 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         }
     }
 
-    /// Adds a key, which must be new.
+    /// Adds a key, which must be new. `change` is its effect on the summaries.
     pub(crate) fn insert(&mut self, key: &[u8], value: V, change: S::Change) {
         if let Some((split_key, right)) = self.root.insert(key, value, change) {
             let mut page = Page::default();
@@ -100,7 +100,8 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         }
     }
 
-    /// Calls `update` for each entry of a range, in order. It returns what it has changed.
+    /// Calls `update` for each entry of a range, in order. `update` returns the change to apply to
+    /// the summaries, or `None` if it has left the value alone.
     pub(crate) fn update(
         &mut self,
         range: KeyRange<'_>,

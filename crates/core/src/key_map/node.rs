@@ -131,6 +131,7 @@ impl<V, S: Summary<V>> Node<V, S> {
         }
     }
 
+    /// Whether one of the nodes is empty, or is underfull and merging would not soon cause a split.
     fn should_merge(&self, next: &Self) -> bool {
         let smaller_len = self.len().min(next.len());
         let leaves_room = self.len() + next.len() <= ENTRIES_MAX - ENTRIES_MIN;
@@ -147,7 +148,8 @@ impl<V, S: Summary<V>> Node<V, S> {
         self.summary = self.entries.compute_summary();
     }
 
-    /// Calls `update` for each entry of a range, and returns the sum of the changes.
+    /// Calls `update` for each entry of a range, and returns the sum of the changes; `None` if
+    /// nothing has changed.
     pub(super) fn update(
         &mut self,
         range: KeyRange<'_>,
@@ -199,7 +201,7 @@ impl<V, S: Summary<V>> Node<V, S> {
         should_enter: &impl Fn(&S) -> bool,
         visit: &mut impl FnMut(KeyParts<'_>, &mut V) -> bool,
     ) -> bool {
-        let is_complete = match &mut self.entries {
+        let has_reached_end = match &mut self.entries {
             NodeEntries::Leaf(page) => page.key_indexes(range).all(|index| {
                 let (key, value) = page.entry_mut(index);
                 visit(key, value)
@@ -213,7 +215,7 @@ impl<V, S: Summary<V>> Node<V, S> {
         };
 
         self.summary.refresh_bounds(&self.entries.compute_summary());
-        is_complete
+        has_reached_end
     }
 
     /// Adds up `measure` for the values from `first` up to `end`. A bound is `None` if it is

@@ -19,9 +19,9 @@ const UNLIMITED: &str = "none";
 pub struct Quota {
     /// The prefix, which is not empty.
     pub prefix: Bytes,
-    /// The maximum size, including history.
+    /// The maximum size, including history; `None` for no limit.
     pub bytes_max: Option<u64>,
-    /// The maximum number of keys.
+    /// The maximum number of keys; `None` for no limit.
     pub keys_max: Option<u64>,
 }
 

@@ -52,6 +52,7 @@ pub(crate) struct QuotaTable(Vec<TrackedQuota>);
 #[derive(Clone, Debug)]
 struct TrackedQuota {
     quota: Quota,
+    /// `None` until a write is checked, and after `clear_caches`.
     cache: Option<CachedUsage>,
     rejected_writes: u64,
     /// The store's revision at the last rejection, and the reason.
@@ -131,6 +132,8 @@ impl QuotaTable {
         }
     }
 
+    /// Checks a new prefix that would be inserted at `position`. The prefixes are sorted and not
+    /// nested, so if it overlaps any of them, it overlaps one of its two neighbours.
     fn check_insertion(&self, position: usize, prefix: &[u8]) -> Result<(), QuotaChangeError> {
         for neighbour in self.0.iter().skip(position.saturating_sub(1)).take(2) {
             let other = &neighbour.quota.prefix;
@@ -175,9 +178,12 @@ impl QuotaTable {
 
         for (position, delta) in deltas {
             let tracked = &mut self.0[position];
+            // Deletions alone are always allowed, so that a full prefix can be cleaned up.
             if delta.has_put
                 && let Some(limit) = tracked.check(delta, index, compacted)
             {
+                // The command is rolled back, so the store stays at the revision before its
+                // records.
                 let store_revision = records[0].0.main - 1;
                 tracked.rejected_writes += 1;
                 tracked.last_rejection = Some((store_revision, limit));
@@ -249,7 +255,9 @@ impl TrackedQuota {
     ) -> Option<ExceededLimit> {
         if let Some(cache) = self.cache {
             let exceeded = self.exceeded_limit(delta.add_to(cache.usage), delta);
+            // A deliberate bug that test builds can enable, to prove that the tests detect it.
             test_only_bug!("quota-ignores-compaction" => return exceeded);
+            // The cache is an upper bound, and is exact if there was no compaction since.
             if exceeded.is_none() || cache.compacted == compacted {
                 return exceeded;
             }

@@ -1,4 +1,7 @@
 //! The counts of leases, the detection of replaced ones, and their revocation in bulk.
+//!
+//! An *implicit* lease is granted for a single put with a TTL. It is *replaced* when the next such
+//! put of the key leaves it without keys.
 
 use std::net::Ipv4Addr;
 
@@ -47,7 +50,8 @@ impl Fixture {
         })));
     }
 
-    /// Tries to revoke all leases, and returns those that are left.
+    /// Tries to revoke all leases, and returns those that are left. A key that was written after
+    /// `keys_until` spares its lease. With `None`, any key does.
     fn revoke_all(&mut self, keys_until: Option<i64>) -> Vec<i64> {
         let ids = self.state.leases().collect();
         let command = Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 });
@@ -103,11 +107,13 @@ fn grantors_are_bounded_and_forgotten_with_their_leases() {
     for number in 1..=GRANTORS_MAX as u32 + 5 {
         fixture.grant(
             number.into(),
+            // The client's address, followed by that of a proxy.
             &format!("{} 10.0.0.1", Ipv4Addr::from(number)),
         );
     }
 
     let grants = lease_grants(&fixture.state);
+    // The five grantors above the limit share the additional entry `Unknown`.
     assert_eq!(grants.by_grantor().count(), GRANTORS_MAX + 1);
     assert_eq!(grants.counts_for(&Grantor::Unknown).count, 5);
     assert_eq!(quota_memory_bytes(&fixture.state), 0);

@@ -65,6 +65,7 @@ impl Fixture {
             let bytes = (record.key().len() + value_bytes) as u64 + WRITE_OVERHEAD_BYTES;
             let usage = by_key.entry(record.key()).or_default();
             usage.keys = keys;
+            // Of a key's compacted writes, only the last one counts, and only if it is a put.
             if at.main <= self.state.compacted() {
                 usage.bytes = bytes * keys;
             } else {
@@ -98,6 +99,8 @@ impl Fixture {
             || (adds_keys && quota.keys_max.is_some_and(|max| usage.keys > max))
     }
 
+    /// Applies a command with quotas. It must either be rejected without any change, if `forbids`
+    /// says so, or have the same result as without quotas.
     fn apply_and_verify(&mut self, command: &Command) {
         let before = self.clone();
         let mut unlimited = self.clone();
@@ -179,6 +182,7 @@ proptest! {
                 match step {
                     Step::Apply(command) => fixture.apply_and_verify(&command),
                     // Reads cannot change the usage, so they stand for more frequent compactions.
+                    // Their small random `limit` serves as the distance from the current revision.
                     Step::Read(range) => {
                         let revision = fixture.state.revision() - range.limit;
                         fixture.apply_and_verify(&Command::Compact(Compact { revision }));

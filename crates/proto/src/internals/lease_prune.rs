@@ -12,9 +12,9 @@ pub struct PruneRequest {
     pub idle_ms: u64,
     /// Includes leases that have keys.
     pub with_keys: bool,
-    /// Previews only the leases of this user or address.
+    /// Previews only the leases of this user or address; `None` for those of all clients.
     pub granted_by: Option<String>,
-    /// The [`PruneReport::next`] of the previous page.
+    /// The [`PruneReport::next`] of the previous page; `None` for the first page.
     pub from: Option<i64>,
     /// The leases to revoke. Without them, the request is a preview.
     pub revoke: Option<Vec<i64>>,
@@ -29,7 +29,7 @@ pub struct PruneReport {
     pub ids: Vec<i64>,
     /// The store's revision.
     pub revision: i64,
-    /// The number of their keys.
+    /// The number of keys that are attached to the leases in `ids`.
     pub keys: u64,
     /// The number of leases by a description of the client that granted them.
     pub granted_by: BTreeMap<String, u64>,

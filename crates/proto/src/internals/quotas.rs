@@ -20,9 +20,9 @@ pub struct QuotaEntry {
     pub bytes: u64,
     /// The number of keys.
     pub keys: u64,
-    /// The limit on `bytes`.
+    /// The limit on `bytes`; `None` for no limit.
     pub bytes_max: Option<u64>,
-    /// The limit on `keys`.
+    /// The limit on `keys`; `None` for no limit.
     pub keys_max: Option<u64>,
     /// The writes that the quota has rejected since the responding node loaded its state.
     pub rejected_writes: u64,
@@ -32,8 +32,8 @@ pub struct QuotaEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QuotaLimits {
-    /// The maximum size, including history.
+    /// The maximum size, including history; `None` for no limit.
     pub bytes_max: Option<u64>,
-    /// The maximum number of keys.
+    /// The maximum number of keys; `None` for no limit.
     pub keys_max: Option<u64>,
 }

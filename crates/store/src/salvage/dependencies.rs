@@ -28,6 +28,7 @@ pub(super) struct CommandDependencies<'a> {
 }
 
 impl<'a> CommandDependencies<'a> {
+    /// `has_auth` says whether authentication is enabled.
     pub(super) fn from_command(command: &'a Command, has_auth: bool) -> CommandDependencies<'a> {
         let mut dependencies = CommandDependencies::default();
         let without_caller = command.bare();

@@ -76,14 +76,15 @@ pub struct Salvage {
     pub(super) accuracy: StateAccuracy,
     /// Keys that may have another value, or exist although they do not here.
     pub(super) doubtful_keys: BTreeSet<Bytes>,
+    /// The number of entries that were left out, or may have had another effect on the node.
     pub(super) uncertain_entries: u64,
     /// Whether a user has logged in, so that authentication was enabled.
     pub(super) has_seen_user: bool,
 }
 
 impl Salvage {
-    /// Reads all values of a candidate, or begins with an empty state. `progress` gets the work
-    /// that is done, and all of it.
+    /// Reads all values of a candidate, or begins with an empty state if there is none. `progress`
+    /// receives the amount of work that is done, and the total.
     pub fn read(
         candidate: Option<&Candidate>,
         scratch: &Path,
@@ -118,6 +119,7 @@ impl Salvage {
                 reader,
                 spill: SpillFile::create(scratch)?,
             },
+            // These are the keys whose last write is in a damaged block that was corrected.
             doubtful_keys: std::mem::take(&mut report.corrected_keys),
             report,
             authors: Vec::new(),
@@ -142,7 +144,8 @@ impl Salvage {
         let command = &*log_command.resolve_command(&self.state);
         // `split` separates a command from its caller, and `bare` returns it without the caller.
         self.has_seen_user |= matches!(command.split().0, Caller::User { .. });
-        // What a standby accepts depends on its revision.
+        // What a standby accepts depends on its revision, which an uncertain entry may have
+        // changed. The effect of this entry is then as unknown as that of a missing one.
         if self.uncertain_entries > 0 && matches!(command.bare(), Command::Standby(_)) {
             self.mark_log_gap();
         }
@@ -171,6 +174,8 @@ impl Salvage {
         if uses_placeholder_lease || !self.accuracy.is_sufficient_for(dependencies.required) {
             self.mark_keys_doubtful(&dependencies, &records);
         } else if dependencies.required < RequiredState::Values {
+            // A command that depends on values may have read a doubtful one, so it does not make
+            // its keys trusted.
             self.mark_keys_trusted(command, &records);
         }
 
@@ -180,6 +185,8 @@ impl Salvage {
         Ok(())
     }
 
+    /// Applies a command, and returns its records. Stored values are only read if the command's
+    /// writes depend on them, so that a lost value does not fail other commands.
     fn execute(
         &mut self,
         log_command: &LogCommand<'_>,
@@ -232,7 +239,8 @@ impl Salvage {
         }
     }
 
-    /// Trusts the keys again that a command has certainly written.
+    /// Trusts the keys again that a command has certainly written. The end of a lease restores no
+    /// trust, and makes a deleted key doubtful if a later write of it may have been lost.
     fn mark_keys_trusted(&mut self, command: &Command, records: &[(Revision, Record)]) {
         let ends_lease = matches!(
             command.bare(),

@@ -41,6 +41,7 @@ pub(crate) struct LeasePruneArgs {
     yes: bool,
 }
 
+/// Like `parse_duration`, but also accepts zero.
 fn parse_idle_time(text: &str) -> Result<Duration, String> {
     match kv_process::duration::parse(text) {
         Some(time) if time.is_zero() => Ok(time),
@@ -51,6 +52,7 @@ fn parse_idle_time(text: &str) -> Result<Duration, String> {
 /// The leases that one request has selected.
 struct Page {
     ids: Vec<i64>,
+    /// The store's revision at the preview. A lease with a newer key is spared.
     revision: i64,
     received_at: Instant,
 }
@@ -62,7 +64,9 @@ struct Preview {
     leases: u64,
     keys: u64,
     granted_by: BTreeMap<String, u64>,
+    /// The leases that were spared because they were granted or renewed recently.
     recent: u64,
+    /// The leases that were spared because the member does not know who granted them.
     unattributed: u64,
 }
 

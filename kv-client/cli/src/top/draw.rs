@@ -36,6 +36,8 @@ pub(super) const KEY_HELP: [&str; 2] = [
 const HOT_KEYS_TITLE: &str = "Hot keys, writes/s";
 /// Number of problems that are shown.
 const PROBLEMS_MAX: usize = 3;
+/// Lines for the summary of the cluster.
+const HEADLINE_HEIGHT: u16 = 2;
 /// Lines for the log and the latency of a member.
 const DETAILS_HEIGHT: u16 = 3;
 /// Width of the column that says how long ago something happened.
@@ -46,7 +48,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
     let table_height = cluster.members.len() as u16 + 1;
     let width = usize::from(frame.area().width);
     let mut problems = problem_lines(cluster, width);
-    let reserved_height = 2 + table_height + DETAILS_HEIGHT + KEY_HELP.len() as u16;
+    let reserved_height = HEADLINE_HEIGHT + table_height + DETAILS_HEIGHT + KEY_HELP.len() as u16;
     problems.truncate(frame.area().height.saturating_sub(reserved_height).into());
 
     let [
@@ -57,7 +59,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
         events_area,
         footer_area,
     ] = Layout::vertical([
-        Constraint::Length(2),
+        Constraint::Length(HEADLINE_HEIGHT),
         Constraint::Length(problems.len() as u16),
         Constraint::Length(table_height),
         Constraint::Length(DETAILS_HEIGHT),
@@ -99,6 +101,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
     if screen.shows_usage {
         usage::draw(frame, screen.usage.as_ref(), events_area);
     } else if events_area.height >= 2 * usage_height {
+        // A tall terminal has room for both the events and the usage lists.
         let parts = [Constraint::Min(0), Constraint::Length(usage_height + 1)];
         let [upper_area, usage_area] = Layout::vertical(parts).spacing(1).areas(events_area);
         draw_events(frame, cluster, now, upper_area);
@@ -208,7 +211,7 @@ fn member_row(member: &Member, column_count: usize) -> Row<'_> {
 }
 
 fn format_round_trip(ms: f64) -> String {
-    // The column has room for one digit behind the point only if there is one before it.
+    // The column only has room for a decimal place if the number is below 10.
     if ms < 10.0 {
         format!("{ms:.1} ms")
     } else {

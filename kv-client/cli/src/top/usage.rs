@@ -19,12 +19,13 @@ use crate::text::format_binary_size;
 /// A title, four entries and a blank line.
 const ROW_HEIGHT: u16 = 6;
 
-/// The height at which each list shows four entries.
+/// The height at which each list shows four entries. `usage` is `None` before the first response.
 pub(super) fn height(usage: Option<&Result<Usage, String>>) -> u16 {
     let rows = match usage {
         Some(Ok(usage)) if has_holders_or_quotas(usage) => 3,
         _ => 2,
     };
+    // The last row needs no blank line.
     rows * ROW_HEIGHT - 1
 }
 
@@ -93,6 +94,7 @@ fn size_lines(usage: &Usage) -> Vec<Line<'static>> {
     lines
 }
 
+/// The watches and leases of each client, beginning with the client that holds most of either.
 fn holder_lines(usage: &Usage) -> Vec<Line<'static>> {
     let mut counts: BTreeMap<_, [Option<u64>; 2]> = BTreeMap::new();
     for (column, holders) in [&usage.watch_holders, &usage.lease_holders]

@@ -104,7 +104,8 @@ async fn preview(session: &Session, request: &PruneRequest) -> Result<PruneRepor
     Ok(report)
 }
 
-/// Begins the report of a page, and returns the leases whose keys and grantor match the request.
+/// Returns the leases of a page that match the request's `with_keys` and `granted_by`, and a report
+/// in which only `revision`, `next` and `unattributed` are set.
 fn scan_page(state: &kv_core::State, request: &PruneRequest) -> (PruneReport, Vec<LeaseSummary>) {
     let mut report = PruneReport {
         revision: state.revision(),
@@ -143,6 +144,8 @@ async fn select_idle(session: &Session, ids: &[i64], idle_ms: u64) -> Result<Vec
 
     Ok(node.store().with_state(|state| {
         let idle = ids.iter().zip(left_ms).filter_map(|(&id, left_ms)| {
+            // A grant or a renewal resets the time left to the TTL, so the difference is the idle
+            // time. Leases that no longer exist are left out.
             let ttl_ms = state.lease(id)?.ttl_s.unsigned_abs() * 1000;
             (ttl_ms.saturating_sub(left_ms?) >= idle_ms).then_some(id)
         });
@@ -150,6 +153,8 @@ async fn select_idle(session: &Session, ids: &[i64], idle_ms: u64) -> Result<Vec
     }))
 }
 
+/// Revokes leases in one log entry. A lease is spared if one of its keys was written after the
+/// revision `keys_until`. With `None`, any key spares it.
 async fn revoke(
     session: &Session,
     ids: Vec<i64>,
@@ -162,6 +167,7 @@ async fn revoke(
         detail: &detail,
         address_suffix: "",
     };
+    // `LeaseExpire` only carries the IDs here. `RevokeLeases` ignores its timestamp.
     let command = node.attach_origin(
         Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 }),
         session.caller().await?,

@@ -37,7 +37,7 @@ pub(super) fn is_dangerous_flag(flag: &str) -> bool {
     DANGEROUS_FLAGS.contains(&flag) || flag.split('-').any(|word| OVERRIDE_WORDS.contains(&word))
 }
 
-/// Such a flag is dangerous if its command is.
+/// Whether a flag widens the selection of keys. Such a flag is dangerous if its command is.
 pub(super) fn selects_more_keys(flag: &str) -> bool {
     matches!(
         flag,
