@@ -121,6 +121,7 @@ const ETCDCTL: &str = "etcdctl";
 fn process_arguments() -> Vec<OsString> {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     let wants_completion = arguments.get(1).is_some_and(|word| word == "completion");
+    // `completion` stays the command under every name, because the servers have no such subcommand.
     if let Some((_, command)) = server_link(&arguments)
         && !wants_completion
     {
@@ -165,6 +166,8 @@ pub(crate) fn parse() -> Invocation {
     }
 
     let program = client_link_name(&arguments).unwrap_or(PROGRAM);
+    // `kv-client` has only the client's commands. `etcdctl` also accepts ours, but shows the
+    // client's help.
     if program != CLIENT {
         move_command_to_front(&mut arguments);
     }
@@ -268,8 +271,9 @@ fn move_command_to_front(arguments: &mut [OsString]) {
     }
 }
 
-/// Whether a command line that starts with this word is parsed here: one of our subcommands, or a
-/// global flag.
+/// Whether a command line that starts with this word goes to our parser instead of the client's:
+/// the word is one of our subcommands, or asks for help or the version. Our parser also handles an
+/// empty command line, and a word that is not UTF-8.
 fn is_main_command(word: Option<&OsString>) -> bool {
     let Some(word) = word.and_then(|word| word.to_str()) else {
         return true;
@@ -279,7 +283,8 @@ fn is_main_command(word: Option<&OsString>) -> bool {
         || MainCli::command().find_subcommand(word).is_some()
 }
 
-/// Rewrites the command line of a node to the form that clap expects.
+/// Rewrites the command line of a node to the form that clap expects. If it asks for the version,
+/// prints that in etcd's format and exits.
 fn translate_node_arguments(
     arguments: &[OsString],
     warnings: &mut Vec<String>,
@@ -310,6 +315,7 @@ fn translate_node_arguments(
 /// Reads an environment variable of a node. As in etcd, an empty one counts as missing.
 fn read_variable(name: &str) -> Option<String> {
     let value = std::env::var_os(name)?.to_string_lossy().into_owned();
+    // A name of only spaces or quotes is kept, because a data directory may be named after it.
     let is_node_name = name == "ETCD_NAME" && !value.is_empty();
     if settings::is_blank(&value) && !is_node_name {
         return None;
@@ -345,8 +351,8 @@ fn parse_main_command(arguments: &[OsString], warnings: &mut Vec<String>) -> Mai
     let result = settings::matches(
         parser,
         &arguments,
-        // A node needs its name as it is written, to find the directory that a release before 0.1.2
-        // has named after it.
+        // Selects the flags whose values are cleaned. A node needs its name as it is written, to
+        // find the directory that a release before 0.1.2 has named after it.
         |arg: &Arg| !(is_node && arg.get_id() == "name"),
         &mut |warning| warnings.push(warning),
     );

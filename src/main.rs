@@ -64,8 +64,8 @@ fn main() -> ExitCode {
         .unwrap_or_else(|error| usage::report_error(&cli::current_command(), &error))
 }
 
-/// The worker threads of a program, if it does not have one per core. Programs that share their
-/// machine with others have fewer, because more would mostly wake each other up.
+/// The number of worker threads for a command, or `None` for the default of one per core. Programs
+/// that share their machine with others have fewer, because more would mostly wake each other up.
 fn worker_threads(command: &MainCommand, warnings: &mut Vec<String>) -> Option<usize> {
     // Nodes and balancers up to 0.1.3 ignore `TOKIO_WORKER_THREADS`, so an invalid value must not
     // prevent their start.
@@ -198,7 +198,7 @@ fn is_server(command: &MainCommand) -> bool {
 fn start_node_log(args: &kv_node::cli::Args, warnings: Vec<String>) -> anyhow::Result<()> {
     start_log(&args.log_level, |_| args.log_filter(), &args.log, warnings)?;
 
-    // The demo prints the warning once for all its children.
+    // The demo sets this variable for its children, and prints the warning once for all of them.
     if let Some(warning) = BUILD_WARNING
         && std::env::var_os(EXIT_WITH_PARENT).is_none()
     {

@@ -119,6 +119,7 @@ fn format_listing(listing: &Listing) -> String {
 
 fn service_rows(service: &Service) -> Vec<[String; 6]> {
     let mut rows = Vec::new();
+    // A service without instances gets this row even without paths, so that it is still listed.
     if !service.reserved.is_empty() || service.instances.is_empty() {
         let paths = format_paths(service.reserved.iter());
         rows.push([&service.name, "(reserved)", "", &paths, "", ""].map(str::to_owned));
@@ -143,7 +144,8 @@ fn service_rows(service: &Service) -> Vec<[String; 6]> {
     rows
 }
 
-/// The first few paths. All rows are as wide as the widest.
+/// The first few paths, and the number of the others. A long list would widen every row of the
+/// table.
 fn format_paths<'a>(all_paths: impl ExactSizeIterator<Item = &'a String>) -> String {
     const SHOWN_MAX: usize = 6;
     let omitted = all_paths.len().saturating_sub(SHOWN_MAX);

@@ -14,8 +14,9 @@ const VARIABLES_WITHOUT_FLAG: [&str; 4] = [
     "QUORATE_COMMIT",
 ];
 
-/// A warning about `QUORATE_…` variables that no subcommand of `root` reads, if `running` has such
-/// variables. Those of other subcommands are accepted, because programs can share an env file.
+/// A warning about `QUORATE_…` variables that no subcommand of `root` reads. `None` if there are
+/// none, or if the `running` subcommand is not a server. Variables of other subcommands are
+/// accepted, because programs can share an env file.
 pub(crate) fn unknown_variables_warning(
     root: &Command,
     running: &Command,

@@ -36,8 +36,8 @@ fn exec_quorate() -> String {
         return format!("{} is kv-client under another name", quorate.display());
     }
 
-    // The name selects the behavior, and hints repeat the path. Any other name would select all of
-    // `quorate`.
+    // `quorate` chooses its behavior by the file name in argv[0], and repeats the path in its
+    // hints, so the original is kept if possible. Only these two names select the client.
     let mut arg0 = PathBuf::from(env::args_os().next().unwrap_or_default());
     if !arg0.ends_with("kv-client") && !arg0.ends_with("etcdctl") {
         arg0 = executable.with_file_name("kv-client");

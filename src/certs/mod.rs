@@ -189,6 +189,7 @@ impl Certs {
 
         let known_hosts = read_hosts(&dir.join("server.pem"))?;
         let known_users = list_users(dir)?;
+        // A new CA does not vouch for the existing certificates, so all of them are replaced.
         let scope = if has_cas {
             RenewalScope::new(hosts, users, &known_hosts, &known_users)
         } else {
@@ -203,8 +204,8 @@ impl Certs {
             // to themselves.
             (&client_ca, "server".to_owned(), None, hosts.as_slice()),
             (&peer_ca, "peer".to_owned(), None, hosts.as_slice()),
-            // Without a name, so that a server that presents it on behalf of its clients is not
-            // taken for a user.
+            // Without a common name, so that a server that presents it on behalf of its clients is
+            // not taken for a user.
             (&client_ca, "client".to_owned(), None, &[]),
         ];
         for user in &users {
@@ -466,6 +467,7 @@ fn stage_cert_and_key(
     staged.write(&cert_path(dir, name), certificate.pem(), 0o644)
 }
 
+/// The local, known and requested hosts, in this order and without duplicates.
 fn merge_hosts(known: &[String], requested: &[String]) -> Vec<String> {
     let mut hosts: Vec<String> = LOCAL_HOSTS.map(str::to_owned).into();
     for host in known.iter().chain(requested) {
@@ -476,6 +478,8 @@ fn merge_hosts(known: &[String], requested: &[String]) -> Vec<String> {
     hosts
 }
 
+/// The known and requested users, and root.
+///
 /// Fails if the certificate of one user would have the same file name as the key of another.
 fn merge_users(known: &[String], requested: &[String]) -> anyhow::Result<BTreeSet<String>> {
     let mut users: BTreeSet<String> = known.iter().chain(requested).cloned().collect();
@@ -516,7 +520,7 @@ fn list_users(dir: &Path) -> anyhow::Result<Vec<String>> {
         let user = name
             .to_str()
             .and_then(|name| name.strip_prefix("user-")?.strip_suffix(".pem"));
-        // A certificate has a key beside it, and a key does not.
+        // `user-NAME-key.pem` matches the pattern too, but only a certificate has a key beside it.
         if let Some(user) = user
             && key_path(dir, &format!("user-{user}")).exists()
         {
@@ -672,6 +676,7 @@ mod tests {
     fn a_file_that_cannot_be_written_leaves_all_others_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         Certs::generate(dir.path(), &[], &[]).unwrap();
+        // A directory takes the place of the temporary file for this certificate.
         fs::create_dir(dir.path().join("user-root.pem.new")).unwrap();
         let contents = || -> BTreeSet<_> {
             let paths = fs::read_dir(dir.path())

@@ -6,7 +6,8 @@ use rand::distr::{Alphanumeric, SampleString};
 
 /// 142 bits, and short enough for the import dialog of Windows.
 const PASSWORD_CHARS: usize = 24;
-/// OpenSSL's number. More would only help a password that can be guessed.
+/// Iterations of the key derivation, as in OpenSSL. More would only help a password that can be
+/// guessed.
 const ITERATIONS: u32 = 2048;
 
 /// A PKCS #12 file.

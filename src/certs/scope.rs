@@ -29,7 +29,8 @@ impl<'a> RenewalScope<'a> {
         RenewalScope::Users { users, adds_hosts }
     }
 
-    /// Whether the certificate for this user or these hosts is replaced.
+    /// Whether the certificate for this user or these hosts is replaced. The certificate that
+    /// balancers and web apps present as clients has neither, and only `All` includes it.
     pub(super) fn includes(&self, user: Option<&str>, hosts: &[String]) -> bool {
         match (self, user) {
             (RenewalScope::All, _) => true,

@@ -45,7 +45,7 @@ fn mistyped_lines(command: &Command, path: &str) -> Vec<String> {
     let names = command
         .get_subcommands()
         .flat_map(Command::get_name_and_visible_aliases);
-    // Global flags are the same for every command.
+    // Global flags are the same for every command, so they are only tried with `get`.
     let flags = command
         .get_arguments()
         .filter(|flag| !flag.is_global_set() || command.get_name() == "get")

@@ -123,7 +123,8 @@ pub(crate) struct Supervisor {
     pub(crate) tls: Option<ClientTls>,
     /// The user as which it connects to the store.
     pub(crate) login: Option<Credentials>,
-    /// The file with that password, which the child reads itself so that it notices a change.
+    /// The file with the password of `login`, which the child reads itself so that it notices a
+    /// change. With `None`, the password is passed in a variable.
     pub(crate) password_file: Option<String>,
     /// The directory of its log.
     pub(crate) data: Arc<DataDir>,
@@ -210,7 +211,8 @@ impl Supervisor {
         vec![("QUORATE_USER".to_owned(), name.clone()), secret]
     }
 
-    /// Watches a running child. Returns `None` once it was stopped on request.
+    /// Watches a running child until it ends. Returns `None` if it must not be restarted: it was
+    /// stopped on request, or it is a command of `--run` that has succeeded.
     async fn monitor(
         &mut self,
         mut process: Running,
@@ -315,8 +317,8 @@ impl Supervisor {
 }
 
 /// The pause before restarting a balancer or web app that somebody has stopped or killed. It does
-/// not grow, because the server has not crashed. The site is closed without the balancer, so that
-/// one returns from a graceful stop at once.
+/// not grow, because the server has not crashed. The web apps are reached through the balancer, so
+/// it is restarted at once after a graceful stop. `None` means that the usual backoff applies.
 fn pause_after_signal(role: Role, status: ExitStatus) -> Option<Duration> {
     let was_killed = status.signal() == Some(Signal::KILL.as_raw());
     match role {
@@ -356,7 +358,7 @@ async fn wait_for_stop(stop: &mut watch::Receiver<StopMode>, urgency: StopMode) 
     let _ = stop.wait_for(|stop| *stop >= urgency).await;
 }
 
-/// Completes when the URL has responded with a wanted status.
+/// Completes when the URL has responded with a wanted status, or at once if there is no URL.
 pub(super) async fn wait_for_status(
     url: Option<&str>,
     tls: Option<&ClientTls>,

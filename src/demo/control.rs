@@ -42,11 +42,11 @@ use super::plan::{CONSOLE_NODES_MAX, NodePorts, store_url};
 use super::{clock, names};
 use crate::http_client::put_json;
 
-/// Interval of the events.
+/// Interval of the events, and of the background tasks that repeat faults and look for listeners.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a slow disk takes for a write.
 const SLOW_DISK_MS: u64 = 200;
-/// Timeout for a node to take its faults.
+/// Timeout for the request that sets a node's faults.
 const SET_FAULTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of actions that are listed.
 const TIMELINE_MAX: usize = 50;
@@ -435,8 +435,8 @@ async fn apply_action(
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// Rejects everything but requests of the console with the right token, and answers the browser's
-/// question whether the console may send requests here.
+/// Rejects everything but requests of the console with the right token. The console's CORS
+/// preflight requests are answered without one, because browsers send them without credentials.
 async fn require_console(
     State(control): State<ControlPort>,
     request: Request,

@@ -103,7 +103,7 @@ impl DataDir {
     }
 
     /// Empties the directory of a node that was removed from the cluster, because its data cannot
-    /// be used again. Returns whether there was one.
+    /// be used again. Returns whether the node was removed.
     pub(crate) fn wipe_if_member_removed(&self, node: &str) -> anyhow::Result<bool> {
         #[derive(Deserialize)]
         struct Identity {

@@ -3,8 +3,9 @@
 //! All children have ended when the demo has ended, however that happens. A child that dies is
 //! reported and restarted. Nothing outside the data directory is changed.
 //!
-//! Nodes are cut off and slowed down through their `Env`, the seam that the simulation uses as
-//! well, so a partition needs no privileges. The load runs only while the console is open.
+//! Nodes are cut off and slowed down through their `Env`, the interface through which the
+//! simulation injects faults as well, so a partition needs no privileges. The demo puts load on the
+//! cluster only while the console is open.
 //!
 //! The console is the nodes' web UI. Through the demo's `ControlPort`, it injects faults and adds
 //! nodes.
@@ -215,7 +216,7 @@ async fn second_interrupt() {
     }
 }
 
-/// How people log in as the same user.
+/// Instructions for logging in as the user that was given with `--user`.
 struct LoginHints {
     /// In the console.
     console: String,
@@ -249,6 +250,7 @@ struct Demo {
     children: Vec<ChildState>,
     launcher: ChildLauncher,
     events: mpsc::Receiver<ChildEvent>,
+    /// `None` with `--tls` or `--user`, where the console has no load and no faults.
     control: Option<ControlPort>,
     /// Gets a message when the console wants another node.
     add_node_requests: mpsc::Receiver<()>,
@@ -256,7 +258,7 @@ struct Demo {
     started: Instant,
     /// Whether all children have been ready, and the addresses printed.
     is_startup_complete: bool,
-    /// If the demo itself logs in.
+    /// `None` without `--user`.
     login_hints: Option<LoginHints>,
     note: Option<String>,
     /// The URLs of `--wait-for` that are not served yet.
@@ -386,6 +388,7 @@ impl Demo {
             .as_ref()
             .map(|certs| certs.administrator_tls().load())
             .transpose()?;
+        // Nodes accept injected faults only with `--demo`.
         if options.control.is_some() {
             for node in plan.iter_mut().filter(|child| child.role == Role::Node) {
                 node.args.push("--demo".to_owned());
@@ -406,6 +409,7 @@ impl Demo {
         for (index, spec) in plan.iter().enumerate() {
             let (handle, commands) = launcher.start(index, spec);
             supervisors.push(handle);
+            // The nodes come first in the plan, so no other child has an entry in `ports.nodes`.
             if let (Some(control), Some(ports)) = (&options.control, ports.nodes.get(index)) {
                 control.register_node(&spec.name, *ports, commands);
             }
@@ -546,6 +550,7 @@ impl Demo {
             }
             EventKind::Died { exit, .. } => {
                 child.pid = None;
+                // During startup, the demo waits until the restarted child is ready again.
                 child.is_ready &= is_startup_complete;
                 let was_stopped = exit.status.success() && child.spec.role != Role::Node;
                 // If the process was killed or stopped by a signal, its log does not explain why.
@@ -655,8 +660,8 @@ impl Demo {
     }
 }
 
-/// Stops the web apps, then the balancer, then the nodes, so that clients stop before their
-/// servers. A second interrupt kills all that remain.
+/// Stops the user's commands, then the web apps, the balancer and the nodes, so that clients stop
+/// before their servers. A second interrupt kills all that remain.
 async fn stop_in_order(mut remaining: Vec<SupervisorHandle>) {
     let mut interrupt = std::pin::pin!(second_interrupt());
     let mut mode = StopMode::Graceful;

@@ -130,7 +130,7 @@ impl ExtraCommand {
     }
 }
 
-/// The role of a child. The demo stops them in the opposite order.
+/// The role of a child. The demo stops its children by role, from the last variant to the first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// A storage node.
@@ -154,7 +154,7 @@ pub(crate) struct ChildSpec {
     pub(crate) program: Option<PathBuf>,
     /// The command-line arguments.
     pub(crate) args: Vec<String>,
-    /// Responds with 200 once the child is ready.
+    /// Responds with 200 once the child is ready. With `None`, it is ready as soon as it runs.
     pub(crate) ready_url: Option<String>,
     /// The ports that it listens on, and the users of each.
     pub(crate) ports: Vec<(u16, &'static str)>,
@@ -209,8 +209,8 @@ pub(crate) fn switch_to_join_flags(args: &mut Vec<String>) {
         .split(',')
         .filter_map(|member| member.split_once('='));
     let urls = join_with_commas(urls.map(|(_, url)| url.to_owned()));
-    // Like the initial members, it never removes dead members. Otherwise, that would depend on
-    // which node leads.
+    // With `--reap-after 0`, this node never removes dead members, just like the initial members.
+    // Otherwise, their removal would depend on which node leads.
     args.extend(["--join", &urls, "--reap-after", "0"].map(str::to_owned));
 }
 

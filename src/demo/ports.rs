@@ -56,9 +56,9 @@ pub(crate) fn ephemeral_range() -> Option<RangeInclusive<u16>> {
     Some(first..=last)
 }
 
-/// What else to say about ports that are not free. A closed outgoing connection keeps its port for
-/// a minute, and then even `SO_REUSEADDR`, which every listener here sets, does not help. So there
-/// is no process to be found.
+/// A hint if one of the ports is in the range for outgoing connections, and otherwise an empty
+/// string. A closed outgoing connection blocks its port for a minute, even for a listener with
+/// `SO_REUSEADDR`, so the user may find no process that holds the port.
 pub(crate) fn ephemeral_range_hint(
     unavailable: &[UnavailablePort],
     ephemeral: Option<RangeInclusive<u16>>,

@@ -37,8 +37,8 @@ pub(crate) fn print_starting(children: &[ChildState], data: &DataDir) {
     );
 }
 
-/// Prints an event of a child. Once the demo is ready, only the progress of children that start
-/// later is printed.
+/// Prints an event of a child. During startup, the start of a process is not reported, and its
+/// readiness is printed as an entry of a list.
 pub(crate) fn print_event(
     name: &str,
     pid: Option<u32>,
@@ -212,6 +212,7 @@ fn print_example_commands(demo: &Demo, leader: Option<usize>) {
     let ports = &demo.ports;
     let program = program_command();
     let endpoint = match ports.kv {
+        // The client connects to this port by default.
         2379 => String::new(),
         port => format!(" --endpoints 127.0.0.1:{port}"),
     };
@@ -310,6 +311,7 @@ fn program_command() -> String {
         .next()
         .map(PathBuf::from)
         .unwrap_or_default();
+    // A name without a directory was found through PATH.
     if arg0.components().count() <= 1 {
         return "quorate".to_owned();
     }

@@ -27,6 +27,7 @@ pub(super) struct Rotation {
     age_max_days: u32,
     #[serde(rename = "maxbackups")]
     backups_max: usize,
+    /// This setting and `compress` are not supported. They are only read to warn about them.
     localtime: bool,
     compress: bool,
 }

@@ -66,6 +66,7 @@ impl PeriodCounter {
 impl<S: Subscriber> Layer<S> for RateLimitLayer {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let metadata = event.metadata();
+        // In `tracing`, more verbose levels are greater. This module's own notices are exempt too.
         if *metadata.level() > Level::WARN || metadata.target() == module_path!() {
             return true;
         }

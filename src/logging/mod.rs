@@ -120,6 +120,7 @@ impl LogOutputs {
                 ));
                 false
             }
+            // In etcd, `--logger zap` selects JSON lines.
             None => flags.logger.as_deref() == Some("zap"),
         };
 
@@ -158,6 +159,7 @@ impl LogOutputs {
         !self.is_json && self.to_stderr && !self.to_stdout && self.files.is_empty()
     }
 
+    /// Whether all outputs are terminals, so that lines may contain color codes.
     fn is_terminal(&self) -> bool {
         self.files.is_empty()
             && (!self.to_stderr || io::stderr().is_terminal())

@@ -17,6 +17,7 @@ pub(super) fn render_page(tree: &Command) -> String {
     let shared: Vec<_> = documented_args(&client)
         .filter(|arg| arg.is_global_set())
         .collect();
+    // Commands that have all flags of `bench put` refer to its section instead of repeating them.
     let bench = tree.find_subcommand("bench").unwrap();
     let bench_put = bench.find_subcommand("put").unwrap();
 

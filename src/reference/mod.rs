@@ -26,7 +26,8 @@ const INTERNAL_FLAGS: [(&str, &str); 3] = [
 
 /// All commands, with their global flags passed on.
 fn command_tree() -> Command {
-    // A flag forgets its variable while that is empty.
+    // The parser detaches a flag from its variable if that is set but empty, and the pages would
+    // then omit the variable.
     for (name, value) in env::vars_os() {
         let name = name.to_string_lossy();
         let is_setting = name.starts_with("QUORATE_") || name.starts_with("ETCDCTL_");

@@ -38,7 +38,8 @@ pub(crate) fn paths_to_watch(root: &Path) -> Vec<PathBuf> {
     paths.retain(|path| path.exists());
 
     if let Some(branch) = run_git(root, &["symbolic-ref", "HEAD"]) {
-        // A packed branch has no file until its next commit.
+        // A packed branch has no file until its next commit, so the nearest existing directory is
+        // watched instead.
         let file = common_dir.join(branch);
         paths.extend(
             file.ancestors()
@@ -51,7 +52,7 @@ pub(crate) fn paths_to_watch(root: &Path) -> Vec<PathBuf> {
 
 fn run_git(root: &Path, args: &[&str]) -> Option<String> {
     let mut git = Command::new("git");
-    // A hook of another repository sets these.
+    // If the build runs in a git hook, these may point to another repository.
     for name in ["GIT_COMMON_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE"] {
         git.env_remove(name);
     }

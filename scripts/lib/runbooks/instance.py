@@ -1,6 +1,8 @@
 """An instance of a service: instance.py PORT RELEASE.
 
-The release `crashes` passes its health checks, and breaks other requests off.
+The release `crashes` passes its health checks, but closes the connection without a response if the
+path ends in `/order`. No release answers a path that ends in `/forever`, so that drills can keep
+requests in flight.
 """
 
 import sys

@@ -28,10 +28,11 @@ from .drill import Drill
 @dataclass(frozen=True)
 class RunContext:
     quorate: Path
+    # `None` unless one of the chosen drills needs root.
     network: Network | None
     env: dict[str, str]
     out: Path
-    keeps_all: bool
+    keeps_logs_of_passed_drills: bool
 
 
 def main(description: str | None) -> int:
@@ -82,6 +83,7 @@ def _mismatches(runbooks: list[Runbook]) -> list[str]:
 
 
 def _needs(runbooks: list[Runbook]) -> list[str]:
+    """The programs that the drills need, preceded by "root" if one of them must run as root."""
     scenarios = [scenario for runbook in runbooks for scenario in SCENARIOS[runbook.heading]]
     programs = sorted({program for scenario in scenarios for program in scenario.programs})
     if any(scenario.needs_root for scenario in scenarios):
@@ -120,8 +122,8 @@ def _run(runbooks: list[Runbook], out: Path | None) -> int:
 
 
 def _environment(quorate: Path, folder: Path) -> dict[str, str]:
-    """In it, `quorate` is the program under test, and none of the user's settings leads it
-    elsewhere.
+    """The environment of the drills. `quorate` on its PATH is the program under test, and it omits
+    the user's variables that could direct commands to other servers.
     """
     (folder / "quorate").symlink_to(quorate)
     own = {
@@ -133,6 +135,7 @@ def _environment(quorate: Path, folder: Path) -> dict[str, str]:
 
 
 def _run_drill(context: RunContext, runbook: Runbook) -> list[str]:
+    """Runs all scenarios of a runbook, and returns its row of the result table."""
     began = time.monotonic()
     failures = [
         failure
@@ -158,6 +161,6 @@ def _run_scenario(context: RunContext, runbook: Runbook, scenario: Scenario) -> 
         except Failure as failure:
             log_progress(f"    FAILED: {failure}")
             complaint = f"{scenario.name}: {str(failure).splitlines()[0]}"
-        if complaint or context.keeps_all:
+        if complaint or context.keeps_logs_of_passed_drills:
             processes.keep_logs(context.out / runbook.name / scenario.steps.__name__)
     return complaint

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub const ENTER: &str = "\u{e007}";
 /// The key Tab.
 pub const TAB: &str = "\u{e004}";
-/// More elements than any page has.
+/// How often `tab_to` presses the Tab key before it gives up. No page has this many elements.
 const TABS_MAX: usize = 200;
 /// Timeout for the browser to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,7 +52,8 @@ fn find_driver() -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// The variables that load `no_netlink.c` into the browser, once it is compiled in this directory.
+/// Compiles `no_netlink.c` in `dir`, and returns the variables that load it into the browser. It
+/// hides changes of this machine's addresses, at which Chromium would fail pending requests.
 fn build_netlink_shim(dir: &Path) -> Vec<(String, String)> {
     if !cfg!(target_os = "linux") {
         return Vec::new();
@@ -77,7 +78,7 @@ pub fn exists() -> bool {
 }
 
 impl Browser {
-    /// Starts a browser with a window of this width.
+    /// Starts a browser with a window of this width. Without `has_scripts`, JavaScript is disabled.
     pub async fn open(width: u32, has_scripts: bool) -> Browser {
         let dir = tempfile::tempdir().unwrap();
         let port = kv_process::ports::reserve(1).unwrap();

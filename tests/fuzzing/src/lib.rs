@@ -71,7 +71,7 @@ fn check_random_inputs(
         Ok(()) => {}
         Err(TestError::Abort(reason)) => panic!("{target}: {reason}"),
         Err(TestError::Fail(reason, input)) => {
-            // The property test of a fuzz target is named `twin`.
+            // The file is named after the property test of a fuzz target, which is called `twin`.
             let file = write_input(&fuzz_dir().join("artifacts").join(target), "twin", &input);
             panic!("{target}: {reason}\nthe input is in {}", file.display());
         }

@@ -89,25 +89,29 @@ fn any_number() -> impl Strategy<Value = u64> {
 
 impl Edit {
     fn apply(&self, input: &mut Vec<u8>, others: &[Vec<u8>]) {
-        // Includes the position after the last byte, so that it is never 0.
-        let size = input.len() + 1;
+        // The position after the last byte counts too, so that an empty input has one to choose.
+        let position_count = input.len() + 1;
         match self {
             Edit::Flip { at, bit } => {
-                if let Some(byte) = input.get_mut(at.index(size)) {
+                if let Some(byte) = input.get_mut(at.index(position_count)) {
                     *byte ^= 1 << bit;
                 }
             }
             Edit::Number { at, width, number } => {
                 let bytes = number.to_le_bytes();
-                for (byte, new) in input.iter_mut().skip(at.index(size)).zip(&bytes[..*width]) {
+                for (byte, new) in input
+                    .iter_mut()
+                    .skip(at.index(position_count))
+                    .zip(&bytes[..*width])
+                {
                     *byte = *new;
                 }
             }
             Edit::Cut { at, count } => {
-                let at = at.index(size);
+                let at = at.index(position_count);
                 input.drain(at..(at + count).min(input.len()));
             }
-            Edit::End { at } => input.truncate(at.index(size)),
+            Edit::End { at } => input.truncate(at.index(position_count)),
             Edit::Repeat { from, count, to } => {
                 let moved = copy_range(input, from, *count);
                 insert(input, to, moved);

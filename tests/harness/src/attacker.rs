@@ -29,7 +29,7 @@ pub struct Call {
     upload: SendStream<Bytes>,
 }
 
-/// A message as gRPC frames it.
+/// A message as gRPC frames it: a zero byte for "not compressed", the length, and the encoding.
 pub fn grpc_frame(message: &impl Message) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u8(0);
@@ -109,7 +109,8 @@ impl Call {
         self.upload.send_reset(Reason::CANCEL);
     }
 
-    /// The gRPC status and the first bytes of the response.
+    /// Waits for the start of the response. Returns an empty string and the first bytes if data
+    /// arrive. Otherwise returns the gRPC status, or the error of the stream, and no bytes.
     pub async fn answer(self) -> (String, Bytes) {
         let read = async {
             let response = self.response.await.map_err(|error| error.to_string())?;

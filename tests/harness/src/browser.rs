@@ -64,8 +64,8 @@ impl Browser {
         ))
     }
 
-    /// Like [`Browser::page`], but reloads the page that waits for the store, as that page tells a
-    /// browser to. A machine that is short of CPU time shows it without any fault.
+    /// Like [`Browser::page`], but reloads while the web app responds with the page that asks the
+    /// browser to wait for the store. On a busy machine, that happens even without any fault.
     async fn load_page_with_retries(&self, path: &str) -> Result<(u16, String), String> {
         let deadline = Instant::now() + WAITING_TIMEOUT;
         loop {
@@ -242,8 +242,8 @@ impl Listener {
         }
     }
 
-    /// Parses the next event from the received data. Returns its names, or an empty list if events
-    /// were missed.
+    /// Parses the next event from the received data. Returns its names, an empty list if events
+    /// were missed, or `None` if more data are needed.
     fn parse_next_event(&mut self) -> Option<Vec<String>> {
         let (_, text) = self.stream.as_mut()?;
         while let Some((event, rest)) = text.split_once("\n\n") {

@@ -30,7 +30,7 @@ static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
             .success()
     );
 
-    // Other tests may be loading it.
+    // The library is replaced atomically, because other tests may be loading it.
     let library = target.join("disk_faults.so");
     fs::rename(built, &library).unwrap();
     library
@@ -51,7 +51,8 @@ impl Fault {
     /// Every kind of fault.
     pub const ALL: [Fault; 3] = [Fault::Kill, Fault::Full, Fault::Io];
 
-    /// A kill before a read leaves the same files as one before the next change.
+    /// Whether this fault is worth injecting at an operation. Reads and removals need no space, and
+    /// a kill before a read leaves the same files as one before the next change.
     pub fn applies_to(self, operation: &str) -> bool {
         match operation {
             "open" | "read" | "list" | "stat" | "lock" => self == Fault::Io,
@@ -61,8 +62,8 @@ impl Fault {
     }
 }
 
-/// A fault at the `nth` operation of one kind on one kind of file. Unlike a number among all
-/// operations, that hardly depends on how threads take turns.
+/// A fault at the `nth` operation of one kind on one kind of file. Unlike a count of all
+/// operations, this count hardly depends on how threads are scheduled.
 #[derive(Debug, Clone)]
 pub struct Point {
     /// The fault to inject.
@@ -105,7 +106,7 @@ pub struct FaultyDisk {
 }
 
 impl FaultyDisk {
-    /// Gives one to each node, from its next start.
+    /// Gives each node a faulty disk, from its next start.
     pub fn attach(cluster: &mut Cluster) -> Vec<FaultyDisk> {
         let nodes = cluster.nodes.iter_mut().zip(&cluster.members);
         nodes
@@ -113,7 +114,7 @@ impl FaultyDisk {
             .collect()
     }
 
-    /// Gives one to any process that writes to a data directory, from its next start.
+    /// Gives a faulty disk to any process that writes to a data directory, from its next start.
     pub fn attach_to_process(process: &mut Process, data_dir: &Path) -> FaultyDisk {
         process.program().environment.extend([
             ("LD_PRELOAD".to_owned(), LIBRARY.display().to_string()),
@@ -124,7 +125,8 @@ impl FaultyDisk {
         }
     }
 
-    /// Counts operations from now on. That works once for each start of the node.
+    /// Injects the fault at `point`, counting operations from now on. This works only once for each
+    /// start of the node.
     pub fn fail_at(&self, point: &Point) {
         self.write("trace", "");
         self.write("hit", "");
@@ -156,6 +158,8 @@ impl FaultyDisk {
         counts
     }
 
+    /// Writes one of the files beside the data directory that are shared with the library: `plan`
+    /// describes the fault, `trace` lists all operations, and `hit` names the one that has failed.
     fn write(&self, extension: &str, text: &str) {
         fs::write(self.data_dir.with_extension(extension), text).unwrap();
     }

@@ -30,14 +30,14 @@ pub fn open(path: &Path) {
 /// listed.
 pub fn open_to_others(path: &Path) -> Vec<PathBuf> {
     let metadata = fs::symlink_metadata(path).unwrap();
-    let mut open = Vec::new();
+    let mut accessible = Vec::new();
     if metadata.permissions().mode() & 0o077 != 0 {
-        open.push(path.to_owned());
+        accessible.push(path.to_owned());
     }
     if metadata.is_dir() {
         for entry in fs::read_dir(path).unwrap() {
-            open.extend(open_to_others(&entry.unwrap().path()));
+            accessible.extend(open_to_others(&entry.unwrap().path()));
         }
     }
-    open
+    accessible
 }

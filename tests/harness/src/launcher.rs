@@ -22,6 +22,7 @@ pub struct Launcher {
     dir: Option<PathBuf>,
     scheme: &'static str,
     peer_urls: Option<Vec<String>>,
+    /// With `None`, the nodes bootstrap from a static list instead of using `--join`.
     bootstrap_expect: Option<usize>,
     is_etcd: bool,
     flags: Vec<String>,

@@ -125,6 +125,7 @@ impl Process {
 
     /// Whether the process is running, for one that may end by itself.
     pub fn is_alive(&mut self) -> bool {
+        // If the process has ended, `exit_status` marks it as no longer started.
         self.process.exit_status().unwrap();
         self.is_started()
     }

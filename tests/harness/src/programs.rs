@@ -57,7 +57,8 @@ fn build(name: &str, profile_dir: &Path) {
         ),
     };
 
-    // scripts/build explains the example.
+    // Building an example makes cargo select the same features of dependencies as for the tests, so
+    // that it does not compile them again.
     let status = Command::new(env!("CARGO"))
         .args([
             "build",

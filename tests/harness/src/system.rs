@@ -19,6 +19,7 @@ pub struct System {
     pub cluster: Cluster,
 }
 
+/// Five consecutive ports: three of the balancer, and one for each web app.
 #[derive(Clone, Copy)]
 struct Ports {
     first: u16,
@@ -165,6 +166,7 @@ impl System {
         self.backend_counts("web").await
     }
 
+    /// The number of backends in the balancer's pool of this kind, and how many of them are usable.
     async fn backend_counts(&self, kind: &str) -> Result<(usize, u64), String> {
         let stats = Browser::new(url(self.ports.stats()))
             .page("/stats.json")

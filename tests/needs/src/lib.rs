@@ -71,11 +71,12 @@ impl Need {
 
 /// Who learns that a test was skipped.
 enum SkipReporting {
+    /// No test may be skipped in CI, so the test fails.
     Ci,
     /// `scripts/test`, which counts the lines of this file.
     List(PathBuf),
     Terminal,
-    /// nextest hides all output of a test that passes.
+    /// Nobody, because nextest hides all output of a test that passes. The test fails instead.
     None,
 }
 

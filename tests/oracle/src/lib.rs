@@ -22,8 +22,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two checks whether it has started.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The directory in which `scripts/oracle` installs etcd 3.5.1, etcdctl and etcdutl, or that of the
-/// program `ETCD`.
+/// The directory of the program that the variable `ETCD` names. By default, the one in which
+/// `scripts/oracle` installs etcd 3.5.1, etcdctl and etcdutl.
 #[must_use]
 pub fn dir() -> PathBuf {
     let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/etcd-3.5.1").into();

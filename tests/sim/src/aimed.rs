@@ -10,7 +10,7 @@ use crate::{
     random::Random,
 };
 
-/// One seed in this many has a plan of each kind.
+/// Each schedule in `substitute_aimed_faults` replaces the random faults of one seed in this many.
 pub const AIMED_EVERY: u64 = 20;
 
 impl Plan {
@@ -154,8 +154,8 @@ fn substitute_aimed_faults(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Followers lose the leader, one at a time. The others still hear it, and that is too short for a
-/// handover, so it must stay.
+/// Followers lose contact with the leader, one at a time. The others still hear it, and each outage
+/// is too short to justify a leader transfer, so the leader must not change.
 fn schedule_follower_outages(random: &mut Random, plan: &mut Plan) -> Vec<ScheduledFault> {
     plan.keeps_leader = true;
     let election_ms = plan.cluster.election_ms;

@@ -231,7 +231,8 @@ pub(crate) fn run_in_simulation(
     seed: u64,
     scenario: impl AsyncFnOnce(&Path) -> Outcome,
 ) -> anyhow::Result<Outcome> {
-    // Before the seed, which would give runs at the same time the same name.
+    // The folder is created before the seed is set. Otherwise, concurrent runs of one seed would
+    // draw the same name for it.
     let temp_dir = tempfile::tempdir()?;
     entropy::set_seed(seed);
 
@@ -284,6 +285,7 @@ fn run_plan(plan: Plan, verbose: bool, history_path: Option<&Path>) -> anyhow::R
         outcome
     })?;
 
+    // A run that has panicked returns no history, and already has a violation.
     if !history.is_empty() {
         check_history(&mut outcome, &history, has_unrecorded_writes);
     }

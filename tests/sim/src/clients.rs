@@ -127,7 +127,7 @@ impl Client {
         self.send(node, request).await
     }
 
-    /// A recent revision.
+    /// A random revision at or shortly before the newest one that any client has recently seen.
     pub(crate) fn recent_revision(&mut self) -> u64 {
         let revisions_back = self.random.below(30);
         let history = self.history.lock();
@@ -147,7 +147,7 @@ impl Client {
     }
 
     /// A value that a client recently wrote to a key or read from it, so that comparisons can
-    /// succeed.
+    /// succeed. `None` if the chosen read found no such key, or if no recent request used it.
     fn recent_value(&mut self, key: &str) -> Option<String> {
         let history = self.history.lock();
         let recent = history.iter().rev().take(20);

@@ -21,7 +21,8 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Plan {
-    /// Adds damage, and removes the faults that take a copy away for good.
+    /// Adds damage, and removes the faults that could permanently destroy the good replica of a
+    /// damaged record.
     pub(crate) fn with_damage(mut self) -> Plan {
         self.faults.retain(|scheduled| {
             !matches!(
@@ -33,6 +34,7 @@ impl Plan {
         self.keeps_leader = false;
 
         let mut random = Random::for_purpose(self.seed, "damage");
+        // A single node has no peer from which to repair its store, so it is not damaged.
         let seconds = if self.cluster.nodes > 1 {
             self.duration_s
         } else {
@@ -56,7 +58,9 @@ impl Plan {
 }
 
 impl FaultInjector {
-    /// Corrupts blocks in the store of a node, and returns once they are repaired.
+    /// Corrupts blocks in the store of a node, and returns once they are repaired. Does nothing if
+    /// any store is still damaged, or if this one has no blocks. With `is_killed`, the node is
+    /// restarted before it can notice the damage.
     pub(crate) async fn corrupt_store(&self, node: Host, blocks: &[usize], is_killed: bool) {
         {
             let mut cluster = self.cluster.lock().await;
@@ -78,6 +82,7 @@ impl FaultInjector {
                     .add_violation(format!("the store of node {node} stays damaged"));
             }
             sleep(POLL_INTERVAL).await;
+            // A node stops if its store has to be replaced. The real program would restart it.
             if self.verdict.take_restart_request(node) {
                 Box::pin(self.inject(Fault::Restart { node, for_ms: 0 })).await;
             }

@@ -10,6 +10,7 @@ pub(crate) struct DurabilityChecker(Mutex<CheckerState>);
 #[derive(Default)]
 struct CheckerState {
     durable: LogState,
+    /// `None` unless the process has crashed since the log was last opened.
     expected: Option<ExpectedState>,
 }
 

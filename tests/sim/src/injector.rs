@@ -37,6 +37,7 @@ pub(crate) struct FaultInjector {
     pub net: Arc<Net>,
     pub cluster: Machines,
     pub history: History,
+    /// The machines of the initial members, and of the nodes that have begun to join since.
     pub serving_hosts: Arc<Mutex<Vec<Host>>>,
 }
 
@@ -137,7 +138,7 @@ impl FaultInjector {
         }
     }
 
-    /// The node that leads the latest term.
+    /// Of the running nodes that consider themselves leader, the one with the highest term.
     pub(crate) async fn leader(&self) -> Option<(Host, Node)> {
         let cluster = self.cluster.lock().await;
         let nodes = cluster
@@ -171,6 +172,8 @@ impl FaultInjector {
         self.net.heal(links);
     }
 
+    /// Kills and restarts the leader each time that it appends a membership entry, once for each of
+    /// `crashes`. It gets no response to that entry from the followers before it is killed.
     async fn crash_leader_at_membership_steps(&self, crashes: &[LeaderCrash]) {
         let Some((_, leader)) = self.leader().await else {
             return;
@@ -237,7 +240,7 @@ impl FaultInjector {
     }
 
     /// Kills a node, and restores a copy of its disks that has this age. Returns whether the node
-    /// has voted since.
+    /// has voted since the copy was taken, which is inferred from an increase of its term.
     async fn roll_back(&self, node: Host, age: Duration) -> bool {
         let term = async || {
             self.cluster.lock().await[node]
@@ -257,8 +260,8 @@ impl FaultInjector {
         has_voted
     }
 
-    /// A node that has forgotten a vote must stop if it can ask the others. Otherwise it may also
-    /// catch up.
+    /// Starts a node whose disks were rolled back. If it has forgotten a vote and can reach the
+    /// others, it must stop for good. In any other case, it may also catch up.
     async fn start_rolled_back(&self, node: Host, has_voted: bool, is_cut_off: bool) {
         self.cluster.lock().await[node].start();
         if is_cut_off {

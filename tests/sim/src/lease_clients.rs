@@ -16,6 +16,7 @@ const LOCK_COUNT: u64 = 2;
 /// Grants leases one after the other. Each is used for a key or for a lock, and is then renewed,
 /// revoked, or left to expire.
 pub(crate) async fn run(mut client: Client) {
+    // A lease ID has the client's number in its upper half, and a counter in its lower half.
     let mut lease = i64::from(client.number) << 32;
     loop {
         client.sleep_up_to(Duration::from_secs(5)).await;
@@ -55,6 +56,7 @@ async fn hold_leased_key(client: &mut Client, lease: i64, ttl_s: u64) {
         if client.random.chance_percent(40) {
             sleep_until_near_expiry(client, ttl_s).await;
         } else {
+            // The pause is up to 120% of the TTL, so that the lease sometimes expires first.
             client
                 .sleep_up_to(Duration::from_millis(ttl_s * 1200))
                 .await;
@@ -108,6 +110,7 @@ async fn hold_lock(client: &mut Client, lease: i64, ttl_s: u64) {
     };
 
     for _ in 0..client.random.below(4) {
+        // The pause is up to 70% of the TTL, so two pauses without a renewal can lose the lock.
         client.sleep_up_to(Duration::from_millis(ttl_s * 700)).await;
         let guarded_put = Op::Put {
             key: format!("g/{name}"),

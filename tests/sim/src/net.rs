@@ -105,7 +105,8 @@ pub(crate) struct Net {
 struct NetState {
     random: Random,
     weather: Weather,
-    /// Faults that change the weather, in the order in which they began. The last one applies.
+    /// Faults that change the weather, with their IDs, in the order in which they began. The last
+    /// one applies.
     weather_overrides: Vec<(u64, Weather)>,
     /// The boot number and the ports of the process that runs on each host.
     processes: BTreeMap<Host, (u64, Ports)>,
@@ -135,7 +136,8 @@ impl Connection {
         (self.from.host, self.to.host)
     }
 
-    /// Whether a link fault blocks this connection in one direction.
+    /// Whether a link fault blocks this connection in one direction. After a dropped message, it
+    /// stays blocked for as long as the link drops large messages.
     fn is_blocked(&self, faults: &NetworkFaults, link: Link) -> bool {
         // A link is closed if a firewall drops the connections opened in that direction.
         faults.is_closed(self.dial_direction())
@@ -155,6 +157,7 @@ impl NetState {
         }
     }
 
+    /// Whether this is the current process of its host. Clients never crash.
     fn is_up(&self, process: Process) -> bool {
         process.host >= FIRST_CLIENT_HOST
             || self
@@ -175,6 +178,7 @@ impl NetState {
         let mut delay =
             DELAY_MIN + Duration::from_millis(self.random.in_range(delay_ms_min..delay_ms_max + 1));
 
+        // A message is lost at most three times in a row.
         let mut wait = RETRANSMISSION_TIMEOUT;
         while self.random.chance_percent(lost_percent) && wait < 8 * RETRANSMISSION_TIMEOUT {
             delay += wait;
@@ -422,7 +426,9 @@ impl Net {
         state.connections.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Breaks the connections whose links stay cut until [`KEEPALIVE_TIMEOUT`] is over.
+    /// Breaks the connections whose links stay cut until [`KEEPALIVE_TIMEOUT`] is over. A heal at
+    /// either host may have let data pass, so it cancels the timeout, and `heal` and `thaw` start a
+    /// new one.
     fn break_silent_connections(self: &Arc<Net>) {
         let heal_counts = self.state.lock().heal_counts.clone();
         self.break_connections_after(KEEPALIVE_TIMEOUT, move |net, connection| {
@@ -668,6 +674,7 @@ impl Net {
 struct Route {
     /// An IP address or a name.
     address: String,
+    /// `None` for clients, which only use IP addresses.
     names: Option<Arc<CachingResolver>>,
     connect_timeout: Duration,
 }
@@ -681,6 +688,7 @@ impl Route {
             }
             _ => Net::parse_host(&self.address),
         };
+        // An unknown address leads to a client's host, where nothing listens, so it is refused.
         Ok(host.unwrap_or(FIRST_CLIENT_HOST))
     }
 }
@@ -690,7 +698,9 @@ struct BodyTransfer {
     net: Arc<Net>,
     connection: Arc<Connection>,
     link: (Host, Host),
+    /// The sender's body. `None` once it has ended, or the connection has broken.
     body: Option<Body>,
+    /// The frames in transit, each with the time at which it is due.
     in_flight: VecDeque<(Instant, Result<Frame<Bytes>, Status>)>,
     last_arrival: Instant,
     /// The first frame arrives together with the head.

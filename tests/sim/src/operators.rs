@@ -72,6 +72,7 @@ fn draw_rewrite(client: &mut Client, requests: &RewriteHistory) -> Rewrite {
             Rewrite::Undo(revision, force)
         }
         1 if !recent.is_empty() => {
+            // Reverts to the state just after a recent rewrite, or just before it.
             Rewrite::Revert(*client.random.pick(&recent) - client.random.below(2))
         }
         _ => {

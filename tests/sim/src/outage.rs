@@ -51,7 +51,7 @@ impl Outage {
             return Outage::draw_shared(random, nodes);
         }
 
-        // Faults of the leader matter most.
+        // The leader, which is member 0, is usually faulty, because its faults matter most.
         let mut followers: Vec<usize> = (1..nodes).collect();
         let mut faulty = if random.chance_percent(80) {
             vec![0]
@@ -156,16 +156,19 @@ fn draw_member_faults(random: &mut Random, node: usize, nodes: usize) -> Vec<Out
             ];
             vec![random.pick(&node_faults)(node)]
         }
+        // One kind of fault on all links of the member, in one direction or in both.
         3..=6 => {
             let links = random.pick(&[outgoing, incoming, both]).clone();
             links.into_iter().map(draw_link_fault(random)).collect()
         }
+        // One kind of fault in both directions between the member and one peer.
         7 => {
             let (from, to) = *random.pick(&outgoing);
             [(from, to), (to, from)]
                 .map(draw_link_fault(random))
                 .to_vec()
         }
+        // Independent faults on a random subset of the member's links.
         _ => {
             let mut faults = Vec::new();
             for link in both {

@@ -1,4 +1,4 @@
-//! The layout of plan files: indented JSON, with each event on one line.
+//! The layout of plan files: indented JSON, with each fault on one line.
 //!
 //! A `Plan` describes one simulated run: the cluster and its schedule of faults.
 

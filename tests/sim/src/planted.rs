@@ -106,12 +106,14 @@ fn find_violation(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Opti
 
 /// The first line, shortened for the table.
 fn abbreviate(violation: &str) -> String {
+    const CHARS_MAX: usize = 90;
+
     let line = violation
         .lines()
         .next()
         .unwrap_or_default()
         .replace('|', "/");
-    match line.char_indices().nth(90) {
+    match line.char_indices().nth(CHARS_MAX) {
         Some((offset, _)) => format!("{}…", &line[..offset]),
         None => line,
     }

@@ -45,7 +45,7 @@ impl Random {
         range.start + self.below(range.end - range.start)
     }
 
-    /// A duration in a range, which must not be empty, in whole microseconds.
+    /// A duration in a range, in whole microseconds. An empty range yields its start.
     pub(crate) fn duration_in(&mut self, range: Range<Duration>) -> Duration {
         let to_micros = |duration: Duration| duration.as_micros() as u64;
         Duration::from_micros(

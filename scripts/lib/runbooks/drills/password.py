@@ -24,7 +24,7 @@ NEW_PASSWORD = "remembered"
 
 
 @contextmanager
-def _without_variables(drill: Drill) -> Iterator[None]:
+def _without_etcdctl_variables(drill: Drill) -> Iterator[None]:
     usual = drill.env
     drill.env = {name: value for name, value in usual.items() if not name.startswith("ETCDCTL_")}
     yield
@@ -32,6 +32,7 @@ def _without_variables(drill: Drill) -> Iterator[None]:
 
 
 def _lock_out(drill: Drill, site: Site) -> None:
+    """Starts the cluster, and enables authentication with the password that is then forgotten."""
     site.start_all()
     drill.run_shell(
         "quorate put kept yes && quorate user add root:forgotten && "
@@ -99,13 +100,15 @@ def _rescue_flags(drill: Drill, node: Node, port: int) -> Flags:
 
 
 def _rescue(drill: Drill, site: Site) -> None:
+    """Sets a new password through one member that temporarily trusts a new CA."""
     node, port = site.nodes[0], drill.processes.reserve_port()
-    here: dict[str, object] = {RESCUE: drill.folder / "rescue"}
-    drill.run(f"quorate certs {RESCUE} --host 127.0.0.1", here)
+    local_paths: dict[str, object] = {RESCUE: drill.folder / "rescue"}
+    drill.run(f"quorate certs {RESCUE} --host 127.0.0.1", local_paths)
     drill.skip_command(f"chown -R quorate {RESCUE}", "the node runs as the same user")
     drill.skip_command("systemctl restart quorate-node", "the process is restarted")
     site.restart(node, _rescue_flags(drill, node, port))
 
+    # The member must not serve clients on its usual port meanwhile.
     listeners = set(
         re.findall(rf"(\S+) +\S+ +users:.*pid={node.process.pid},", drill.run_shell("ss -Hltnp"))
     )
@@ -114,15 +117,17 @@ def _rescue(drill: Drill, site: Site) -> None:
         f"the member listens on {listeners}",
     )
 
-    with _without_variables(drill):
+    with _without_etcdctl_variables(drill):
         stranger = drill.attempt(
             f"quorate user list --endpoints https://{HOST}:{port} --cacert rescue/client-ca.pem"
         )
         drill.check(stranger.code != 0, "a client without a certificate is served")
-        drill.run(PASSWD, here | {":2379": f":{port}"} | NO_TERMINAL, stdin=f"{NEW_PASSWORD}\n")
+        drill.run(
+            PASSWD, local_paths | {":2379": f":{port}"} | NO_TERMINAL, stdin=f"{NEW_PASSWORD}\n"
+        )
 
     site.restart(node)
-    drill.run(f"rm -r {RESCUE}", here)
+    drill.run(f"rm -r {RESCUE}", local_paths)
     _check_recovered(drill)
 
 
@@ -148,7 +153,7 @@ def with_the_certificate_of_root(drill: Drill) -> None:
     _lock_out(drill, site)
     as_root = AS_ROOT.replace(RESCUE, "certs")
     command = f"quorate user passwd root --endpoints https://NODE:2379 {as_root}"
-    with _without_variables(drill):
+    with _without_etcdctl_variables(drill):
         drill.run(
             command,
             {"https://NODE:2379": site.nodes[0].client_url} | NO_TERMINAL,

@@ -1,4 +1,4 @@
-"""The quota, and the leader's disk."""
+"""Drills in which a quota or the leader's disk fills up."""
 
 import json
 from itertools import count
@@ -10,6 +10,8 @@ from ..catalog import scenario
 from ..drill import Drill
 
 QUOTA_BYTES = 10 * MEGABYTE
+# The size of `store.reserve`, the file in which a node sets disk space aside. Step 4 of the runbook
+# tells the operator to free this much.
 RESERVE_BYTES = 64 << 20
 SAVE = "quorate snapshot save /elsewhere/backup.db"
 
@@ -27,6 +29,7 @@ def compact(drill: Drill) -> None:
 @scenario("QuorateQuotaNearlyFull", "jq")
 def nobody_compacts(drill: Drill) -> None:
     site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
+    # The versions of this key fill 85% of the quota. The warning begins at 80%.
     for _ in range(17):
         site.nodes[0].must_put("app/state", MEGABYTE // 2)
 
@@ -53,6 +56,7 @@ def a_prefix_fills_its_quota(drill: Drill) -> None:
     set_quota = "quorate quota set PREFIX --bytes SIZE --keys COUNT"
     site = drill.site().start_all()
     drill.run(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "10"})
+    # These keys use 90% of the quota. The warning begins at 80%.
     for number in range(9):
         site.nodes[0].must_put(f"app/{number}", 100)
 
@@ -110,7 +114,7 @@ def _check_full_disk_is_reported(drill: Drill, node: Node) -> None:
 
 @scenario("QuorateOutOfSpace", "jq", needs_root=True)
 def the_disk_of_the_leader_is_full(drill: Drill) -> None:
-    # Enough that deleting it ends the alarm.
+    # Deleting this much data frees more than the 192 MiB at which the alarm ends.
     node, disk = _start_filled_node(drill, 220)
     disk.fill_as_user()
     _check_full_disk_is_reported(drill, node)

@@ -102,6 +102,7 @@ pub(super) fn log_options(
         segment_bytes: SEGMENT_BYTES_MIN.max(2 * max_record_bytes as u64),
         max_record_bytes,
         cache_bytes: 8 << 10,
+        // `run_log_writer` pauses between the retries instead, in simulated time.
         full_retry: Duration::ZERO,
         drive: Drive::Caller,
         ..base_options
@@ -124,7 +125,7 @@ pub(crate) struct DiskTiming {
     /// The number of faults that currently freeze the disk.
     pub(super) freeze_count: AtomicU64,
     pub(super) thawed: Notify,
-    /// Whether the store's thread waits for its disk.
+    /// Whether a fault keeps the store from writing: `drive_store` then does no work.
     pub(super) is_store_stalled: AtomicBool,
 }
 

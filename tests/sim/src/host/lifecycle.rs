@@ -41,6 +41,7 @@ pub(super) struct ProcessLifecycle {
     /// Starts and stops the node. `abandon` ends it at once, as in a crash.
     pub(super) running: Running,
     pub(super) env: Env,
+    /// Shared with the machine. Holds the node from its start until it begins to stop.
     pub(super) node: Arc<Mutex<Option<Node>>>,
     pub(super) stop_receiver: oneshot::Receiver<StopMode>,
     pub(super) verdict: Arc<Verdict>,
@@ -65,6 +66,7 @@ impl ProcessLifecycle {
         let host = self.process.host;
         // After an exit, the kernel still runs and closes the sockets.
         let closes_connections = true;
+        // `Err(None)` means that the process was stopped before its node had started.
         let started = tokio::select! {
             biased;
             _ = &mut self.stop_receiver => Err(None),
@@ -87,7 +89,7 @@ impl ProcessLifecycle {
         let (stop_mode, failure) = tokio::select! {
             biased;
             stop_mode = &mut self.stop_receiver => (stop_mode, None),
-            // Does the work of the store's background thread.
+            // Does the work of the store's background thread, and never completes.
             () = drive_store(node.store().clone(), &self.disk) => (Ok(StopMode::Abrupt), None),
             // The program shuts down in this case as well.
             reason = node.failed() => (Ok(StopMode::Graceful), Some(reason)),

@@ -273,6 +273,8 @@ impl Machine {
         }
     }
 
+    /// Connects a process to this machine's simulated disks, network and clocks. The log is put
+    /// into `wal_slot` once the node opens it, so that `crash` can reach it.
     fn build_env(
         &self,
         process: Process,
@@ -398,6 +400,7 @@ impl Machine {
     }
 
     /// Shuts the process down as an operator does. The returned handle finishes when it has ended.
+    /// Returns `None` if no process is running.
     pub(crate) fn stop(&mut self) -> Option<JoinHandle<()>> {
         let running = self.running.take()?;
         self.trace.log(format_args!("node {} stops", self.host));
@@ -426,7 +429,8 @@ impl Machine {
         }
     }
 
-    /// Replaces the disks while no process runs. The log is not to blame for what it lacks then.
+    /// Replaces the disks while no process runs. The durability check starts afresh, because the
+    /// new log may lack what the old one reported as durable.
     pub(crate) fn restore_disks(&mut self, disks: Disks) {
         self.log = disks.log;
         self.store = disks.store;
@@ -447,7 +451,7 @@ impl Machine {
             .expect("the temporary folder can be written");
     }
 
-    /// Replaces the further flags, from the next start on.
+    /// Replaces the node's additional command-line flags, from the next start on.
     pub(crate) fn set_flags(&mut self, flags: &str) {
         flags.clone_into(&mut self.cluster.flags);
     }

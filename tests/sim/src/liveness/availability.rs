@@ -6,6 +6,9 @@ use tokio::time::Instant;
 
 /// The time between two requests of a kind.
 pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+/// How many election timeouts a member outside the healthy majority has to notice its fault and end
+/// a watch that gets no events.
+const WATCH_SILENCE_TIMEOUTS_MAX: u32 = 6;
 
 /// The outcome of one request.
 #[derive(Debug, Clone, Copy)]
@@ -85,9 +88,11 @@ impl Observations {
         if self.may_watch_be_silent {
             return Ok(());
         }
-        self.check_watch_not_silent(window.end - 6 * election_timeout)
+        self.check_watch_not_silent(window.end - WATCH_SILENCE_TIMEOUTS_MAX * election_timeout)
     }
 
+    /// A watch must have delivered an event at or after `since`, or have ended, which lets its
+    /// client try another member.
     fn check_watch_not_silent(&self, since: Instant) -> Result<(), String> {
         if self.has_watch_ended || self.last_event >= Some(since) {
             Ok(())

@@ -31,6 +31,8 @@ const HARMFUL_ROUND_TRIP_MS_MIN: u64 = 220;
 const LOW_BANDWIDTH_BYTES_PER_S_MAX: u64 = 300_000;
 /// From this round trip on, a connection may not open in time, or an answer not arrive.
 const UNUSABLE_ROUND_TRIP_MS_MIN: u64 = 1_300;
+/// The status of a member in a report counts as recent if it is younger than this.
+const RECENT_STATUS_AGE_MS: u64 = 3_000;
 
 const BROKEN_LINK_CODES: &[&str] = &[
     "link-broken",
@@ -182,6 +184,8 @@ impl ReportView<'_> {
             return Err(format!("does not name {fault:?}"));
         }
 
+        // With one of three members out of service, the cluster cannot lose another. Slow links and
+        // DNS faults may leave the member in service.
         let has_fatal_fault = self.outage.faults.iter().any(|fault| {
             let is_slowing = matches!(
                 fault,
@@ -224,8 +228,9 @@ impl ReportView<'_> {
         }
     }
 
-    /// A probe stops at the first fault that it meets, so a link with several is named for one of
-    /// them.
+    /// Whether the report has a fitting finding for this link, or needs none because its faults are
+    /// harmless or cannot be observed. A probe stops at the first fault that it meets, so a finding
+    /// for any one fault of the link is enough.
     fn is_link_reported(&self, link: Link) -> bool {
         let (from, to) = link;
         let is_healthy =
@@ -284,7 +289,8 @@ impl ReportView<'_> {
     fn has_recent_status_from(&self, node: usize) -> bool {
         let mut members = self.report.members.iter();
         members.any(|member| {
-            member.id == *self.ids[node] && member.age_ms.is_some_and(|ms| ms < 3_000)
+            member.id == *self.ids[node]
+                && member.age_ms.is_some_and(|ms| ms < RECENT_STATUS_AGE_MS)
         })
     }
 

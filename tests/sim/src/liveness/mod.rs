@@ -95,8 +95,9 @@ impl Outage {
         }
     }
 
-    /// Waits for the end, and returns the faults that have lasted. A simulated store also writes
-    /// for a caller that waits for it, so its stall can be interrupted.
+    /// Waits for `FAULT_DURATION`, and returns the outage with only the faults that have lasted. A
+    /// stalled simulated store still writes for a caller that waits for it, so a stall is left out
+    /// if the store has written during the second half of that time.
     async fn wait_for_end(
         &self,
         injector: &FaultInjector,
@@ -137,15 +138,17 @@ impl Outage {
         match self.faults.first() {
             _ if self.is_down(node) => Ok(()),
             Some(OutageFault::Flawed(_, LinkFault::Far { ms })) if self.affects_all_members() => {
-                // The first read takes up to five round trips.
+                // The first read takes up to five round trips, or ten delays of `ms`. One more is
+                // the margin.
                 observations.check_serves(
                     window,
                     (3 * election_timeout).max(Duration::from_millis(11 * ms)),
                 )
             }
+            // With any other shared fault, there is no healthy majority that would have to serve.
             _ if self.affects_all_members() => Ok(()),
-            // A killed leader's connections break, so the followers do not wait for the election
-            // timeout.
+            // Member 0 is the leader. When it is killed, its connections break, so the followers do
+            // not wait for the election timeout.
             Some(OutageFault::Killed(0)) if self.faults.len() == 1 && self.nodes == 3 => {
                 observations.check_serves(window, election_timeout * 3 / 4)
             }
@@ -187,6 +190,7 @@ impl OutageFault {
     async fn end(self, injector: &FaultInjector, to_host: &impl Fn(usize) -> Host) {
         let mut cluster = injector.cluster.lock().await;
         match self {
+            // `Net::clear_faults` has already ended these.
             OutageFault::Flawed(..) | OutageFault::Lookups(_) => {}
             OutageFault::Cut((from, to)) => injector.net.heal(&[(to_host(from), to_host(to))]),
             OutageFault::Killed(node) | OutageFault::PoweredOff(node) => {

@@ -45,6 +45,8 @@ pub(super) struct Observers {
 #[derive(Clone)]
 struct MemberObserver {
     transport: Transport,
+    /// Whether the watch is opened with etcd's `hasleader` option. Every second member uses it, so
+    /// that both kinds of watch are checked.
     requires_leader: bool,
     observations: Arc<Mutex<Observations>>,
 }
@@ -108,7 +110,8 @@ impl Observers {
             let may_watch_be_silent =
                 !member.requires_leader && !member.is_probe_ok("/readyz/leader").await;
             let read = read_request(PREFIX.to_owned());
-            // The leader may change during the read.
+            // Readiness is probed again after a failed read, because the leader may change during
+            // the read.
             let is_wrongly_ready = member.is_probe_ok("/readyz").await
                 && send_request(member.transport.clone(), &read).await.is_err()
                 && member.is_probe_ok("/readyz").await;
@@ -149,7 +152,7 @@ impl MemberObserver {
         }
     }
 
-    /// Three times in a TTL, as etcd's client does.
+    /// Renews the lease three times per TTL, as etcd's client does, and records if it is lost.
     async fn keep_lease_alive(self, lease: i64) {
         let mut pending = JoinSet::new();
         loop {

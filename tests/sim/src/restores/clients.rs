@@ -2,8 +2,8 @@
 //! their answers.
 //!
 //! One disagreement is excused: that between members with different memberships, each of which has
-//! a quorum of its own. `operator` checks that it ends if they belong to one cluster, and `forks`
-//! that it does not return.
+//! a quorum of its own. The module `operator` checks that such a disagreement ends if the members
+//! belong to one cluster, and the module `forks` checks that it does not come back.
 //!
 //! `World` is the whole simulation. Its `ledger` records which writes were acknowledged, and which
 //! of them reads must return.
@@ -50,6 +50,7 @@ pub(super) type ReadResponses = BTreeMap<Host, ReadResponse>;
 pub(super) struct ReadResponse {
     pub member_id: u64,
     pub membership: Membership,
+    /// The writes that the read returned, in the order of their revisions.
     pub history: Vec<WriteId>,
 }
 

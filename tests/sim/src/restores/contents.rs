@@ -88,7 +88,7 @@ impl StoredWrites {
 }
 
 /// The index up to which the log says that it is committed. The mark consists of a term and an
-/// index.
+/// index. `None` if there is no mark, or if the log does not contain the marked entry.
 fn commit_mark(wal: &Wal) -> Option<u64> {
     let mark = wal.committed()?;
     let (term, index) = mark.split_first_chunk()?;

@@ -80,7 +80,8 @@ impl World {
         }
     }
 
-    /// Returns only with a violation.
+    /// Keeps comparing the nodes' histories, and checks that each fork is reported in time. Returns
+    /// only with a violation.
     pub(super) async fn watch_forks(&self) -> CheckResult {
         loop {
             sleep(COMPARISON_INTERVAL).await;
@@ -160,6 +161,7 @@ impl World {
 
                 // An empty store has revision 1.
                 revisions.insert(1 + common_prefix_len(history, other_history));
+                // A node only has to report a fork from a member that it knows.
                 if node
                     .members()
                     .iter()
@@ -191,6 +193,7 @@ impl World {
                     "node {host} reports: {}",
                     finding.problem.text
                 ));
+                // Only the first report of an incident is counted.
                 if forks.reported.is_empty() {
                     self.record_coverage("forks");
                 }

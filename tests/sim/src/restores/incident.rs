@@ -31,7 +31,8 @@ struct Incident {
     has_single_history: bool,
     /// The machines that are down, in the order in which they start.
     start_order: Vec<Host>,
-    /// The machine before which the others get enough time to elect a leader and to take writes.
+    /// The machine whose start is delayed, so that those before it can elect a leader and take
+    /// writes without it.
     late_host: Option<Host>,
 }
 
@@ -47,6 +48,8 @@ impl World {
         self.run_random_events(4 + self.random_below(8)).await
     }
 
+    /// Takes images, transfers the leadership, and stops, crashes or starts machines, at random.
+    /// A machine is *enabled* while it is meant to run, and at least half of them stay enabled.
     pub(super) async fn run_random_events(&self, steps: usize) -> CheckResult {
         for _ in 0..steps {
             self.sleep_random_ms(50..500).await;
@@ -67,6 +70,7 @@ impl World {
         Ok(())
     }
 
+    /// Takes an image of every machine. `epoch` is `None` in the middle of an incident.
     pub(super) fn take_images(&self, epoch: Option<u64>) {
         self.hosts().for_each(|host| self.take_image(host, epoch));
     }
@@ -139,14 +143,15 @@ impl World {
             .filter(|host| Some(*host) != foreign_host)
             .collect();
         self.shuffle(&mut hosts);
-        let count = match self.random_below(5) {
+        let replaced_count = match self.random_below(5) {
+            // A foreign disk is usually the only one that is replaced.
             0..4 if foreign_host.is_some() => 0,
             // The smallest majority leaves the most members to disagree with it.
             0..3 => self.host_count.get() / 2 + 1,
             _ => 1 + self.random_below(hosts.len()),
         };
 
-        let (affected, intact) = hosts.split_at(count.min(hosts.len()));
+        let (affected, intact) = hosts.split_at(replaced_count.min(hosts.len()));
         let images = self.draw_images(affected);
         let disks = images.iter().map(|image| match image {
             Some(image) => image.disks.fork(),
@@ -154,6 +159,7 @@ impl World {
         });
         let replaced = affected.iter().copied().zip(disks);
 
+        // The chance that an intact machine keeps running. In most incidents, all machines go down.
         let running_percent = if self.chance_percent(65) { 0 } else { 60 };
         let mut start_order = affected.to_vec();
         for &host in intact {
@@ -162,6 +168,8 @@ impl World {
             }
         }
 
+        // So far, the replaced machines start first. Half of the time that order is kept, and the
+        // first intact machine starts late.
         let mut late_host = None;
         match self.random_below(6) {
             0 => self.shuffle(&mut start_order),
@@ -244,7 +252,8 @@ impl World {
             self.servers[host].borrow_mut().has_foreign_volume = true;
         }
 
-        // A majority from a history that was given up outvotes any member of the current one.
+        // Images from an earlier epoch can lose writes even if a member has them all, because a
+        // majority from a history that was given up outvotes any member of the current one.
         let must_lose_nothing = incident.has_single_history
             && self.has_complete_member(&replaced, &incident.start_order)?;
         self.ledger.borrow_mut().begin_incident(must_lose_nothing);
@@ -301,6 +310,8 @@ impl World {
         join_all(starts).await;
     }
 
+    /// Starts a machine after the delay, and sometimes requests a leader transfer right afterwards.
+    /// Counts the start for coverage if the node withholds its vote to wait for another member.
     async fn start_after(&self, host: Host, delay: Duration) {
         sleep(delay).await;
         self.start(host);
