@@ -120,9 +120,10 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
         }
         ErrorCode::SortedStream => "omit --stream",
         ErrorCode::EmptyKey => "use a key that is not empty",
-        ErrorCode::RequestTooLarge | ErrorCode::MessageTooLarge | ErrorCode::ResponseTooLarge => {
+        ErrorCode::RequestTooLarge | ErrorCode::MessageTooLarge => {
             "keep requests below the server's limit, 1.5 MiB by default"
         }
+        ErrorCode::ResponseTooLarge => "read fewer keys at a time, such as with --limit",
         ErrorCode::TooManyOperations => "split it into several transactions",
         ErrorCode::DuplicateKey => "write each key only once in a transaction",
         ErrorCode::HistoryCompacted => {

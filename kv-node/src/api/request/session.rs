@@ -478,7 +478,7 @@ impl Session {
     /// Like [`Session::authorize_action`], with the kind of the request as the action.
     pub(in crate::api) async fn authorize(&self, request: Request<'_>) -> Result<(), ApiError> {
         let action = match request {
-            Request::Read(_) => "watch",
+            Request::Read(_) => "read",
             Request::LeaseRenew(_) => "lease_renew",
             Request::LeaseKeys(_) => "lease_keys",
             Request::Admin | Request::UserGet(_) | Request::RoleGet(_) => "admin",
