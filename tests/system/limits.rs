@@ -31,6 +31,8 @@ const CANCELLATION_TIMEOUT: Duration = Duration::from_secs(30);
 const ANOTHER_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// Large enough to fill the buffers of a stream.
 const LARGE_VALUE_BYTES: usize = 1 << 20;
+/// The compression flag and the length that precede each gRPC message.
+const GRPC_PREFIX_BYTES: usize = 5;
 
 fn put_of_size(key: &str, bytes: usize) -> PutRequest {
     put_request(key, vec![b'x'; bytes])
@@ -140,7 +142,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
     }
     assert_served(&ordinary_client, "with incomplete puts").await;
 
-    // Without events: the node may cancel a large response that is not read.
+    // This watch gets no events, because the node may cancel a large response that is not read.
     let idle_watch = attacker
         .call(WATCH, watch_frame("nothing", 0), NO_METADATA)
         .await;
@@ -152,7 +154,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
     }
     assert_served(&ordinary_client, "with cancelled reads").await;
 
-    // Cancelled calls count until the balancer has noticed.
+    // Cancelled calls count towards the client's limit until the balancer notices the cancellation.
     let started = Instant::now();
     while let error = read_error(&mut attacker).await
         && !error.is_empty()
@@ -165,7 +167,7 @@ async fn misbehaving_client_of_the_balancer_does_not_block_others() {
 
     let (status, created) = idle_watch.answer().await;
     assert!(
-        created.len() > 5,
+        created.len() > GRPC_PREFIX_BYTES,
         "the watch on the connection no longer works: {status}"
     );
 
@@ -178,6 +180,8 @@ async fn too_many_watches_of_one_client_do_not_affect_others() {
     let node = system.cluster.urls()[0]
         .trim_start_matches("http://")
         .to_owned();
+    // One client may have 2,048 calls in progress through the balancer, and 8,192 on a node. Each
+    // case checks that half as many are accepted, and then exceeds the limit.
     let cases = [(system.kv_address(), 1_024, 3_000), (node, 4_096, 9_000)];
     for (address, accepted_min, attempts) in cases {
         let mut attacker = Attacker::connect(&address).await;

@@ -39,7 +39,7 @@ fn connect(target: &Target, user: &str) -> Client {
 async fn write_across_cutover(
     etcd: Client,
     destination: Client,
-    is_finished: &AtomicBool,
+    is_cutover_finished: &AtomicBool,
 ) -> (Vec<i64>, usize) {
     let mut revisions = Vec::new();
     loop {
@@ -53,7 +53,7 @@ async fn write_across_cutover(
     }
 
     let etcd_writes = revisions.len();
-    while !is_finished.load(Ordering::SeqCst)
+    while !is_cutover_finished.load(Ordering::SeqCst)
         || revisions.len() < etcd_writes + WRITES_AFTER_CUTOVER
     {
         match put(&destination, "written", revisions.len().to_string()).await {
@@ -91,7 +91,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     let etcd = populate(etcd).await;
     let old_client = connect(&etcd, "root:secret");
     let new_client = connect(&destination, "root:secret");
-    let filled_revision = old_client
+    let populated_revision = old_client
         .range(all_keys_request(CURRENT_REVISION))
         .await
         .unwrap()
@@ -99,7 +99,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         .unwrap()
         .revision;
 
-    let is_finished = &AtomicBool::new(false);
+    let is_cutover_finished = &AtomicBool::new(false);
     let migration = async {
         let dir = tempfile::tempdir().unwrap();
         // The first attempt is interrupted while it follows etcd.
@@ -110,6 +110,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
                 .standby()
                 .await
                 .map_err(|error| error.to_string())?;
+            // The standby begins with a backup of etcd. A later revision comes from following etcd.
             let is_following =
                 standby.source.is_some() && standby.revision > standby.backup_revision;
             if is_following {
@@ -135,20 +136,20 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         };
         migrate_with("--abandon").await.assert_success();
 
-        // The second one follows etcd until a third one has moved the clients.
+        // The second attempt follows etcd until another command has performed the cutover.
         let mut second_attempt =
             Process::start("second", dir.path(), migrate_args(&etcd, &destination));
         second_attempt.until_logged("Following etcd").await;
 
         let compaction = CompactionRequest {
-            revision: filled_revision,
+            revision: populated_revision,
             physical: false,
         };
         old_client.compact(compaction).await.unwrap();
         eventually("the copy is compacted as well", || async {
             let before = RangeRequest {
                 serializable: true,
-                ..all_keys_request(filled_revision - 1)
+                ..all_keys_request(populated_revision - 1)
             };
             match new_client.range(before).await {
                 Err(error) if error.to_string().contains("has been compacted") => Ok(()),
@@ -158,14 +159,14 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         .await;
 
         let cutover = migrate_with("--cutover").await;
-        is_finished.store(true, Ordering::SeqCst);
+        is_cutover_finished.store(true, Ordering::SeqCst);
         assert!(cutover.status.success(), "{cutover:?}");
         println!("{}", String::from_utf8_lossy(&cutover.stdout));
         let status = second_attempt.wait_for_exit(DEADLINE).await;
         assert!(status.success(), "{}", second_attempt.log());
     };
     let ((revisions, etcd_writes), ()) = tokio::join!(
-        write_across_cutover(old_client.clone(), new_client.clone(), is_finished),
+        write_across_cutover(old_client.clone(), new_client.clone(), is_cutover_finished),
         migration
     );
 
@@ -187,7 +188,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     let [before, after] = [&old_client, &new_client].map(Client::lease_leases);
     assert_eq!(before.await.unwrap().leases, after.await.unwrap().leases);
 
-    // Users keep their passwords and permissions.
+    // Users keep their passwords and permissions. `populate` lets Ann read `a`, but not `large`.
     let ann = connect(&destination, "ann:pass");
     let get = |key: &'static str| RangeRequest {
         key: key.into(),
@@ -197,8 +198,8 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     assert!(ann.range(get("large")).await.is_err());
 }
 
-/// If etcd has compacted exactly what was deleted since the interruption, some releases leave out
-/// the deletion.
+/// If etcd is compacted at the revision of a deletion, some of its releases omit that deletion from
+/// watches. The migration must then either copy the deletion or fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
     if !real_etcd::is_installed() {

@@ -54,7 +54,8 @@ async fn assert_fails_without_executing(line: &str, endpoint: &str) {
     );
 }
 
-/// Kills all nodes but the leader, or all but the one this many places after it.
+/// Kills two of three nodes. The survivor is the leader if `offset_from_leader` is 0, and a
+/// follower otherwise.
 async fn assert_rejects_until_quorum_returns(offset_from_leader: usize) {
     // Three nodes behind a balancer, which listens at `kv_address`.
     let mut system = System::start(3).await;

@@ -136,7 +136,8 @@ impl Prometheus {
         .await;
     }
 
-    /// When the alerts were evaluated, and all that are pending or firing.
+    /// When the alerts were evaluated, and all that are pending or firing. Each is its name, a
+    /// space, and its instance, which is empty for an alert about the whole cluster.
     async fn alerts(&self) -> Result<(String, BTreeSet<String>), String> {
         let data = self.get("rules", ("type", "alert")).await?;
         let groups = data["groups"].as_array().ok_or("no groups")?;
@@ -168,8 +169,9 @@ impl Prometheus {
         Ok((evaluated_at.unwrap_or_default().to_owned(), alerts))
     }
 
-    /// Waits until these alerts are pending or firing, and stay. If none are expected, there must
-    /// be no others either: a failure can also cause some that depend on the load of the machine.
+    /// Waits until these alerts are pending or firing in several evaluations in a row. An empty
+    /// list requires that there are no alerts. Otherwise further ones are allowed, because a
+    /// failure can also cause some that depend on the load of the machine.
     async fn wait_for_stable_alerts(&self, expected: &[String]) {
         let expected: BTreeSet<String> = expected.iter().cloned().collect();
         let evaluations = RefCell::new(BTreeSet::new());
@@ -235,6 +237,7 @@ async fn dashboard_expressions(prometheus: &Prometheus) -> Vec<String> {
             continue;
         };
 
+        // Selects "All", which Grafana expands to `allValue` or to a regex of all label values.
         let value = match variable["allValue"].as_str() {
             Some(all) => all.to_owned(),
             None => {
@@ -281,7 +284,7 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
     let client_count = 1;
     let load = Load::start(&system.kv_address(), client_count);
 
-    // Three nodes and a balancer. Before, the variables of the dashboard would not name them all.
+    // The dashboard's variables list all three nodes and the balancer only once each is scraped.
     prometheus.wait_for_data("count(up == 1) == 4").await;
     let mut expressions = dashboard_expressions(&prometheus).await;
     expressions.extend(metric_selectors(&read_deploy_file("rules.yml")));

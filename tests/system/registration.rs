@@ -102,10 +102,11 @@ async fn concurrent_registrations_of_a_name_have_one_winner() {
     }
 }
 
-/// Sends the form, and returns the final status. On a busy machine, an election can last long
-/// enough for the page that waits for the store. Its form is then sent, as its script would do.
+/// Sends the form, and returns the final status. On a busy machine, an election can last so long
+/// that the app responds with its outage page (503 or 504). The form on that page is then sent, as
+/// the page's script would do.
 async fn submit_form(http: &reqwest::Client, site: &str, name: &str) -> u16 {
-    /// How long the app must try to settle an outcome before it may leave that to the page.
+    /// How long the app must try to learn whether a write succeeded before it may respond with 504.
     const RESOLUTION_TIME_MIN: Duration = Duration::from_secs(8);
 
     let started = Instant::now();
@@ -132,8 +133,9 @@ async fn submit_form(http: &reqwest::Client, site: &str, name: &str) -> u16 {
 /// Kills and restarts leaders until at least two have died, and a web app has lost a response.
 async fn kill_leaders(system: &mut System, name_count: &Cell<usize>) {
     const KILLS_MAX: usize = 8;
+    const NAMES_BETWEEN_STEPS: usize = 20;
     let wait_for_progress = async || {
-        let goal = name_count.get() + 20;
+        let goal = name_count.get() + NAMES_BETWEEN_STEPS;
         eventually("further names", || async {
             if name_count.get() >= goal {
                 Ok(())
@@ -166,6 +168,7 @@ async fn kill_leaders(system: &mut System, name_count: &Cell<usize>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registrations_have_one_winner_and_definite_outcomes_during_leader_failures() {
+    /// Number of pairs of visitors. Both visitors of a pair submit the same name at the same time.
     const PAIRS: usize = 4;
     let mut system = System::start(3).await;
     let site = system.site();
@@ -184,6 +187,7 @@ async fn registrations_have_one_winner_and_definite_outcomes_during_leader_failu
             ])
             .await;
             statuses.sort_unstable();
+            // One is redirected to the confirmation, and the other is told that the name is taken.
             assert_eq!(statuses, [303, 409], "{name}");
         }
     });

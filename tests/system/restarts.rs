@@ -103,7 +103,8 @@ async fn member_keeps_stored_settings_when_flags_are_omitted() {
         .await;
     assert!(node.terminate(DEADLINE).await.success());
 
-    // One flag at a time, which shows that the node has announced itself.
+    // Each restart changes one setting. Once the member list shows it, the node has published its
+    // settings again, so the unchanged ones are not merely left over from the previous start.
     let client = hosts.client_url(0);
     let mut node = hosts.start(
         0,
@@ -232,8 +233,8 @@ async fn restored_members_form_one_cluster_despite_missing_or_stale_flags() {
         );
     }
 
-    // The flags are as stale at the next start. The new client URL shows that the node has
-    // announced itself.
+    // The stale flags must not take effect at the next start either. The new client URL shows that
+    // the node has published its settings again.
     assert!(with_stale_flags.terminate(DEADLINE).await.success());
     let client = with_localhost(&hosts.client_url(1));
     let _restarted = hosts.start(
@@ -241,6 +242,7 @@ async fn restored_members_form_one_cluster_despite_missing_or_stale_flags() {
         &format!("{stale_flags} --advertise-client-urls {client}"),
     );
     let mut members = hosts.expected_members(3);
+    // Replaces the client URLs of m1.
     members[1][2] = json!([client]);
     hosts.wait_for_members(1, &members).await;
 }
@@ -313,6 +315,8 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
     let hosts = TestHosts::new(5);
     let join = [0, 1, 2, 3, 4].map(|host| hosts.peer_url(host)).join(",");
     let mut replicas = Vec::new();
+    // A new replica takes the next subdirectory of the volume. In this order, the replicas that are
+    // restarted below must find their own: taking the first free one would change their members.
     for host in [3, 4, 2, 0, 1] {
         let flags = format!(
             "--name replica{} --data-dir volume --shared-data-dir --join {join} --bootstrap-expect 3 \
@@ -336,8 +340,8 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
     })
     .await;
 
-    // The status also counts voters whose promotion is in progress. Any further change waits until
-    // that is complete.
+    // The status also counts voters whose promotion is in progress. This update changes nothing,
+    // but like any membership change it waits until the promotion is complete.
     let report = hosts.status(0);
     let mut members = report["members"].as_array().unwrap().iter();
     let id = members.find(|member| member["name"] == "replica1").unwrap()["id"]
@@ -353,6 +357,7 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
     for replica in &mut replicas {
         replica.kill();
     }
+    // Only hosts 0 to 2 return. `index` is the position of each in the order of the first start.
     for (host, index) in [(0, 3), (1, 4), (2, 2)] {
         replicas[index].start_again();
         replicas[index]

@@ -17,7 +17,8 @@ impl PortRange {
     }
 }
 
-/// A balancer that initially knows only one node.
+/// A balancer that initially knows only one node. Its ports for clients, HTTP and statistics are at
+/// `first_offset` and the next two offsets.
 fn start_balancer(
     name: &str,
     seed: &str,
@@ -184,6 +185,7 @@ async fn balancer_and_web_app_work_with_minimal_permissions() {
         assert!(log.contains(line), "{line}\n{log}");
     }
 
+    // Every valid password in this test begins with `of-`.
     for process in cluster.nodes.iter().chain([&anonymous, &authenticated]) {
         let log = process.log();
         assert!(!log.contains("guessed") && !log.contains("of-"), "{log}");

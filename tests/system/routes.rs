@@ -17,7 +17,7 @@ use quorate_harness::{
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// The limit of each path.
+/// The limit of requests in flight for each path. One client may use half of it.
 const IN_FLIGHT_MAX: usize = 8;
 
 /// Starts a service that responds to each request with its name, until the test ends. Returns its
@@ -107,6 +107,7 @@ async fn services_get_the_requests_for_their_paths() {
     let intruder = start_named_service("intruder").await;
     let announcement = |url: &str, path: &str| format!(r#"{{"address":"{url}","path":"{path}"}}"#);
 
+    // An instance that announces no path gets no requests.
     fixture
         .announce("services/inner/1", format!(r#"{{"address":"{intruder}"}}"#))
         .await;
@@ -119,6 +120,7 @@ async fn services_get_the_requests_for_their_paths() {
         .await;
     fixture.wait_for_response("/cart", 200, "storefront").await;
 
+    // The service's own key, which has no address, reserves paths for it.
     fixture
         .announce("services/admin", r#"{"path":["/admin"]}"#.to_owned())
         .await;
@@ -247,6 +249,7 @@ async fn mistakes_in_announcements_are_explained() {
         ("c", r#""timeout": 5"#),
         ("d", r#""path": "/admin", "host": "d""#),
     ] {
+        // The byte order mark and the line ending are those of a file that was saved on Windows.
         let value = format!("\u{feff}{{\"address\": \"{url}\", {fields}}}\r\n");
         fixture
             .announce(&format!("services/admin/{instance}"), value)

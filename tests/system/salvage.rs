@@ -67,6 +67,7 @@ impl Fixture {
         node
     }
 
+    /// Runs `quorate LINE` in the folder, whether it succeeds or not.
     fn output(&self, line: &str) -> Finished {
         let mut command = quorate();
         command
@@ -112,6 +113,7 @@ impl Fixture {
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
+    /// Restores `out.db` into a data directory, and starts a node on it.
     async fn restore(&self, data_dir: &str) -> Process {
         self.run(&format!("snapshot restore out.db --data-dir {data_dir}"));
         self.start(data_dir, "").await
@@ -198,6 +200,8 @@ async fn quarantined_store_is_salvaged_with_leases_users_and_authors() {
         fixture.salvage("data", EXIT_COMPLETE);
     }
 
+    // sled's index loses the marker that says it is complete, and gets an unfinished and a damaged
+    // snapshot file.
     for marker in fixture.find_files("COMPLETE") {
         fs::rename(
             &marker,
@@ -230,6 +234,7 @@ async fn complete_log_is_salvaged_without_a_store_from_any_directory() {
     node.terminate(DEADLINE).await;
     fixture.salvage("data", EXIT_COMPLETE);
 
+    // Without the log, the key `a` (`YQ==` in base64) may have changed since it was stored.
     fixture.rename("disk", "moved");
     assert_eq!(
         fixture.salvage("data", EXIT_PARTIAL)["doubtful"],
@@ -287,6 +292,7 @@ async fn salvage_without_users_requires_the_without_auth_flag() {
 #[tokio::test]
 async fn salvage_enables_authentication_if_the_lost_log_may_have_enabled_it() {
     let fixture = Fixture::new();
+    // Runs every step of `ENABLE_AUTH` except for `auth enable` itself.
     fixture
         .start_with_short_log(&[&["put a 1"], &ENABLE_AUTH[..3]].concat())
         .await
@@ -302,6 +308,8 @@ async fn salvage_enables_authentication_if_the_lost_log_may_have_enabled_it() {
 #[tokio::test]
 async fn recover_changes_nothing_and_names_salvage_for_lost_values() {
     let fixture = Fixture::new();
+    // Too large to be stored in the index, even when compressed, so it is lost with the value
+    // files.
     let large: String = (0..2000_u32)
         .map(|number| (number * number).to_string())
         .collect();

@@ -171,6 +171,7 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
     })
     .await;
 
+    // Separate checks for each path would have taken at least three requests per path.
     assert!(
         received.load(SeqCst) < 3 * paths.len() as u64,
         "{received:?}"
@@ -250,6 +251,8 @@ async fn every_rejection_is_listed_and_logged_once() {
         .await;
     fixture.wait_for_health_check("last", "up", "").await;
 
+    // Both keys count for `loop`, `secure`, `unknown` and `slow`, and one path for `late`. The
+    // misspelled field of `typo` is listed, but not counted.
     let rejected = wait_for_rejections(9).await;
     let log = fixture.balancer.log();
     for (service, _, reason) in &invalid_announcements {
@@ -337,7 +340,7 @@ async fn the_page_has_a_live_row_for_each_service() {
     browser
         .wait_for_element("//body[not(contains(., 'without a path'))]")
         .await;
-    // The new service has taken the first row.
+    // The focus stays on `shop`, although the new service has taken the first row.
     assert_eq!(
         browser
             .run("return document.activeElement.textContent")
@@ -366,6 +369,8 @@ async fn the_page_has_a_live_row_for_each_service() {
     assert_stale_page_is_flagged(&browser).await;
 }
 
+/// Checks that the page says when it is not being updated: while text is selected, and while its
+/// requests fail.
 async fn assert_stale_page_is_flagged(browser: &Browser) {
     browser
         .run("getSelection().selectAllChildren(document.querySelector('h1'))")

@@ -29,8 +29,9 @@ async fn start_cluster_with_unready_member() -> Cluster {
     cluster
 }
 
-/// gRPC's library for Python repeats no call that has failed. With the header of etcd's Go client,
-/// a node treats it as that.
+/// A client that never retries a failed call, like any that uses gRPC's library for Python. The
+/// header `client-api-version` makes a node treat it as etcd's Go client. `key` is a protobuf
+/// request whose only field is the key `k`.
 const NO_RETRY_CLIENT_SCRIPT: &str = r#"
 import grpc, time
 addresses = [url.removeprefix("http://") for url in sys.argv[1:]]

@@ -64,6 +64,7 @@ fn run_client(value: &str) -> Finished {
 #[tokio::test]
 async fn nodes_and_balancers_have_the_requested_number_of_workers() {
     for (value, has_many) in [
+        // Surrounding white space, such as a Windows line ending, must be ignored.
         (format!(" {MANY_WORKERS}\r"), true),
         ("1".to_owned(), false),
     ] {

@@ -28,7 +28,7 @@ fn run_script(dir: &Path, script: &str) -> Result<String, String> {
         .into_result()
 }
 
-/// Waits until a script succeeds.
+/// Waits until a script succeeds. Panics if one of `processes` ends meanwhile.
 async fn run_until_success(dir: &Path, script: &str, processes: &mut [Process]) -> String {
     eventually(script, || {
         for process in &mut *processes {
@@ -101,6 +101,7 @@ async fn certs_command_issues_all_certificates_and_peer_port_rejects_clients() {
         ! verify peer client";
     run_script(dir, checks).unwrap();
 
+    // `quorate certs` prints the command that starts a node with these certificates.
     let command = output
         .split("\n\n")
         .find(|part| part.starts_with("  quorate node "));

@@ -216,6 +216,7 @@ async fn the_status_of_an_endpoint_has_all_fields() {
 #[tokio::test]
 async fn a_stream_of_several_pieces_is_merged() {
     let node = TestNode::start(&[]).await;
+    // The values are large, so that the stream has more than one message.
     for key in ["a", "b", "c"] {
         node.run_with_input(&format!("put {key}"), &key.repeat(600_000))
             .unwrap();

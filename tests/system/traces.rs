@@ -34,6 +34,7 @@ use tonic::codegen::Service;
 const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT_SPAN_ID: &str = "00f067aa0ba902b7";
 
+/// A W3C `traceparent` header. The flags are `01` for a sampled trace, and `00` otherwise.
 fn traceparent(flags: &str) -> String {
     format!("00-{TRACE_ID}-{PARENT_SPAN_ID}-{flags}")
 }
@@ -62,8 +63,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A collector for all three protocols. It also serves as a backend, which responds with the
-/// headers that it gets.
+/// A collector for OTLP over gRPC, and over HTTP with protobuf or JSON. On other paths it acts as a
+/// backend that responds with the headers that it gets, with status 500 under `/fail`.
 #[derive(Clone)]
 struct Collector {
     address: String,
@@ -177,7 +178,7 @@ impl TraceService for Collector {
     }
 }
 
-/// A node or balancer with variables.
+/// A node or balancer that runs with the given environment variables.
 struct Server {
     url: String,
     process: Process,
@@ -205,6 +206,8 @@ impl Server {
 }).await
     }
 
+    /// `flags` gets the first of three free ports. In its result, the word `data` stands for a
+    /// temporary data directory.
     async fn start(variables: &[&str], flags: impl Fn(u16) -> String) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(3);
@@ -340,6 +343,8 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
 async fn the_span_of_a_request_follows_the_conventions() {
     let collector = Collector::start(Security::Plain).await;
     let balancer = Server::start_balancer(&collector, &[&collector.endpoint_variable()]).await;
+    // The `traceparent` has a future version (`cc`), all flags set, and an extra field. It must be
+    // forwarded as version `00`, with only the two known flags (`03`).
     let headers = [
         (
             "traceparent",
@@ -562,6 +567,7 @@ async fn shutdown_flushes_pending_spans_with_a_timeout() {
         "OTEL_EXPORTER_OTLP_ENDPOINT=http://{}",
         silent_listener.local_addr().unwrap()
     );
+    // A timeout of 0 means no limit, so only the timeout of the shutdown ends the export.
     let variables = [
         &endpoint,
         "OTEL_EXPORTER_OTLP_TIMEOUT=0",

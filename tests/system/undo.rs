@@ -1,5 +1,5 @@
 //! Undoes changes that are too large for one revision, or older than the history, through the
-//! command line.
+//! command line. With `--in-parts`, a change is split into *parts* of one revision each.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use quorate_harness::{Cluster, Execute, Launcher, eventually, put, quorate};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// Together, they exceed the limit of one revision.
+/// This many values of `VALUE_BYTES` exceed the size limit of one revision.
 const KEY_COUNT: usize = 320;
 const VALUE_BYTES: usize = 100_000;
 
@@ -123,6 +123,7 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
     let child = client_command(&cluster, &format!("{undo} --keep-later -w json"))
         .spawn()
         .unwrap();
+    // Kills the leader once the undo has begun to restore keys.
     wait_for_key_count(&cluster, |keys| keys > 3).await;
     cluster.nodes[leader].kill();
     let output = child.wait_with_output().unwrap();
@@ -275,11 +276,13 @@ async fn ineffective_undo_fails_and_dry_run_requires_write_permission() {
     run(&cluster, &format!("put app/a 1 --lease {lease}"));
     run(&cluster, &format!("lease revoke {lease}"));
 
+    // Revision 3 deleted `app/a` with its lease, which no longer exists.
     assert!(run_expecting_error(&cluster, "undo 3 --yes").contains("nothing was restored"));
     assert!(
         run_expecting_error(&cluster, "revert */confg --glob --to 2 --yes")
             .contains("no key matches")
     );
+    // This revision looks like a Unix time, so the error suggests the syntax for times.
     assert!(run_expecting_error(&cluster, "watch app/a --rev 1772375400").contains("@1772375400"));
 
     for line in [

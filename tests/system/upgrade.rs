@@ -28,12 +28,14 @@ const STANDBY_NETWORK: &str = "127.77.1";
 fn prepare_three_nodes(dir: &Path, peer_urls: &[String; NODE_COUNT]) -> UpgradedCluster {
     let mut nodes =
         UpgradedCluster::prepare(Launcher::new(NODE_COUNT).in_dir(dir).peer_urls(peer_urls));
+    // The fixtures were recorded with n1 in this zone.
     nodes.cluster.nodes[0].add_flags(["--zone=rack-1"]);
     nodes
 }
 
 /// Starts the etcd that a standby has copied.
 async fn start_source_etcd(dir: &Path) -> Cluster {
+    // The launcher expects the data directory under the name of the first member.
     std::fs::rename(dir.join("etcd"), dir.join("etcd1")).unwrap();
     Launcher::new(1)
         .etcd()
@@ -68,8 +70,8 @@ async fn data_directories_of_earlier_builds_serve_the_same_data() {
     }
 }
 
-/// A move from etcd that an earlier build has begun is completed by this one. The archives differ
-/// like `log` and `store`.
+/// A migration from etcd that an earlier build has begun is completed by this one. `standby-log`
+/// has the complete log but no store, and `standby-store` has a store and only the end of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standbys_of_earlier_builds_complete_their_migration() {
     let has_etcd = oracle::is_installed();

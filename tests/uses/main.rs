@@ -1,4 +1,4 @@
-//! One short test of each use in README, on real processes.
+//! One short test of each use case in the README, on real processes.
 //!
 //! `scripts/test quick` runs this program, so that it need not compile the much larger
 //! `tests/system`.

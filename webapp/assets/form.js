@@ -2,9 +2,12 @@
 //
 // The response replaces the content of the page. A navigation would end on the browser's own error
 // page if the balancer were restarting at that moment.
+//
+// In the form's address, `ticket` is the idempotency key of a submission, and `unsure` tells the
+// app that an earlier attempt may have stored the name.
 
 (() => {
-  const PROBE_MS = 1000;
+  const OUTAGE_POLL_MS = 1000;
   const ANSWER_WITHIN_MS = 20_000;
   const RESEND_MIN_MS = 100;
   const RESEND_MAX_MS = 2000;
@@ -24,7 +27,7 @@
   /**
    * @param {string} address
    * @param {RequestInit} [options]
-   * @returns {Promise<{response: Response, page: Document} | null>} Null if the connection fails.
+   * @returns {Promise<{response: Response, page: Document} | null>} Null if there is no response.
    */
   async function request(address, options) {
     try {
@@ -69,6 +72,7 @@
     for (let ms = RESEND_MIN_MS; !signal.aborted; ms = Math.min(ms * 1.5, RESEND_MAX_MS)) {
       const result = await request(beginAttempt(form), { method: "POST", body });
       if (signal.aborted) return;
+      // Only the pages of the app have this element. Other responses come from a proxy.
       if (result?.page.getElementById("main")) return showResult(result.response, result.page);
       // Resending does not help if a proxy asks for a login, for example, so the browser shows that
       // response.
@@ -80,6 +84,7 @@
   /** @param {HTMLFormElement} form */
   function showWaiting(form) {
     const notice = form.querySelector(".sending");
+    // The response has already arrived, and replaced the form.
     if (!notice?.isConnected) return;
 
     // The confirmation of the previous name could be taken for that of this one.
@@ -94,20 +99,24 @@
    */
   function showResult(response, page) {
     sending = null;
+    // The name and ticket that are saved for a reload are needed only while the outcome is open.
     if (!page.querySelector("[data-registering]")) history.replaceState(null, "");
     if (response.redirected) history.pushState(null, "", response.url);
 
     replacePage(page);
     nameField()?.focus();
-    // Screen readers announce a new page only after a navigation. A confirmation is read with the
-    // field.
+    // Screen readers announce a new page only after a navigation, so the title of an error goes
+    // into the live region. A confirmation is read with the field that has the focus.
     if (!response.ok) document.getElementById("news")?.replaceChildren(page.title);
     initialize();
   }
 
-  /** @param {Document} page */
+  /**
+   * Shows the content of a fetched page, and tells live.js so with the event `pagereplaced`.
+   * @param {Document} page
+   */
   function replacePage(page) {
-    // The parser treats these as on a page without scripts.
+    // `DOMParser` parses as if scripts were disabled, which would make their content visible.
     for (const element of page.querySelectorAll("noscript")) element.remove();
 
     shownAddress = location.pathname + location.search;
@@ -125,7 +134,7 @@
    */
   async function whenAvailable(address) {
     for (;;) {
-      await sleepWithJitter(PROBE_MS);
+      await sleepWithJitter(OUTAGE_POLL_MS);
       const result = await request(address);
       if (result?.page.getElementById("main") && ![503, 504].includes(result.response.status)) return result.page;
     }
@@ -143,7 +152,10 @@
     if (hadFocus) input.focus();
   }
 
-  /** @param {boolean} isRegistering Whether the visitor has already sent the name in the form. */
+  /**
+   * Waits on the outage page until the store is back. Then resends the form, or shows the page.
+   * @param {boolean} isRegistering Whether the visitor has already sent the name in the form.
+   */
   async function resumeAfterOutage(isRegistering) {
     for (const element of document.querySelectorAll(".with-script")) element.hidden = false;
     if (document.activeElement === document.body) nameField()?.focus();
@@ -151,6 +163,7 @@
     const address = isRegistering ? "/" : location.href;
     const shown = main();
     const page = await whenAvailable(address);
+    // The visitor has submitted the form meanwhile, and its response takes precedence.
     if (sending || main() !== shown) return;
 
     // A name that was edited meanwhile may be unfinished.
@@ -180,6 +193,7 @@
     send(form, sending.signal);
   });
 
+  // `showResult` adds history entries without a navigation, so going back must load the page.
   addEventListener("popstate", () => {
     if (location.pathname + location.search !== shownAddress) location.reload();
   });

@@ -15,7 +15,9 @@ use http::{HeaderValue, StatusCode, Uri, header};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// The number of names in a page, if the request has no `limit`.
 const PAGE_DEFAULT: usize = 20;
+/// The highest `limit` that a request may have.
 const PAGE_MAX: usize = 100;
 
 #[derive(Deserialize)]
@@ -27,6 +29,7 @@ struct CreateNameRequest {
 #[derive(Serialize)]
 struct NamesPage {
     names: Vec<Entry>,
+    /// The cursor for the next older names; `None` on the last page.
     next: Option<String>,
 }
 
@@ -34,6 +37,7 @@ struct NamesPage {
 struct ErrorBody<'a> {
     error: &'static str,
     message: String,
+    /// The existing entry, if the name is taken.
     #[serde(skip_serializing_if = "Option::is_none")]
     entry: Option<&'a Entry>,
 }

@@ -71,7 +71,7 @@ impl App {
 pub(crate) struct RegisteredName {
     pub name: Name,
     pub entry: Entry,
-    /// The ID of the storage node that confirmed it.
+    /// The ID of the storage node that confirmed it, if known.
     pub node_id: Option<u64>,
 }
 
@@ -114,7 +114,7 @@ impl App {
                 existing: Box::new(existing),
             }),
             // This request stored nothing, but the outcome of the earlier submission is still
-            // unknown.
+            // unknown. `Exhausted` is not converted, so that the page can name the store's limit.
             Err(
                 StoreError::NoQuorum(reason)
                 | StoreError::Timeout(reason)

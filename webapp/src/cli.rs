@@ -179,11 +179,11 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
     )
     .with_console(console);
 
-    let mut deadline = None;
+    let mut shutdown_guard = None;
     let graceful_shutdown = async {
         shutdown.await;
         // This guard ends the process unless it is dropped soon after the drain timeout.
-        deadline = Some(shutdown_deadline(DRAIN_TIMEOUT));
+        shutdown_guard = Some(shutdown_deadline(DRAIN_TIMEOUT));
         // First, no new requests should arrive here, and open pages should connect to another
         // instance.
         stop.cancel();
@@ -195,7 +195,7 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
     server.serve(app.router(), graceful_shutdown).await;
 
     watch_task.await?;
-    drop(deadline);
+    drop(shutdown_guard);
     tracing::info!("stopped");
     Ok(())
 }
@@ -220,6 +220,7 @@ fn parse_advertise_url(text: &str) -> Result<String, String> {
     let address: Address = text
         .parse()
         .map_err(|error: AddressError| error.to_string())?;
+    // `tls` is `None` if the text has no scheme.
     match address.tls {
         Some(_) => Ok(text.to_owned()),
         None => Err("expected a URL such as http://web-1:3000, or auto".to_owned()),

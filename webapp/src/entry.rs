@@ -79,8 +79,8 @@ impl StoredEntry {
         serde_json::to_vec(&record).expect("strings can always be encoded as JSON")
     }
 
-    /// The entry in a name's primary key. `None` for what this app did not write, including a copy
-    /// under another key.
+    /// Decodes a key under `names/by-name/`. `None` if its value is not an entry, or is the entry
+    /// of another name.
     pub(crate) fn from_primary_kv(kv: &KeyValue) -> Option<StoredEntry> {
         let stored = StoredEntry::decode(&kv.value).ok()?;
         (kv.key == name_key(&stored.entry.name).as_bytes()).then_some(stored)

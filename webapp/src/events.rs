@@ -64,6 +64,7 @@ struct EventSubscriber {
     changes: watch::Receiver<u64>,
     /// The last revision that it has received.
     last_revision: i64,
+    /// Whether it has been sent `missed`, which is the last event of a stream.
     is_finished: bool,
     _permit: OwnedSemaphorePermit,
 }

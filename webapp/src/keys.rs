@@ -202,6 +202,7 @@ mod tests {
             "\u{0}",
             &good[1..],
             longer.as_str(),
+            // The leading `b` encodes part of the direction byte, which this makes invalid.
             &good.replace('b', "a"),
         ] {
             assert_eq!(Cursor::decode(text), Err(BadCursor), "{text:?}");

@@ -5,9 +5,9 @@
 //! the store, so restoring the key is enough to list the name again. All reads for one page use one
 //! revision.
 //!
-//! A page costs its own rows and the deleted ones between them. Where those are many compared with
-//! the remaining names, the primary keys are read instead. They are also read if an index has
-//! evidently been deleted.
+//! Reading a page means checking its rows and those of the deleted names between them. Where the
+//! latter are many compared with the remaining names, the primary keys are read instead. They are
+//! also read if an index has evidently been deleted.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{
@@ -41,7 +41,7 @@ pub(crate) struct Page {
     pub revision: i64,
 }
 
-/// Reads a page of at most `limit` entries.
+/// Reads a page of at most `limit` entries. Without a cursor, that is the first page.
 ///
 /// # Errors
 /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
@@ -68,7 +68,9 @@ pub(crate) async fn read_page(
 /// Reads the store at the revision of its first read.
 struct PageReader<'a> {
     registry: &'a Registry,
+    /// 0 until the first read, which therefore reads the latest revision.
     revision: i64,
+    /// The number of names, once they have been counted.
     total: Option<u64>,
 }
 
@@ -85,6 +87,8 @@ impl PageReader<'_> {
             rows = self.read_from_index(cursor, limit + 1).await?;
         }
 
+        // The extra row shows that the list continues. When paging backwards, there is always one
+        // here, and the older names begin at the cursor.
         let has_older = rows.len() > limit;
         rows.truncate(limit);
         if is_backwards(cursor) {
@@ -131,6 +135,7 @@ impl PageReader<'_> {
                 .range(start, prefix_end(index).into(), batch_rows)
                 .await?;
             let Some(last) = response.kvs.last() else {
+                // Either the list ends here, or the rest of the index has been deleted.
                 if self.is_index_incomplete(index).await? {
                     return self.scan_primary_keys(cursor, limit).await;
                 }

@@ -55,6 +55,7 @@ pub(crate) enum FeedItem {
 /// The names that the watch of this instance has returned.
 pub struct Names {
     state: Mutex<FeedState>,
+    /// Counts changes to `state`, only to wake the listeners.
     changed: watch::Sender<u64>,
     listeners: Arc<Semaphore>,
 }
@@ -116,7 +117,7 @@ impl Names {
         Ok(())
     }
 
-    /// Starts or restarts after a revision.
+    /// Drops the kept names, because a new watch delivers only those after this revision.
     pub(crate) fn start_after(&self, revision: i64) {
         self.update_state(|state| state.reset(revision));
     }
@@ -126,6 +127,7 @@ impl Names {
         self.update_state(|state| {
             for event in events {
                 let Some(kv) = &event.kv else { continue };
+                // Skips the rest of a revision that caused a reset. Listeners get it from the list.
                 if state
                     .start_revision
                     .is_some_and(|start_revision| start_revision >= kv.mod_revision)
@@ -185,6 +187,8 @@ impl FeedState {
         self.recent_batches.clear();
     }
 
+    /// Keeps a new name. Listeners read the list again instead if its revision has more than
+    /// `BATCH_MAX` names.
     fn add(&mut self, revision: i64, entry: Entry) {
         match self.recent_batches.back_mut() {
             Some(last) if last.revision == revision => Arc::make_mut(last).entries.push(entry),
@@ -342,6 +346,7 @@ mod tests {
                 revision += increment;
                 names.apply_events(&[put_event(revision, &format!("n{revision}"))]);
                 written.push(revision);
+                // The listener asks after a quarter of the steps.
                 if poll_choice == 0 {
                     match read_all(&names, after) {
                         (delivered, FeedItem::Pending) => received.extend(delivered.into_iter().map(|(revision, _)| revision)),

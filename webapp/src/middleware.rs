@@ -77,6 +77,7 @@ pub(crate) async fn limit_concurrency(
 ) -> Response {
     match app.request_permits.try_acquire() {
         Ok(_permit) => next.run(request).await,
+        // A rejected form gets a page that keeps what the visitor has typed.
         Err(_) if request.method() == Method::POST && request.uri().path() == "/names" => {
             pages::reject_as_busy(&app, request).await
         }

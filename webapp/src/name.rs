@@ -88,17 +88,18 @@ impl Name {
     /// [`NameError`], which says which rule of this module the text violates.
     pub(crate) fn parse(text: &str) -> Result<Name, NameError> {
         let normalised: String = text.nfc().collect();
-        let with_marks = normalised.trim_matches(is_blank);
-        if with_marks.is_empty() {
+        let with_invisible_ends = normalised.trim_matches(is_blank);
+        if with_invisible_ends.is_empty() {
             return Err(NameError::Empty);
         }
 
-        // A few names are valid only with their marks, such as a dot with a joiner. They may be
-        // registered, and must stay reachable.
-        Name::validate(trim_invisible(with_marks))
-            .or_else(|error| Name::validate(with_marks).map_err(|_| error))
+        // A few names are valid only with the invisible characters at their ends, such as a dot
+        // with a joiner. They may already be registered, and must stay reachable.
+        Name::validate(trim_invisible(with_invisible_ends))
+            .or_else(|error| Name::validate(with_invisible_ends).map_err(|_| error))
     }
 
+    /// Checks a text that is already normalized and trimmed, and computes its key.
     fn validate(display_name: &str) -> Result<Name, NameError> {
         for (index, c) in display_name.chars().enumerate() {
             if let Some(kind) = forbidden_kind(c) {
@@ -172,7 +173,8 @@ fn trim_invisible(text: &str) -> &str {
         removed_prefix = removed_prefix.trim_end_matches(is_zero_width);
     }
 
-    // Keep the joiners and variation selectors that can change the last character.
+    // Keep the joiners and variation selectors that can change the last character. None can change
+    // an ASCII letter, and U+200C and U+200D change only the scripts that they shape.
     let mut removed_suffix = &rest[visible.len()..];
     if !visible.ends_with(|c: char| c.is_ascii_alphabetic()) {
         let is_shaped = visible.ends_with(is_shaped_by_joiners);
@@ -274,6 +276,7 @@ fn forbidden_kind(c: char) -> Option<&'static str> {
             Some("a private-use character")
         }
         '\u{FDD0}'..='\u{FDEF}' => Some("a code point that is not a character"),
+        // The last two code points of every plane.
         c if (c as u32) & 0xFFFE == 0xFFFE => Some("a code point that is not a character"),
         _ => None,
     }

@@ -83,15 +83,20 @@ struct EntryRow {
 struct ListPage<'a> {
     layout: PageLayout<'a>,
     form: RegistrationForm,
+    /// The entry whose registration the page confirms.
     confirmed: Option<EntryRow>,
     /// The storage node that confirmed it.
     node: Option<String>,
+    /// Whether this is the first page, with the newest names.
     is_first: bool,
+    /// The revision at which the list was read. The script asks for the changes after it.
     revision: i64,
+    /// The number of names; `None` if there are none, or if this is not the first page.
     total: Option<u64>,
     /// `total`, formatted for display.
     count: String,
     rows: Vec<EntryRow>,
+    /// The links to the adjacent pages, if they exist.
     newer: Option<String>,
     older: Option<String>,
 }
@@ -109,6 +114,7 @@ struct EntryPage<'a> {
     layout: PageLayout<'a>,
     /// What was looked up.
     name: &'a str,
+    /// Its entry; `None` if it is not registered.
     exact: Option<EntryRow>,
     /// Other names that begin with it.
     rows: Vec<EntryRow>,
@@ -237,6 +243,7 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     };
 
     let link = |cursor: Cursor| format!("/?cursor={}", cursor.encode());
+    // Only the first page has a `total`.
     let page = ListPage {
         layout: app.page_layout(),
         form: RegistrationForm {
@@ -260,7 +267,8 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     Ok(render(StatusCode::OK, &page))
 }
 
-/// Anybody can create a link to a confirmation, so the name must exist in the store.
+/// The entry for a confirmation, if the name is registered: anybody can create a link to one. An
+/// outage fails the page, whereas other errors only leave out the confirmation.
 async fn confirmation_row(app: &App, name: &Name) -> Result<Option<EntryRow>, Problem> {
     match app.registry.lookup(name).await {
         Ok(entry) => Ok(entry.map(|entry| app.entry_row(entry))),
@@ -315,7 +323,8 @@ pub(crate) async fn redirect_to_name(State(app): State<Arc<App>>, uri: Uri) -> R
 
 fn try_redirect_to_name(uri: &Uri) -> Result<Response, Problem> {
     let query = uri.query().unwrap_or_default().as_bytes();
-    // A form that was not accepted leaves its submission in the address bar.
+    // A form that was not accepted leaves its parameters in the address bar, so they are ignored
+    // here. `quorate-resend` tells the balancer that it may repeat the request.
     let [input, ..] = parse_fields(query, ["name", "ticket", "unsure", "quorate-resend"])
         .map_err(Problem::BadQuery)?;
     let Some(input) = input else {
@@ -463,6 +472,7 @@ fn problem_response_with_form(
 fn title_and_text(problem: &Problem) -> (String, String) {
     let with_message = |title: &str| (title.to_owned(), to_sentence(&problem.to_string()));
     match problem {
+        // These two pages need no text: the form shows the error, or the page the existing entry.
         Problem::InvalidName { .. } => ("Invalid name".to_owned(), String::new()),
         Problem::Taken { name, .. } => {
             (format!("“{}” is taken", name.display_name()), String::new())

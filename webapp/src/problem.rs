@@ -35,7 +35,7 @@ pub(crate) enum Problem {
     /// The store did not answer, or returned an error.
     #[error("{}", store_message(.error))]
     Store {
-        /// The name, if this was a registration.
+        /// The name and its submission, for another attempt. `None` if the request was a read.
         registration: Option<Box<(Name, Submission)>>,
         /// The error.
         error: StoreError,
@@ -82,7 +82,8 @@ pub(crate) enum Problem {
 }
 
 impl Problem {
-    /// A failure of the store while registering `name`.
+    /// A failure of the store while registering `name`. After an unknown outcome, the submission
+    /// tells later attempts that the name may be stored.
     pub(crate) fn registration_failed(
         name: Name,
         mut submission: Submission,

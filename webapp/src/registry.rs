@@ -6,10 +6,10 @@
 //!
 //! **Lost responses.** A transaction whose response was lost may have been executed, or may still
 //! be, so a read that finds nothing proves nothing. The same transaction is therefore sent again
-//! until one copy is answered. Each copy writes only if the name is free, and entries are never
-//! replaced, so at most one takes effect, in whatever order they arrive. If the name is taken, the
-//! random id in its entry shows whether an earlier copy or another visitor won. Only an outage that
-//! outlasts [`REGISTER_TIMEOUT`] leaves [`StoreError::OutcomeUnknown`].
+//! until one attempt is answered. Each attempt writes only if the name is free, and entries are
+//! never replaced, so at most one takes effect, in whatever order they arrive. If the name is
+//! taken, the random id in its entry shows whether an earlier attempt or another visitor won. Only
+//! an outage that outlasts [`REGISTER_TIMEOUT`] leaves [`StoreError::OutcomeUnknown`].
 
 use crate::entry::{BadEntry, Entry, StoredEntry};
 use crate::keys::{BY_NAME, name_key};
@@ -30,8 +30,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a registration, including further attempts after a lost response.
 pub(crate) const REGISTER_TIMEOUT: Duration = Duration::from_secs(8);
-/// Timeout for the store check of `/readyz`. Balancers wait 500 ms for the response. Without a
-/// quorum, every check takes this long, and they would take all instances for dead.
+/// Timeout for the store check of `/readyz`. Without a quorum, every check takes this long. It must
+/// be below the 500 ms that balancers wait, or they would take all instances for dead.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause before a transaction is sent again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -42,7 +42,8 @@ pub(crate) enum Registration {
     /// This request has registered the name.
     Created {
         entry: Entry,
-        /// The ID of the storage node that confirmed it.
+        /// The ID of the storage node that confirmed it. `None` if the outcome was learned from a
+        /// read, or the response had no header.
         node_id: Option<u64>,
     },
     /// The name is taken, by this entry.
@@ -58,7 +59,7 @@ pub(crate) enum StoreError {
     /// The store rejected the request, for example for lack of a permission; nothing was stored.
     #[error("refused: {0}")]
     Refused(String),
-    /// The store is out of space or at another limit, which can pass; nothing was stored.
+    /// The store is out of space or at another temporary limit; nothing was stored.
     #[error("refused: {0}")]
     Exhausted(String),
     /// A read took too long; nothing has changed.
@@ -174,6 +175,7 @@ impl Registry {
         let linearizable = false;
         let list = self.client.member_list(linearizable).await;
         let mut members = list.into_iter().flat_map(|list| list.members);
+        // A member that has not started yet has no name.
         let member = members.find(|member| member.id == id && !member.name.is_empty());
         member.map_or_else(|| format!("{id:x}"), |member| member.name)
     }
@@ -356,6 +358,7 @@ fn to_store_error(error: Error) -> StoreError {
         Error::Rejected { message, .. } => StoreError::Refused(message),
         Error::NoQuorum { message } => StoreError::NoQuorum(message),
         Error::Timeout { message } => StoreError::Timeout(message),
+        // The request was never sent, so nothing was stored, as without a quorum.
         Error::InvalidEndpoint { .. } | Error::Tls { .. } => {
             StoreError::NoQuorum(error.to_string())
         }

@@ -33,6 +33,8 @@ impl App {
                 app.clone(),
                 middleware::reject_cross_origin_writes,
             ))
+            // The two layers above apply only to the routes before them, so assets, health checks
+            // and metrics are served even by an overloaded app.
             .route(assets::STYLE_PATH, get(assets::style))
             .route(assets::SCRIPT_PATH, get(assets::script))
             .route(assets::ICON_PATH, get(assets::icon))

@@ -5,7 +5,8 @@
 //! earliest, and the next read starts there. The cost therefore depends on the number of spellings
 //! of the text, not on the number of names.
 //!
-//! A comparison key is the normalized form of a name, under which it is stored.
+//! A comparison key is the normalized form of a name, under which it is stored. A *spelling* is a
+//! beginning of such a key that equals the text apart from accents, such as `josé` for `jose`.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, key_after, name_key, prefix_end};
@@ -53,6 +54,7 @@ pub(crate) async fn search(
         .transpose()?;
 
     let mut search = PrefixSearch::new(prefix.key(), limit + 1);
+    // An empty text would match every name.
     let mut next_key = if search.folded_query.is_empty() {
         None
     } else {
@@ -94,7 +96,8 @@ struct PrefixSearch<'a> {
     query: &'a str,
     /// `query` without accents, see [`fold_accents`].
     folded_query: String,
-    /// The limit applies to each spelling, because every Joseph sorts before José.
+    /// The limit applies to each spelling. In the store, every Joseph sorts before José, and would
+    /// use up a common limit.
     limit_per_spelling: usize,
     /// The spelling of the text in the last match, and how many names with it were found.
     spelling: String,
@@ -141,6 +144,7 @@ impl<'a> PrefixSearch<'a> {
     /// The first key after `last` that is worth reading.
     fn next_start_key(&self, last: &[u8]) -> Bytes {
         match strip_key_prefix(last).map(|key| compare_prefix(key, &self.folded_query)) {
+            // This spelling has enough matches, so its remaining names are skipped.
             Some(PrefixComparison::Match(spelling))
                 if self.spelling_matches >= self.limit_per_spelling =>
             {
@@ -198,7 +202,8 @@ fn compare_prefix<'a>(key: &'a str, folded_query: &'a str) -> PrefixComparison<'
     PrefixComparison::KeyTooShort
 }
 
-/// A character after `found`, such that none between the two can begin `rest`.
+/// A character after `found`, such that none between the two can begin `rest`. `None` if no keys
+/// can be skipped.
 fn next_candidate(found: char, rest: &str) -> Option<char> {
     // What a space stands for depends on the next character, so later keys with a space can still
     // match.
@@ -225,6 +230,8 @@ fn fold_accents(key: &str) -> String {
         .collect()
 }
 
+/// What a character of a comparison key becomes in `fold_accents`. `following` is the rest of the
+/// key.
 fn fold_char(c: char, following: &str) -> String {
     // People also type ´ as an apostrophe. In a comparison key, it is a space with a combining
     // accent.

@@ -281,7 +281,7 @@ async fn a_large_body_that_never_ends_is_rejected() {
     let read = stream.read_exact(&mut status);
     let read = tokio::time::timeout(TEST_TIMEOUT, read).await;
     read.expect("a response").unwrap();
-    // After the timeout for the whole body, the status would be another one.
+    // Had the server waited until the timeout for the whole body, the status would be 408.
     assert_eq!(&status, b"HTTP/1.1 413");
 }
 
@@ -372,6 +372,7 @@ async fn pages_hold_every_name_once_and_read_no_more_than_they_show() {
     loop {
         let (status, page) = app.get_json(&path).await;
         assert_eq!(status, 200, "{page}");
+        // One key more than the limit shows whether there is a next page.
         assert!(store.take_range_sizes().iter().all(|keys| *keys <= 8));
         seen.extend(listed_names(&page));
         times.extend(

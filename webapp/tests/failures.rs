@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use webapp::Server;
 
+/// The entry, and its rows in the two indexes.
 const KEYS_PER_NAME: usize = 3;
 
 async fn start_store_and_app() -> (FakeStore, TestApp) {
@@ -134,6 +135,7 @@ async fn first_commit_wins_between_a_delayed_and_a_competing_registration() {
     for (other_commits_first, expected) in [(false, [201, 409]), (true, [409, 201])] {
         let (store, app) = start_store_and_app().await;
         store.fail_next_txn(Fault::Delay);
+        // The first attempt meets that fault, so it is the retry that waits in the store.
         let (delayed, resume) = start_blocked_registration(&store, &app).await;
 
         if !other_commits_first {
@@ -202,6 +204,7 @@ async fn a_form_that_outlasts_an_outage_recognizes_its_entry_on_any_host() {
     // Reusing the ticket in the same millisecond must not replace Ada in the list.
     assert_eq!(other_app.submit_to(&action, "Grace").await.status(), 303);
     assert_eq!(store.entries_with_prefix("").len(), 2 * KEYS_PER_NAME);
+    // Opening the form's address, as from the address bar, leads to the start page.
     assert_eq!(header(&other_app.get(&action).await, "location"), "/");
 }
 
@@ -324,6 +327,7 @@ async fn excess_requests_are_rejected_at_once() {
 
     let (status, page) = read_text(app.submit_to("/names?ticket=abc", "Grace").await).await;
     assert_eq!(status, 503);
+    // The form keeps the name and the ticket, which is padded with zeros.
     assert!(
         page.contains("value=\"Grace\"") && page.contains("0abc&"),
         "{page}"
@@ -358,7 +362,8 @@ async fn requests_in_flight_finish_on_shutdown() {
         tokio::task::yield_now().await;
     }
 
-    // The idle connection is closed first. The drain timeout would end the request as well.
+    // The idle connection must be closed while the request is still in flight. If only the drain
+    // timeout closed it, that would abort the request too.
     idle.read_to_end(&mut Vec::new()).await.unwrap();
     resume.notify_one();
     assert_eq!(blocked_request.await.unwrap().0, 201);

@@ -230,6 +230,7 @@ async fn a_lookup_reads_a_few_pages_however_many_names_match() {
             let (_, page) = app.get_page(path).await;
             assert_eq!(listed_names(&page).len(), usize::min(match_count, 20));
             assert_eq!(page.contains("Type more of the name"), match_count > 20);
+            // A page has 20 names, and one more key shows whether there are further ones.
             let ranges = store.take_range_sizes();
             assert!(
                 ranges.len() <= 4 && ranges.iter().all(|keys| *keys <= 21),
@@ -239,7 +240,7 @@ async fn a_lookup_reads_a_few_pages_however_many_names_match() {
     }
 }
 
-/// Stores a name with the keys and values that every release writes. A higher number is newer.
+/// Stores a name with the keys and values that every release writes. A higher `id` is newer.
 fn store_name(store: &FakeStore, name: &str, id: u128) {
     let unix_ms: u64 = 1_795_168_800_000;
     let entry = serde_json::json!({
@@ -366,6 +367,8 @@ async fn a_cursor_beyond_the_end_of_the_index_reads_all_names_only_if_rows_are_m
 
 #[tokio::test]
 async fn pages_are_full_in_both_directions_however_many_names_are_deleted() {
+    // One name in `step` remains. With 2, the app checks the rows of the index. With 400, it scans
+    // the primary keys instead.
     for step in [2_u128, 400] {
         let (store, app) = start_store_and_app().await;
         for id in 0..step * 50 {
@@ -382,6 +385,7 @@ async fn pages_are_full_in_both_directions_however_many_names_are_deleted() {
         let mut page = app.get_page("/").await.1;
         assert!(store.take_range_sizes().iter().sum::<usize>() < 300);
 
+        // Each case has the link to follow, and the names on the page before it is followed.
         for (text, rows) in [
             ("Older →", 0..20),
             ("Older →", 20..40),

@@ -23,6 +23,7 @@ def unary(method, request=b"", **options):
 
 
 def metadata():
+    """Returns a header of the response, and the trailers, which echo what the server received."""
     _, call = unary(
         "Echo",
         metadata=[
@@ -60,6 +61,7 @@ def conversation():
 
 
 def cancellation():
+    """Whether the server notices a cancellation, which it reports by creating the marker file."""
     with tempfile.TemporaryDirectory() as folder:
         marker = Path(folder, "ended")
         call = channel.unary_stream("/test.Peer/Hang")(str(marker).encode())
@@ -83,6 +85,7 @@ def outcome(call):
         ]
 
 
+# About 3 MB, which is below gRPC's default limit of 4 MiB for a message.
 LARGE = bytes(range(256)) * 12_000
 CALLS = {
     "calls on one connection, by server": lambda: sorted(

@@ -1,4 +1,4 @@
-"""Uses WebSockets, and prints the outcome of each use as JSON. Usage: ask_websocket.py PORT"""
+"""Runs WebSocket sessions, and prints their outcomes as JSON. Usage: ask_websocket.py PORT"""
 
 import json
 import sys
@@ -9,7 +9,8 @@ from websockets.sync.client import connect
 TIMEOUT_SECONDS = 60
 
 
-def outcome(use, path="chat", **options):
+def outcome(action, path="chat", **options):
+    """Connects, and returns the server's first message and `action(socket)`, or else the error."""
     try:
         with connect(
             f"ws://127.0.0.1:{sys.argv[1]}/app/{path}",
@@ -18,7 +19,7 @@ def outcome(use, path="chat", **options):
             max_size=None,
             **options,
         ) as socket:
-            return [socket.recv(TIMEOUT_SECONDS), use(socket)]
+            return [socket.recv(TIMEOUT_SECONDS), action(socket)]
     except InvalidStatus as error:
         return error.response.status_code
     except ConnectionClosed as error:
@@ -26,17 +27,19 @@ def outcome(use, path="chat", **options):
 
 
 def echoes(*messages):
-    def use(socket):
+    """Returns an action that sends each message, and reports whether it came back unchanged."""
+
+    def action(socket):
         echoed = []
         for message in messages:
             socket.send(message)
             echoed.append(socket.recv(TIMEOUT_SECONDS) == message)
         return echoed
 
-    return use
+    return action
 
 
-USES = {
+OUTCOMES = {
     "text": outcome(echoes("größer", "")),
     "a large message": outcome(echoes(bytes(range(256)) * 12_000), compression=None),
     "compression": outcome(lambda socket: socket.response.headers.get("sec-websocket-extensions")),
@@ -45,4 +48,4 @@ USES = {
     "the server closes": outcome(echoes("bye")),
     "the server refuses": outcome(echoes(), path="refused"),
 }
-print(json.dumps(USES))
+print(json.dumps(OUTCOMES))

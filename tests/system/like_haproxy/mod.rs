@@ -84,7 +84,7 @@ async fn balancer_matches_haproxy_with_grpc() {
     )
     .await;
 
-    // HAProxy now and then loses a cancellation, so its outcome is no measure.
+    // HAProxy now and then loses a cancellation, so only the balancer's outcome is checked.
     let cancellation = KnownDifference {
         case: "a cancellation reaches the server",
         is_expected: |outcome| outcome == true,

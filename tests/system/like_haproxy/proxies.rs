@@ -36,7 +36,7 @@ pub(super) struct TestEnv {
 }
 
 impl TestEnv {
-    /// `None` if the test counts as skipped.
+    /// `None` if HAProxy or the Python environment is missing, so that the test is skipped.
     pub(super) fn new() -> Option<TestEnv> {
         // Debian installs it in a folder that only root has in its path.
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -60,7 +60,7 @@ impl TestEnv {
         })
     }
 
-    /// Starts a module of Python, or one of this folder.
+    /// Runs `python -m` with this command. It may name an installed module, or one in this folder.
     pub(super) fn start_python(&self, name: &str, command: &str) -> Process {
         let python = self.python.display().to_string();
         let prefix = [format!("PYTHONPATH={SCRIPTS_DIR}"), python, "-Bm".into()];
@@ -123,7 +123,8 @@ impl<'a> Proxies<'a> {
         let balancer_process = start_balancer(dir, &members[0].client_ur_ls[0], balancer_port);
 
         wait_until_listening(haproxy_port).await;
-        wait_until_healthy(balancer_port + 1, &ports).await;
+        let stats_port = balancer_port + 1;
+        wait_until_healthy(stats_port, &ports).await;
         Proxies {
             env,
             haproxy_port,
@@ -173,7 +174,7 @@ impl<'a> Proxies<'a> {
             .env
             .start_python(&format!("{client}-{port}"), &format!("{client} {port}"));
         assert!(process.wait_for_exit(DEADLINE * 2).await.success());
-        // gRPC's library may log before it.
+        // The outcomes are the last line of JSON. The gRPC library may log other lines before it.
         let log = process.log();
         serde_json::from_str(log.lines().rfind(|line| line.starts_with('{')).unwrap()).unwrap()
     }

@@ -32,7 +32,7 @@ def count(request, context):
 
 
 def hang(request, context):
-    """Creates the file with this name when the call has ended."""
+    """Waits until the call is cancelled, and then creates the file that the request names."""
     ended = threading.Event()
     context.add_callback(ended.set)
     yield b"waiting"
@@ -44,6 +44,7 @@ methods = {
     "Echo": grpc.unary_unary_rpc_method_handler(echo),
     "Fail": grpc.unary_unary_rpc_method_handler(fail),
     "Port": grpc.unary_unary_rpc_method_handler(lambda request, context: PORT.encode()),
+    # Without a deadline, the remaining time is far more than 1,000 seconds.
     "HasDeadline": grpc.unary_unary_rpc_method_handler(
         lambda request, context: str(context.time_remaining() < 1000).encode()
     ),

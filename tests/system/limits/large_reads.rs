@@ -213,6 +213,7 @@ async fn assert_evicts_unread_response(read: LargeRead, window_bytes: u32) {
     let mut unread = Vec::new();
     for _ in 0..2 {
         unread.push(read.send(&stalled_client).await);
+        // The request has deleted the values that the next one must return.
         if read.path.ends_with("DeleteRange") {
             node.put_large_values().await;
         }
@@ -228,7 +229,8 @@ async fn assert_evicts_unread_response(read: LargeRead, window_bytes: u32) {
     assert_eq!(reason, Some(Reason::CANCEL), "{}", read.path);
 }
 
-/// Waits until a response is aborted, without letting more of it through.
+/// Waits until a response is aborted, without letting more of it through. Returns the reason of the
+/// HTTP/2 reset, or `None` if the response ends in another way.
 async fn wait_for_reset(mut body: RecvStream) -> Option<Reason> {
     loop {
         if let Err(error) = body.data().await? {
@@ -244,6 +246,7 @@ async fn every_kind_of_large_read_waits_for_memory_and_is_evicted_when_unread() 
         range_end: list_request().range_end,
         prev_kv: true,
     };
+    // With a `grpc-encoding` header, a request bypasses the node's fast path for the KV service.
     let mut through_tonic = LargeRead::grpc(RANGE, &list_request());
     through_tonic.headers.push(("grpc-encoding", "identity"));
     let small_window_bytes = 1000;
@@ -276,6 +279,7 @@ async fn every_kind_of_large_read_waits_for_memory_and_is_evicted_when_unread() 
         (
             LargeRead::http(
                 "/v3/kv/range",
+                // The range from `big/` to `big0`, in base64.
                 r#"{"key":"YmlnLw==","range_end":"YmlnMA=="}"#,
             ),
             small_window_bytes,
@@ -302,7 +306,8 @@ async fn client_that_never_reads_its_lists_does_not_block_others() {
     let node = TestNode::start(READ_MEMORY_BYTES).await;
     let mut stalled_client = Attacker::connect(&node.address).await;
     let mut unread = Vec::new();
-    // At two in two seconds, they would take longer than any request waits.
+    // Two unread lists fill their lane, and are evicted after two seconds. At that rate, a
+    // request that queued behind all of these would time out.
     for _ in 0..500 {
         let mut call = stalled_client
             .call(RANGE, grpc_frame(&list_request()), &[])

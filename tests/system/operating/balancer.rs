@@ -7,6 +7,7 @@ use super::status::{enable_auth, http_client, run_client};
 
 struct Balancer {
     process: Process,
+    /// The port for clients. The next one serves the statistics.
     port: u16,
 }
 

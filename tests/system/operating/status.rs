@@ -56,6 +56,7 @@ async fn diagnosis_token(url: &str) -> String {
     fields["token"].as_str().expect(&response).to_owned()
 }
 
+/// Checks that a token can read the status, except for the busiest key prefixes, and nothing else.
 async fn assert_only_shows_status(url: &str, token: &str) {
     let get = |path: &str| http_client().get(format!("{url}{path}"));
     let post =
@@ -147,6 +148,7 @@ async fn a_user_sees_what_a_forming_cluster_waits_for() {
     .await;
 }
 
+/// Checks that `status --check` reports an error for these endpoints, in either order.
 async fn assert_two_clusters(first: &str, second: &str, flags: &str, expected_text: &str) {
     for endpoints in [format!("{first},{second}"), format!("{second},{first}")] {
         let output = run_client(&endpoints, format!("status --check {flags}").trim()).await;
@@ -180,6 +182,7 @@ async fn endpoints_of_two_clusters_are_never_healthy() {
     )
     .await;
 
+    // Without a login, the second cluster cannot be checked. That is a warning (exit code 1).
     let unverified = run_client(
         &format!("{},{}", first.endpoints(), second.endpoints()),
         "status --check",

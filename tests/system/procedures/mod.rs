@@ -33,7 +33,7 @@ enum System {
 /// A procedure that runs on one system. Dropping it ends all its processes.
 struct ProcedureRun {
     script: Process,
-    // The last field, because fields are dropped in order.
+    // The last field, because the script must end before its directory is deleted.
     _dir: TempDir,
 }
 

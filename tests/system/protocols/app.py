@@ -15,6 +15,7 @@ async def app(scope, receive, send):
 
 
 async def page(scope, receive, send):
+    """Describes the request as JSON. The page `late` hangs, and `broken` ends prematurely."""
     size, more = 0, True
     while more:
         message = await receive()

@@ -41,6 +41,7 @@ def expect_rpc_error(call):
 
 
 def metric(name):
+    """The sum of all series of one of the balancer's metrics, or None if there are none."""
     lines = ask("/metrics", address=STATS)[1].decode().splitlines()
     values = [float(line.split()[-1]) for line in lines if f"_{name}{{" in line]
     return sum(values) if values else None
@@ -68,6 +69,7 @@ def http1_clients_reach_an_http2_service():
     assert observed == (200, "2", "shop.test", "127.0.0.1"), seen
     assert "x-hop" not in seen, seen
 
+    # The balancer sends at most 60 KiB of headers to an HTTP/2 service.
     statuses = [ask("/app/page", headers={"X-Long": "a" * size})[0] for size in (55_000, 65_000)]
     assert statuses == [200, 431]
 
@@ -82,18 +84,21 @@ def no_request_is_lost_to_hypercorns_limit_of_1000_per_connection():
 
 
 def a_response_that_breaks_off_does_not_look_complete():
+    # The client may get either a broken connection or an error status.
     with contextlib.suppress(http.client.HTTPException, ConnectionError):
         status, _ = ask("/app/broken")
         assert status == 502, status
 
 
 def the_response_timeout_applies_to_http2_but_not_to_grpc():
+    # Both services announce a timeout of 1 s. The gRPC server echoes "wait" after 2 s.
     assert ask("/slow/late", "POST")[0] == 504
     echoed = channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=TIMEOUT_SECONDS)
     assert list(echoed) == [b"wait"]
 
 
 def calls_of_one_connection_are_balanced_and_survive_goaway():
+    # The servers replace their connections every second, so that happens during these calls.
     served, end = collections.Counter(), time.monotonic() + 2.5
     while time.monotonic() < end or served.total() < 20:
         served[channel.unary_unary("/test.Rpc/Who")(b"", timeout=TIMEOUT_SECONDS)] += 1
@@ -133,6 +138,7 @@ def a_call_to_a_plain_service_is_told_the_cause():
 
 def websockets_count_towards_the_share_of_their_client():
     with contextlib.ExitStack() as stack:
+        # The balancer allows 64 requests in flight per route, and half of them per client.
         sockets = [stack.enter_context(open_websocket(f"ws://{WEB}/app/chat")) for _ in range(32)]
         try:
             stack.enter_context(open_websocket(f"ws://{WEB}/app/chat"))
@@ -178,5 +184,6 @@ for check in [
     print(check.__name__, flush=True)
     check()
     wait_for_metric("backend_in_flight", 0)
+# The remaining check kills a server, so it runs after this assertion.
 assert metric("ejections_total") == 0
 a_stream_whose_service_dies_ends_with_a_status()

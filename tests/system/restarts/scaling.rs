@@ -4,8 +4,8 @@ use quorate_harness::{DEADLINE, Execute, Process, eventually, quorate};
 
 use super::TestHosts;
 
-/// A recreated container has a new address, so each replica that a test starts gets a host of its
-/// own.
+/// The most replicas that a test starts in total. A recreated container has a new address, so each
+/// start uses the next host.
 const HOST_COUNT: u16 = 5;
 
 /// A service whose replicas share a volume. Commands go to the first replica.

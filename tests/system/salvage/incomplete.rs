@@ -74,6 +74,7 @@ impl Fixture {
         );
     }
 
+    /// The output of `snapshot status`, which must fail exactly if the backup is incomplete.
     fn backup_status(&self, backup: &str) -> Value {
         let output = self.output(&format!("snapshot status {backup} -w json"));
         let status: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -103,8 +104,8 @@ impl Fixture {
         .await
     }
 
-    /// Waits until these are the scheduled backups, given as what follows the cluster ID in their
-    /// names.
+    /// Waits until these are the scheduled backups, given as the revisions in their file names. A
+    /// second backup with the same revision has the suffix `_2`.
     async fn wait_for_backups(&self, expected: &[&str]) {
         eventually("the scheduled backups", || async {
             let names = self.file_names("backups");
@@ -130,8 +131,9 @@ impl Fixture {
     }
 }
 
-/// Stops a command that fills the directory `new` at each of its changes, by a kill and by a full
-/// disk.
+/// Interrupts a command that restores into the directory `new` at each of its disk operations in
+/// turn, by a kill and by a full disk. Unless the directory is still empty or has the finished
+/// `restore.quorate`, a node must refuse to start on it, and repeating the command must succeed.
 async fn check_every_interruption(fixture: &Fixture, line: &str) {
     let mut rejected_starts = 0;
     for fault in [Fault::Kill, Fault::Full] {
@@ -149,6 +151,7 @@ async fn check_every_interruption(fixture: &Fixture, line: &str) {
             };
 
             let remaining_files = fixture.file_names("new");
+            // Only a failure before the first file exists may leave the directory empty.
             if remaining_files.is_empty() {
                 assert!(
                     ["mkdir .", "create restore.quorate.part"].contains(&&*failed_operation),
@@ -168,6 +171,7 @@ async fn check_every_interruption(fixture: &Fixture, line: &str) {
             }
         }
     }
+    // Guards against a test that passes because hardly any fault was injected.
     assert!(rejected_starts >= 8, "{rejected_starts}");
 }
 
@@ -374,8 +378,8 @@ async fn a_cluster_that_starts_empty_keeps_the_backups_of_the_lost_one() {
 
 #[tokio::test]
 async fn cluster_with_a_rolled_back_disk_keeps_the_backup_of_its_lost_writes() {
-    // With the first number, it is behind the backup when the schedule resumes. With the second, it
-    // has passed and compacted it.
+    // Without writes after the rollback, the node is behind the backup's revision when the schedule
+    // resumes. With two, it has passed that revision and compacted it.
     for unscheduled_writes in [0, 2] {
         let fixture = Fixture::new();
         fs::create_dir(fixture.path("backups")).unwrap();
@@ -405,6 +409,7 @@ async fn cluster_with_a_rolled_back_disk_keeps_the_backup_of_its_lost_writes() {
 
         let node = fixture.start_with_schedule().await;
         node.until_logged("so they are never deleted").await;
+        // Both cases end at revision 5.
         for _ in unscheduled_writes..3 {
             fixture.run("put a 2");
         }

@@ -38,6 +38,7 @@ async fn node_run_as_root_restores_the_ownership_of_its_files() {
     for path in list_files(&data).keys().chain([&data]) {
         lchown(path, Some(OWNER_UID), Some(OWNER_UID)).unwrap();
     }
+    // This file is not the node's, so it must keep root as its owner.
     fs::write(data.join("notes"), "").unwrap();
 
     let mut node = fixture.start("data", NO_FLAGS).await;

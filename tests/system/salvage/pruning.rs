@@ -17,7 +17,8 @@ impl Fixture {
         self.run(&format!("snapshot save backups/{name}.db"));
     }
 
-    /// Keeps one backup, and returns the names of the remaining files.
+    /// Runs `snapshot prune --keep 1` on all backups, and returns the names of the remaining files.
+    /// `FILE.keep` marks a backup that was kept because no later one continues its history.
     fn prune(&self) -> Vec<String> {
         let mut backups = self.file_names("backups");
         backups.retain(|name| name.ends_with(".db"));

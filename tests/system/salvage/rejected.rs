@@ -41,6 +41,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
         ),
         ("snapshot restore out.db --to x --name f", "f.quorate", true),
         ("snapshot restore --must-exist --data-dir g", "g", true),
+        // Without a file, a script may have found no backup, and go on to start a new cluster.
         ("snapshot restore --data-dir h", "h", false),
         (
             "snapshot restore out.db --to x --data-dir i --help",
@@ -63,6 +64,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
             false,
         ),
     ] {
+        // Exit code 2 reports a usage error.
         let output = fixture.output(line);
         assert_eq!(output.status.code(), Some(2), "{line}: {output:?}");
         assert_eq!(

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use super::{ENABLE_AUTH, Fixture, LOGIN_FLAG};
 
-/// Makes a node sign tokens with the secret that follows from the backup.
+/// Makes a node sign tokens like release 0.1.4, with a key that is derived from the backup. Such a
+/// token is a `derived_token` in the tests.
 const EARLIER_RELEASE_FLAG: &str = "--compatible-with 0.1.4";
 
 impl Fixture {

@@ -7,6 +7,7 @@ from django.urls import path
 
 
 def up(get_response):
+    """Middleware that answers /up before `CommonMiddleware` can reject the Host header."""
     return lambda request: HttpResponse("up") if request.path == "/up" else get_response(request)
 
 

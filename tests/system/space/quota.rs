@@ -45,8 +45,8 @@ async fn write_until_full(
     limit
 }
 
-/// Waits until the status of each running node shows this part of the quota in use, or up to a
-/// tenth more.
+/// Waits until the status of each running node shows `percent` of the quota in use, or up to 10
+/// percentage points more.
 async fn wait_for_quota_usage(cluster: &Cluster, percent: i64) {
     for node in cluster.running() {
         eventually("the use of the quota", || async {
@@ -92,8 +92,11 @@ async fn wait_for_saved_allowance(cluster: &Cluster, is_expected: fn(u64) -> boo
 #[tokio::test]
 async fn quota_counts_memory_for_small_values_and_size_for_large_ones() {
     for (key_count, value_bytes, bytes_per_put) in [
+        // Overwriting a few keys costs only the memory of the revisions.
         (BATCH_SIZE, SMALL_VALUE_BYTES, REVISION_BYTES),
+        // Each put creates a key, which also costs memory in the index.
         (usize::MAX, SMALL_VALUE_BYTES, 202),
+        // The key of 8 bytes and its value come to more than their memory.
         (usize::MAX, 256, 264),
     ] {
         let cluster = Launcher::new(1).flags(quota_flag()).start().await;
@@ -126,7 +129,8 @@ async fn an_older_store_gets_its_allowance_once() {
     );
     cluster.nodes[0].kill();
 
-    // As release 0.1.2 leaves it, for which these puts are a sixth of the quota.
+    // Release 0.1.2 saves no allowance. It does not count memory, so by its measure these puts fill
+    // only a sixth of the quota.
     let mut old_identity = read_identity(&cluster, 0);
     old_identity.remove("quota_allowance");
     let path = cluster.members[0].data_dir.join("identity.json");
@@ -137,6 +141,7 @@ async fn an_older_store_gets_its_allowance_once() {
 
     cluster.nodes[0].start_again();
     wait_for_saved_allowance(&cluster, |bytes| bytes > 0).await;
+    // With the allowance, the existing data counts as half of the quota. New puts count in full.
     wait_for_quota_usage(&cluster, 50).await;
     assert_eq!(
         write_until_full(&cluster, BATCH_SIZE, SMALL_VALUE_BYTES, 2_000).await,

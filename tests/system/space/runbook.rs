@@ -9,7 +9,8 @@ use super::{
     delete_and_compact, is_accepted, run_client, small_disks::SmallDisks, wait_until_writable,
 };
 
-/// The 192 MiB below which writes are rejected, two segments of the log, and a few for the store.
+/// The 192 MiB below which writes are rejected, two segments of the log, and a few MiB for the
+/// store.
 const DISK_MIB: u64 = 230;
 const VALUE_BYTES: usize = 128 << 10;
 
@@ -20,8 +21,8 @@ enum DiskConsumer {
     OtherProgram,
 }
 
-/// Writes up to `limit` values. Every eighth will be kept, so that no file can be deleted without
-/// copying. Returns how many those are.
+/// Writes up to `limit` values, and returns how many of them are under `kept/`. Every eighth value
+/// goes there, so that after `old/` is deleted, no file can be removed without copying from it.
 async fn write_until_full(cluster: &Cluster, limit: usize) -> usize {
     let client = cluster.client();
     for number in 0..limit {
@@ -60,7 +61,7 @@ async fn assert_full_disk_is_reported(cluster: &Cluster) {
     }
 }
 
-/// Stops the first node in order, and kills the others.
+/// Stops the first node gracefully, kills the others, and starts all of them again.
 async fn restart(cluster: &mut Cluster) {
     cluster.nodes[0].terminate(DEADLINE).await;
     cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
@@ -102,6 +103,7 @@ async fn follow_the_runbook(node_count: usize, consumer: DiskConsumer) {
     cluster.start_all();
     cluster.ready().await;
 
+    // 96 values are 12 MiB, which is more than `DISK_MIB` leaves for the store.
     let kept = write_until_full(&cluster, 96).await;
     let fill = || {
         if consumer == DiskConsumer::OtherProgram {
@@ -115,7 +117,8 @@ async fn follow_the_runbook(node_count: usize, consumer: DiskConsumer) {
     fill();
     assert_full_disk_is_reported(&cluster).await;
 
-    // The other program has been stopped: it would take the reserve, which these steps release.
+    // The disks are not filled again from here on: the other program would take the space of the
+    // reserve, which these steps release.
     run_client(&cluster, "snapshot save backup.db")
         .await
         .unwrap();
@@ -150,6 +153,7 @@ async fn defrag_on_a_full_disk_reports_the_cause() {
 
     disks.consume_reserves();
     run_client(&cluster, "del old/ --prefix").await.unwrap();
+    // The deletion has revision 18: a store starts at 1, and there were 16 puts.
     run_client(&cluster, "compact 18").await.unwrap();
     let output = run_client(&cluster, "defrag").await.unwrap_err();
     assert!(

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::nodes::{DATA_AND_HISTORY_COMMANDS, UpgradedCluster, reserve_peer_urls};
 
-/// The beginning of the peer addresses in the archives.
+/// The beginning of the peer addresses in the fixtures.
 const NETWORK: &str = "127.77.3";
 /// The index of the only node of each cluster.
 const NODE: usize = 0;
@@ -81,15 +81,15 @@ async fn fail_over(primary: &UpgradedCluster, standby: &UpgradedCluster, respons
     primary.assert_rejects_clients(NODE);
 }
 
-/// Unpacks each archive twice. The second time, a node has lost its store, and rebuilds it from its
+/// Unpacks each fixture twice. The second time, a node has lost its store, and rebuilds it from its
 /// log.
 fn unpack_with_and_without_store(
-    archive: &str,
+    fixture: &str,
     node: &str,
 ) -> impl Iterator<Item = tempfile::TempDir> {
-    let without_store = unpack_for_each_build(archive)
+    let without_store = unpack_for_each_build(fixture)
         .inspect(move |dir| fs::remove_dir_all(dir.path().join(node).join("store")).unwrap());
-    unpack_for_each_build(archive).chain(without_store)
+    unpack_for_each_build(fixture).chain(without_store)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,7 +134,8 @@ async fn primary_fenced_by_an_earlier_build_stays_fenced_until_failback() {
     }
 }
 
-/// Starts a new cluster from the end of a timeline.
+/// Starts a new cluster from the end of a timeline. `identity` is the `--identity` flag with the
+/// key that decrypts the archive.
 async fn restore_timeline(url: &str, identity: &str, timeline: &str) -> UpgradedCluster {
     let mut nodes = UpgradedCluster::prepare(Launcher::new(1));
     let data_dir = nodes.cluster.members[0].data_dir.to_str().unwrap();

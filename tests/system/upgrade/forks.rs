@@ -144,6 +144,7 @@ async fn node_marked_as_rolled_back_by_an_earlier_build_does_not_start() {
 fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
     for dir in unpack_for_each_build("marked-backups") {
         for line in read_json_lines(&dir.path().join("answers.jsonl")) {
+            // Each recorded command is `snapshot status FILE`.
             let file = dir.path().join(line["ask"][2].as_str().unwrap());
             let status = quorate()
                 .args(["snapshot", "status", "-w", "json"])
@@ -160,12 +161,14 @@ fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
     }
 }
 
-/// A node deletes only the backups that the index of its own lineage lists.
+/// A node deletes only the backups that a hidden index file lists for its own lineage. So it must
+/// be able to read the earlier build's index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scheduled_backups_of_an_earlier_build_are_rotated() {
     let (peer_urls, _address_lock) = reserve_peer_urls(NETWORK).await;
     for dir in unpack_for_each_build("marked-backups") {
         let responses = read_json_lines(&dir.path().join("answers.jsonl"));
+        // The second recorded command is `snapshot status FILE` for the scheduled backup.
         let old_backup = dir.path().join(responses[1]["ask"][2].as_str().unwrap());
         assert!(old_backup.exists());
 

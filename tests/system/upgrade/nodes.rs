@@ -20,6 +20,7 @@ const STANDBY_ERROR: &str = "is a standby";
 /// reserves them until it is dropped.
 pub(super) async fn reserve_peer_urls(network: &str) -> ([String; 3], TcpListener) {
     let address = |n: u8| format!("{network}.{n}:14380");
+    // No node uses this address. A test holds it to keep other tests off the three others.
     let lock_address = address(9);
     let address_lock = fixtures::lock_addresses(&lock_address, [1, 2, 3].map(address)).await;
     (
@@ -28,7 +29,8 @@ pub(super) async fn reserve_peer_urls(network: &str) -> ([String; 3], TcpListene
     )
 }
 
-/// Runs a client command. Checking a password can take long on a busy machine.
+/// Runs a client command. The timeouts are long, because checking a password can take long on a
+/// busy machine.
 pub(super) fn run_client(
     endpoints: &str,
     user: Option<&str>,
@@ -48,6 +50,8 @@ pub(super) struct UpgradedCluster {
     pub(super) cluster: Cluster,
     /// The login for commands, once authentication is enabled.
     pub(super) user: Option<&'static str>,
+    /// Whether the cluster rejects clients as a standby. `start` then takes that error for
+    /// readiness.
     pub(super) is_standby: bool,
 }
 
@@ -149,6 +153,7 @@ impl UpgradedCluster {
 
     /// Checks that passwords are required, and that the permissions of the old build apply.
     pub(super) fn assert_auth_enforced(&self, responses: &[Value]) {
+        // Finds the recorded `user get NAME` of the user whose role `app` may write under `app/`.
         let user_record = responses
             .iter()
             .find(|line| line["ask"][0] == "user" && line["answer"]["roles"][0] == "app");

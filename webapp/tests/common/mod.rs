@@ -69,6 +69,7 @@ impl TestApp {
         TestApp::start_with_endpoint(&store.endpoint(), host, None).await
     }
 
+    /// `requests_max` limits the concurrent requests; `None` keeps the app's default.
     pub async fn start_with_endpoint(
         endpoint: &str,
         host: &str,
@@ -173,6 +174,7 @@ impl TestApp {
             .expect("serving does not panic");
     }
 
+    /// Starts the shutdown by dropping the sender, without waiting for it to finish.
     pub fn begin_stop(&mut self) {
         self.stop_tx.take();
     }

@@ -33,7 +33,7 @@ pub enum Fault {
     LoseResponse,
     /// The request is lost: it is not executed, but the caller cannot know that.
     LoseRequest,
-    /// The caller gets no answer, and the request waits for [`FakeStore::commit_delayed`].
+    /// The caller gets a timeout error, and the request waits for [`FakeStore::commit_delayed`].
     Delay,
     /// The request is lost, and another client stores this value under the compared keys.
     ConcurrentWrite(Vec<u8>),
@@ -66,6 +66,7 @@ struct StoreState {
 pub struct FakeStore {
     state: Arc<Mutex<StoreState>>,
     address: SocketAddr,
+    /// The server stops when the last clone of this store drops it.
     _stop: Arc<watch::Sender<()>>,
 }
 
@@ -201,6 +202,7 @@ impl StoreState {
         } else {
             Bound::Excluded(request.range_end.to_vec())
         };
+        // `BTreeMap::range` would panic if the start were after the end.
         if matches!((&start, &end), (Bound::Included(s), Bound::Excluded(e)) if s >= e) {
             return Ok(RangeResponse::default());
         }
@@ -229,6 +231,7 @@ impl StoreState {
             .collect();
 
         self.range_sizes.push(kvs.len());
+        // Without a header, the app learns no revision, and never asks for an earlier one.
         Ok(RangeResponse {
             more: matches.len() > limit,
             count: matches.len() as i64,
