@@ -100,7 +100,12 @@ async fn wait_for_metrics(server: &Server, required: &[&str]) -> Entries {
 async fn metrics_match_the_listing() {
     let node = Node::start("--metrics extensive --reap-after 5s --backup-dir {dir}").await;
     let learner = node.start_learner().await;
-    for command in ["quota set a --keys 10", "put a 1", "lease grant 60", "snapshot save backup"] {
+    for command in [
+        "quota set a --keys 10",
+        "put a 1",
+        "lease grant 60",
+        "snapshot save backup",
+    ] {
         assert!(
             node.client(command).output().await.status.success(),
             "{command}"
