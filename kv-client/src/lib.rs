@@ -40,23 +40,31 @@ mod watch;
 pub use kv_proto as proto;
 pub use tonic::Code;
 
+// An `Announcement` tells the balancers about an `Instance` of a service.
 pub use announce::{Announcement, Instance};
+// The autopilot is the leader's task that promotes learners and replaces failed members.
 pub use autopilot::{Autopilot, AutopilotDecision, AutopilotMember};
+// `Circuit` is the state of a circuit `Breaker`.
 pub use breaker::{Breaker, BreakerRules, Circuit};
 pub use client::Client;
 pub use cluster::Snapshot;
 pub use config::{Config, Credentials, Tls};
 pub use documents::{Document, DocumentError, Documents};
+// `Observe` yields the successive leaders of an election.
 pub use election::{Leadership, Observe};
 pub use error::{Error, LeaseLoss};
+// `Follow` yields the keys with a prefix, and then every change to them, as `Followed` items.
 pub use follow::{Follow, Followed};
+// `When` is a revision, or a time that stands for one.
 pub use history::{HistoryRequest, When};
 pub use key_range::prefix_end;
 pub use lease::Lease;
 pub use lock::Lock;
 #[cfg(feature = "clap")]
 pub use login::{LoginArgs, LoginError};
+// A `Mirror` keeps all documents of a type up to date in memory. `Mirrored` is its contents.
 pub use mirror::{Mirror, Mirrored};
+// How long an endpoint that has failed is tried only after the others.
 pub use pool::PENALTY;
 pub use rewrite::{Export, Rewrite};
 pub use watch::{Watch, WatchItem};

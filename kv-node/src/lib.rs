@@ -60,7 +60,10 @@ pub mod watch;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use api::fuzz;
+// `Browsers` holds the origins and host names that are allowed in requests from browsers.
 pub use api::{Browsers, ClientPort};
+// `Policy` configures automatic membership changes. A `Change` is one that a client requests, which
+// results in `Changed` or a `Refusal`.
 pub use cluster::{
     bootstrap::Bootstrap,
     membership::{
@@ -75,16 +78,19 @@ pub use consensus::read_index::ReadBarrierError;
 pub use format::types::ProposeError;
 #[cfg(feature = "faults")]
 pub use node::faults::FaultSettings;
+// `Schedule` says when and where backups are saved.
 pub use node::{
     Limits, Node,
     env::Env,
     maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
 };
+// `Listen` is an address to listen on, with its protocols.
 pub use runtime::{blocking::worker_threads, urls::Listen};
 pub use security::{
     auth::{AuthOptions, TokenKind},
     tls::Tls,
 };
+// `Running` holds a node's open ports and data directory, even before Raft starts.
 pub use startup::{
     recover,
     running::{PeerPort, RunError, Running},
@@ -95,6 +101,10 @@ use startup::running;
 /// Internals for the simulation and this crate's integration tests. They change without notice.
 #[doc(hidden)]
 pub mod internals {
+    // `Bounds` are the limits that all ports of one kind share. `Formats` are the newest versions
+    // that a release sends and stores. `Attempt` is the result of one try to propose a command.
+    // `CopyOptions` configures the archive and standby replication, and `Upstream` is the value of
+    // `--standby-of`.
     pub use crate::{
         api::{
             errors::ApiError,

@@ -73,10 +73,13 @@ pub use check::CheckTiming;
 pub use client_info::{AddressRange, InvalidRange};
 pub use compat::{Config, run};
 pub use config::{ListenerLimits, PoolConfig, Redirect};
+// A directory of static files that are served below a path.
 pub use files::Files;
 pub use health::{State, Thresholds};
+// The user as whom the balancer authenticates to the storage nodes.
 pub use login::Login;
 pub use resolve::Resolve;
+// The host and port of a backend.
 pub use seed::Seed;
 pub use stats::{BackendSnapshot, PoolSnapshot, Snapshot, Stats};
 pub use tls::TlsArgs;

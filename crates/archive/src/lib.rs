@@ -75,16 +75,21 @@ mod timeline_selection;
 pub use backup::BackupInfo;
 pub use bucket::{Archive, is_archive_url, is_url};
 pub use digest::Digest;
+// `Identities` are age's private keys, and `Recipients` its public keys.
 pub use encryption::{Encryptor, Identities, Recipients, is_encrypted};
 pub use error::ArchiveError;
 pub use head::Head;
 pub use log::LogReader;
+// A `Point` selects the state to restore, and `Restored` is that state.
 pub use restore::{Point, Progress, Restored};
+// The revision and time that a restore has reached or can reach.
 pub use restore_point::Reached;
 pub use segment::{Header, Segment};
+// `Cluster` is what a `Shipper` needs from the leader. `Shipped` is the outcome of one step.
 pub use shipper::{Cluster, Shipped, Shipper};
 pub use spool::scratch_file;
 pub use successor::Successor;
+// A `Span` is a part of a timeline in which every revision can be restored.
 pub use timeline::{Span, Timeline};
 
 /// For the other crates of Quorate. It changes without notice.
@@ -93,10 +98,13 @@ pub mod internals {
     pub use crate::audit::{AuditResult, Auditor};
     pub use crate::bucket::replace_store;
     pub use crate::parent::ParentHistory;
+    // Earlier timelines that a restore, recovery or rollback has left, and that may also have the
+    // point to restore. The alternative ones are those whose servers were not taken over.
     pub use crate::practice_restore::{alternative_timelines, superseded_timelines};
     pub use crate::restore::timeline_for;
     pub use crate::segment::WriterIdentity;
     pub use crate::shipper::MISSING_ENCRYPTION_KEY;
     pub use crate::successor::Fence;
+    // The timeline that becomes the default for restores once it has a full backup.
     pub use crate::timeline_selection::upcoming_timeline;
 }

@@ -22,6 +22,7 @@ mod terms;
 
 pub use bolt::ReadAt;
 pub use error::{BackupError, Hash};
+// An initial member of the cluster that starts from a backup.
 pub use initial_member::Founder;
 pub use pending_restore::RESTORE_FILE;
 
@@ -30,6 +31,7 @@ pub use pending_restore::RESTORE_FILE;
 pub mod internals {
     pub use crate::etcd::{origin::BackupOrigin, write::write_with_origin};
     pub use crate::pending_restore::{BeginRestoreError, PendingRestore};
+    // Whether a newer backup is complete, and its cluster had all the writes in an older one.
     pub use crate::supersede::supersedes;
     pub use crate::terms::{LogEnd, LogTerms, Term};
 }

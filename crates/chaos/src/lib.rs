@@ -42,6 +42,7 @@ pub mod internals {
     // Guests are the nodes that a run has added to a user's cluster.
     pub use crate::cluster::guest_list::remove_leftover_guests;
     pub use crate::help::with_fault_help;
+    // Interference by another client, which makes the recorded history inconclusive.
     pub use crate::proof::disturbance::Disturbance;
     use crate::proof::{Proof, run_rounds};
 

@@ -30,6 +30,7 @@ use key_index::KeyIndex;
 use outside_writes::OutsideWrites;
 use revisions::RevisionTimes;
 
+// An `Answer` is a whole response: its revision, and a `Reply` with the content.
 pub use history::{Answer, Outcome, Record, Reply, Request};
 pub use report::{Check, Report, Verdict};
 pub use settings::{Fault, Settings};

@@ -108,7 +108,12 @@ pub use auth::{
     Auth, AuthCommand, AuthError, AuthMetadata, AuthMetadataKey, Caller, PasswordHash, Permission,
     PermissionKind, PermissionRange, Secret, Settings, User,
 };
+// `Origin` is when and from where a command was sent, and `Authorship` the time and author of a
+// revision. `Attribution` holds what is needed to find the authors of a command's revisions.
 pub use author::{Attribution, Author, Authorship, Origin};
+// The stream of `Changes` that a cluster passes on to another. A `Position` is a place in it, and
+// `Parts` splits its records into batches. `SharedMetadata` is the leases, users and roles, and a
+// `MetadataStep` is what one log entry did to them.
 pub use changes::{Changes, MetadataStep, Parts, Position, SharedMetadata};
 pub use command::{
     Alarm, AlarmChange, AlarmKind, Command, Compact, Compare, CompareResult, CompareTarget,
@@ -120,20 +125,27 @@ pub use error::Error;
 pub use index_scan::KeyWrite;
 pub use key_range::{KeyRange, prefix_end};
 pub use keys_only::KeyLookup;
+// A `Level` lists one level of a hierarchy of keys, like a directory.
 pub use level::{Level, LevelEntry, LevelRequest};
+// A `LeaseTerm` is the TTL and expiry of a lease, not a Raft term.
 pub use metadata::{
     LeaseTerm, METADATA_BYTES_MAX, MetadataChange, MetadataEntry, MetadataKey, UnreadableMetadata,
 };
 pub use nesting::NESTING_MAX;
 pub use permissions::{LeaseKeys, Request};
 pub use plan::Plan;
+// A `RecordHead` is a record without its value.
 pub use record::{KeyValue, Record, RecordHead, Revision};
 pub use response::{Outcome, RangeResult, Response};
 pub use restore::Restorer;
 pub use restore_error::RestoreError;
+// A saved slice of the key index, from which a `Restorer` rebuilds it.
 pub use saved_keys::{SavedKeys, SavedKeysError};
+// `Source` is the cluster that a standby replicates, and `Copied` a part of its data. A forced
+// promotion of a standby skips to the next multiple of `ERA_REVISIONS`.
 pub use standby::{Copied, ERA_REVISIONS, Source, StandbyChange, StandbyError};
 pub use state::State;
+// The result of one step of a sweep.
 pub use sweep::Swept;
 pub use validate::Limits;
 pub use values::Values;
@@ -142,21 +154,28 @@ pub use values::Values;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::changes::{adjust_times, revision_times};
+    // A `ClockStep` records that a clock has gone back.
     pub use crate::clock_steps::{ClockStep, ClockSteps, RevisionTime};
+    // An implicit lease is granted for a single put with a TTL.
     pub use crate::implicit_lease::implicit_lease_id;
     pub use crate::index_scan::{KeyWrites, ValueLocation};
+    // A revision that is too large for one log entry, in the form in which a standby applies it.
     pub use crate::large_revision::LargeRevision;
     pub use crate::lease_grants::{GRANTORS_MAX, Grantor, LeaseCounts, LeaseGrants};
     pub use crate::lease_queries::{
         LeaseUsage, lease_grants, lease_usage, leases_from, quota_memory_bytes,
     };
     pub use crate::lease_table::LeaseSummary;
+    // `Evidence` is what the data of two clusters say about their lineages. A `Fork` is where one
+    // lineage has left another, and a `PrimaryTerm` the time during which one cluster is primary.
     pub use crate::lineage::{Evidence, Fork, Lineage, PrimaryTerm};
+    // An `Amendment` replaces the cluster configuration together with applying a command.
     pub use crate::log_command::{Amendment, LogCommand};
     pub use crate::quota::{
         ExceededLimit, PREFIX_BYTES_MAX, QUOTA_ROLE, QUOTAS_MAX, Quota, QuotaChange,
         QuotaChangeError, QuotaStatus, QuotaViolation, names_quota_role,
     };
+    // `Role` is a cluster's state in a failover. Each forced promotion begins a later `Epoch`.
     pub use crate::role::{Epoch, Promotion, Role, role};
     pub use crate::selector::{KeySelector, shortest_separator};
     pub use crate::unswept::UnsweptWrite;

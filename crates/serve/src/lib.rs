@@ -66,11 +66,14 @@ use authority::{AuthorityRewriter, PAYLOAD_BYTES_MAX};
 pub use clients::{Clients, client_of};
 use clients::{Connection, RequestGuard, STREAMS_MAX};
 pub use descriptors::raise_open_files;
+// A `Room` is a pool of bytes that clients share fairly, and a `Place` is a reservation in it.
 pub use fair_pool::{Place, Room};
 use linger::{LentStream, discard_input, lend_until_dropped, linger};
+// `notice_disappearance` enables TCP keepalive on a socket.
 pub use listener::{Listener, LocalListener, notice_disappearance};
 use response::{BoxBody, BoxError, ResponseBody, too_many_requests};
 use response_abort::StreamExecutor;
+// Aborts the current response if the given `Place` is evicted.
 pub use response_abort::ends_with;
 use sniff::{SniffedStream, sniff};
 use startup_gate::StartupGate;
@@ -81,6 +84,7 @@ use write_batching::BatchingStream;
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
+    // A `StartupGate` holds back HTTP/2 clients until the server is ready.
     pub use crate::{
         bind::{bind, bind_host, bind_ipv6_only},
         clients::{on_rejected_connection, on_rejected_request, set_startup_gate},

@@ -19,6 +19,7 @@ use crate::{
 
 /// Reads what is left of a damaged store.
 pub mod salvage {
+    // A `Candidate` is a state of a damaged store from which a `Salvage` can start.
     pub use crate::salvage::{Candidate, CandidateSearch, LossReport, Salvage, SalvageError};
 }
 

@@ -76,7 +76,9 @@ mod times;
 mod walk;
 mod writer;
 
+// The effects of applied log entries.
 pub use apply::Applied;
+// `Provenance` says where the authors of a log entry's revisions come from.
 pub use compat::{Entry, Provenance};
 pub use engine::{
     Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions, ValueLog,
@@ -84,10 +86,14 @@ pub use engine::{
 pub use error::{OpenError, ReadError, SnapshotError, StoreFault};
 pub use hash::HashKv;
 pub use history::{History, HistoryError, HistoryLimits};
+// An `Install` is a snapshot that is being received.
 pub use install::{Install, PreparedSnapshot};
+// What was found when the store was opened.
 pub use load::Loaded;
 pub use meta::AppliedPoint;
+// `Drive` selects who writes applied entries to the engine: a thread of the store, or the caller.
 pub use options::{Drive, Options};
+// Reads a range piece by piece, all at one revision.
 pub use pieces::RangePieces;
 pub use queue::Records;
 pub use scrub::Scrub;
@@ -96,5 +102,7 @@ pub use snapshot::{
 };
 pub use store::{RangeRead, Store};
 pub use sweep::SweepStep;
+// The revisions immediately before and after a point in time.
 pub use times::Around;
+// The name of the metric for the duration of writing a batch.
 pub use writer::COMMIT_DURATION;

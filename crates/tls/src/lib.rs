@@ -41,6 +41,7 @@ pub use client::{Alpn, ClientFiles, ClientTls};
 pub use connector::Connector;
 pub use corked::Corked;
 pub use error::{TlsError, explain};
+// The names of the flags that give the certificate files, for error messages.
 pub use files::Flags;
 pub use heard::{Heard, heard};
 pub use identity::PeerCertificate;
@@ -50,6 +51,7 @@ pub use rustls::{CipherSuite, pki_types::ServerName};
 pub use server::{HANDSHAKE_TIMEOUT, ServerFiles, ServerTls, begins_tls};
 pub use stream::{AnyStream, ReadWrite, Stream};
 pub use tokio_rustls::server::TlsStream as ServerTlsStream;
+// Restricts the trusted certificates to those that have an allowed name and are not revoked.
 pub use trust::Allowed;
 #[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
 #[doc(hidden)]

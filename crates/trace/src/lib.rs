@@ -25,6 +25,7 @@ mod request_id;
 #[cfg(feature = "export")]
 mod span;
 
+// `within` runs a future with a `Context`, which `current` returns inside that future.
 pub use context::{Context, current, within};
 #[cfg(feature = "export")]
 pub use export::{ExportError, export, export_from_env, shutdown};

@@ -76,22 +76,28 @@ mod writer;
 
 pub use disk::{Disk, DiskFile};
 pub use error::OpenError;
+// The size limit of a vote or a committed mark.
 pub use format::MAX_STATE_BYTES;
+// `Drive` selects who runs the writer: a thread of the log, or the caller. `Torn` describes an
+// incomplete write that a crash left at the end of the log.
 pub use options::{
     Drive, MAX_SEGMENT_BYTES, Options, Recovery, RequestObserver, Stats, SyncObserver, Torn,
 };
 pub use real_disk::RealDisk;
 pub use types::{Entry, Position};
 pub use wal::Wal;
+// The result of one step of the writer, for a caller that runs it.
 pub use writer::Driven;
 
 /// For the other crates of Quorate. Not public: it can change in any release.
 #[doc(hidden)]
 pub mod internals {
+    // A `BlockingHook` wraps calls that may block for a long time.
     pub use crate::blocking::{BlockingHook, set_blocking_hook};
     pub use crate::newest_segment::NewestSegmentTracker;
     pub use crate::salvage::repair::{RewriteError, RewritePlan};
     pub use crate::salvage::{SalvagedLog, log_id, salvage, salvage_with_id};
+    // The watermark records how far the log is durable.
     pub use crate::wal::open_with_watermark;
 
     /// Errors of real files, for the status of a node.

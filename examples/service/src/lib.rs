@@ -25,13 +25,17 @@ mod problem;
 mod request_id;
 mod service;
 
+// An HTTP client.
 pub use http::Http;
 pub use id::{new_id, new_secret};
+// `Input` extracts the JSON body of a request.
 pub use input::{BODY_BYTES_MAX, Input};
 pub use kv_process::settings::parse;
+// Middleware that traces and logs each request.
 pub use layers::observe;
 pub use logging::{LogArgs, log};
 pub use password::read_password;
+// An error response: a status and a JSON body.
 pub use problem::Problem;
 pub use request_id::RequestId;
 pub use service::{Args, Service, retry};

@@ -77,13 +77,16 @@ mod words;
 pub use accounts::{Access, AuthCommand, KeysArgs, RoleCommand, UserCommand};
 pub use autopilot::ClusterCommand;
 pub use check::{CheckCommand, LoadSize, PerfArgs};
+// `OtherCommand` is an opaque command, which callers can only parse and run.
 pub use compat::{
     Args, Command, CommandLine, CompactArgs, EndpointCommand, OtherCommand, command, parse, run,
 };
 pub use endpoints::EndpointArgs;
 pub use exit::Exit;
 pub(crate) use exit::Failure;
+// `Global` holds the flags that all commands share.
 pub(crate) use global::Global;
+// `WriteOut` is the output format, named after etcdctl's `--write-out`.
 pub use global::{GlobalArgs, WriteOut};
 pub use help::{after_help, after_long_help, without_empty_variables};
 pub(crate) use interrupts::Interrupts;

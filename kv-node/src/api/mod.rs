@@ -42,9 +42,11 @@ mod rewrite;
 pub(crate) mod server;
 mod web;
 
+// `EtcdProfile` is the etcd version and the feature gates that a node reports.
 pub(crate) use admin::version::{EtcdProfile, EtcdVersion, version_route};
 pub(crate) use admission::StartupAdmission;
 use server::switch::Front;
+// The origins and host names that are allowed in requests from browsers.
 pub use web::browsers::Browsers;
 pub(crate) use web::browsers::{OriginError, is_probe};
 

@@ -42,6 +42,8 @@ use serde::{Serialize, de::DeserializeOwned};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::with_fixed_checksum;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
+// `decode_whole_command` leaves the origin (when and from where it was sent) inside the command.
+// `mark_with_quotas` turns an encoded command into one to which prefix quotas apply.
 pub(crate) use log_command::{
     decode_command, decode_whole_command, encode_command, mark_with_quotas,
 };

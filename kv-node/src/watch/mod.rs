@@ -34,10 +34,12 @@ mod priority;
 mod recent;
 mod subscription;
 
+// An `Account` identifies a user from creation to deletion. `AccountEnd` says why it has ended.
 pub(crate) use accounts::{Account, AccountEnd};
 pub use event::{Event, Filter};
 pub use feed::{AddError, Feed, Notification, WatchKey, WatchSpec};
 pub use hub::{Hub, HubStats};
+// The key or range of keys that a watch covers.
 pub use index::Interest;
 pub(crate) use priority::WatchPriority;
 pub use subscription::{Subscription, SubscriptionError};

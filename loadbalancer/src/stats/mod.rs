@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::certificates::Certificates;
 use self::links::Links;
+// The ports at which browsers reach the console and the site, if not the bound ones.
 pub(crate) use self::links::PublishedPorts;
 pub(crate) use self::snapshot::MonitoredListener;
 use self::snapshot::listener_snapshot;

@@ -39,17 +39,25 @@ pub mod programs;
 mod system;
 mod wait;
 
+// An `Attacker` is a gRPC client that leaves requests incomplete or responses unread.
 pub use attacker::{Attacker, Call, grpc_frame};
+// A `Browser` uses the web app. A `Listener` receives newly registered names, and an `Outcome` says
+// how a registration ended.
 pub use browser::{Browser, Listener, Outcome};
 pub use cluster::{Cluster, Member, StateHash};
+// `Finished` is the exit status and output of a command.
 pub use command::{Execute, Finished, client_command, quorate, quorate_dir, quorate_path};
+// A `Point` places a fault at the nth operation of one kind on one kind of file.
 pub use disk_faults::{Fault, FaultyDisk, Point};
+// `open_to_all` makes files accessible to everyone. `open_to_others` only lists the files that
+// users other than the owner can access.
 pub use files::{clear_umask, open as open_to_all, open_to_others};
 pub use keys::{put, put_eventually, put_request};
 pub use launcher::{Launcher, single_node};
 pub use load::{Load, WriteOutcomes};
 pub use peers::python_venv_bin;
 pub use process::{Process, runtime_threads};
+// Running nodes with a balancer and two web apps.
 pub use system::System;
 pub use wait::{DEADLINE, Wait, eventually, eventually_within};
 

@@ -25,6 +25,7 @@ mod write;
 
 pub use read::ReadAt;
 pub(crate) use read::{BucketEntry, Reader, declared_size_bytes};
+// A `BucketOutline` describes the leaves of a bucket, without their contents.
 pub(crate) use write::{BucketOutline, FileLayout};
 
 const MAGIC: u32 = 0xed0c_daed;

@@ -41,12 +41,14 @@ pub(crate) use clock::find_libfaketime;
 pub(crate) use command::run_command_line;
 use compose::ComposeProject;
 pub(crate) use corruption::DataPart;
+// The URLs at which clients reach the balancer.
 pub(crate) use frontend::Frontend;
 use frontend::FrontendServers;
 pub(crate) use member_change::retry;
 use node::NodeRuntime;
 pub(crate) use node::{Node, RunState, client_config, set_credentials, status_client};
 use temporary::NodeLauncher;
+// `Software` is Quorate or etcd, and `Build` selects the binary that a node runs.
 pub(crate) use temporary::{Build, ClusterConfig, Software, current_binary};
 
 /// The prefix of all keys written by the load.

@@ -52,7 +52,9 @@ mod reply;
 mod request;
 
 pub use file::{Error, read, write};
+// An `Answer` is a whole response: its revision, and a `Reply` with the content.
 pub use reply::{Answer, Event, KeyValue, OpReply, Reply, TxnReply, WatchEnd, WatchResponse};
+// A `Test` is the property of a key that a `Compare` checks for equality.
 pub use request::{Compare, Keys, Op, Request, Test, Txn};
 
 use serde::{Deserialize, Serialize};

@@ -28,6 +28,7 @@ pub(crate) use build::KeyMapBuilder;
 pub(crate) use node::Summary;
 use node::{Node, NodeEntries};
 use page::Page;
+// `KeyParts` is a key as the prefix of its page and its own suffix.
 pub(crate) use page::{KeyParts, common_prefix_len};
 
 use crate::KeyRange;

@@ -20,6 +20,8 @@ mod replicas;
 mod training;
 
 pub(crate) use compressor::Compressor;
+// `Coding` says whether and how bytes are compressed. While a `DictionaryPin` exists, nothing is
+// recompressed and no dictionary is retired.
 pub(crate) use dictionaries::{Coding, Dictionaries, DictionaryPin};
 pub(crate) use training::TrainingSample;
 

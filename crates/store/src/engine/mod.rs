@@ -19,6 +19,8 @@ pub use interface::{Batch, Engine, EngineError, KeyRange, Scan, Size};
 pub use mem::MemEngine;
 pub(crate) use sled_engine::{CLOSE_POLL_INTERVAL, CLOSE_TIMEOUT};
 pub use sled_engine::{SledEngine, SledOptions};
+// What the owner of an engine tells it about its contents.
 pub(crate) use value_log::EngineSchema;
 pub use value_log::ValueLog;
+// An `IndexCopy` is one of the sources from which a salvage can read the engine's index.
 pub(crate) use value_log::salvage::{IndexCopy, ReadOnlyLog};

@@ -27,4 +27,5 @@ mod write;
 
 pub(crate) use read::read;
 pub(crate) use schedule::{IndexStaleness, estimate_replay_ns};
+// `publish` switches to the newly written copy, and removes all others.
 pub(crate) use write::{IndexSave, discard, publish, put_part, record_swept};

@@ -56,7 +56,9 @@ use crate::{
         metrics::TrafficCounters,
     },
 };
+// Whether a port accepts plain connections, TLS, or both.
 pub use kv_serve::Security;
+// `PREFIX_BYTES` is the length of the header of each gRPC message.
 pub(crate) use request_body::{PREFIX_BYTES, RequestBody};
 use request_span::RequestSpan;
 pub(crate) use response_body::NextMessageSize;

@@ -15,12 +15,17 @@ mod member;
 mod point;
 
 use crate::format::{self, FormatError};
+// An `Attempt` is the result of one try to propose a command.
 pub use attempt::{Attempt, ProposeError};
+// A proposal to bootstrap a cluster.
 pub(crate) use ballot::Ballot;
+// A `CopiedPosition` is a committed entry in the log of the cluster that a standby replicates.
 pub(crate) use cluster_config::{AppliedClusterConfig, ClusterConfig, CopiedPosition};
 pub(crate) use log_summary::{LogSummary, TermRecord};
 pub use member::Member;
 pub(crate) use member::MemberRole;
+// `CommandDisposition` says how a committed command is handled. A `RaftPoint` is the last applied
+// entry, with the membership at that entry.
 pub(crate) use point::{CommandDisposition, RaftPoint};
 
 openraft::declare_raft_types!(

@@ -46,6 +46,7 @@ use kv_proto::copies::Copies;
 pub(super) use finding::{Code, Finding};
 pub(super) use input::DiagnosisInput;
 pub(super) use members::{DAMAGE_CHECK, DISK_CHECK};
+// `Audience` says who reads a finding: anybody, or an administrator, who may see names.
 pub(super) use sharing::{Audience, SharingInput, needs_key_sizes};
 pub(super) use summary::{
     describe_availability, describe_tolerance, is_standby, responding_voters,

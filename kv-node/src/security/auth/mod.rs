@@ -30,12 +30,14 @@ use kv_core::{Auth, AuthError, Caller, PasswordHash, Secret};
 use kv_store::Store;
 
 use bearer::Bearer;
+// A diagnosis token lets its holder see the cluster status, and grants nothing else.
 pub(crate) use diagnosis::is_diagnosis_token;
 pub(crate) use extensions::{EXTENSIONS_BYTES_MAX, LifetimeChange, TokenExtensions};
 pub(crate) use jwt::{Jwt, JwtError};
 pub(crate) use options::TokenOptionsError;
 pub use options::{AuthOptions, TokenKind};
 pub(crate) use passwords::{PasswordError, PasswordService, decode_bcrypt_hash};
+// `Source` says where a request comes from.
 pub(crate) use source::{ConnectionInfo, Source};
 
 use crate::runtime::wall_clock::UnixClock;
