@@ -1,4 +1,8 @@
-"""What must hold after a cut."""
+"""What must hold after a power cut.
+
+The ledger records which items (keys, leases and users) the cluster must contain, given its
+responses to the clients.
+"""
 
 from base64 import b64decode
 from typing import Any
@@ -59,7 +63,7 @@ def _read_contents(cluster: Site, node: Node) -> dict[str, str]:
     for lease in leases:
         contents[f"lease {lease['ID']}"] = PRESENT
     for name in users:
-        # The load pads user names with dashes.
+        # The clients pad user names with dashes.
         contents[f"user {name.rstrip('-')}"] = PRESENT
     return contents
 

@@ -1,4 +1,4 @@
-"""What a cluster must contain, given its responses."""
+"""Which items (keys, leases and users) a cluster must contain, given its responses."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ Change = Mapping[str, str | None]
 class Ledger:
     """The expected items, and the changes whose outcome is unknown.
 
-    The load leaves an item alone after such a change, so it may take effect at any later time.
+    The clients leave an item alone after such a change, so it may take effect at any later time.
     """
 
     items: dict[str, str] = field(default_factory=dict)

@@ -1,6 +1,6 @@
 """Clients that change keys, leases and users, compact and defragment.
 
-They record every outcome in a ledger.
+They record every outcome in a ledger, which says what the cluster must contain after a power cut.
 """
 
 import itertools
@@ -164,7 +164,7 @@ class Writer:
 
 
 Step = Callable[[Writer, Client], None]
-# What each client does, and the seconds between its requests.
+# What each client does, and the seconds between its requests. Metadata means users and leases.
 METADATA_CLIENTS: list[tuple[Step, float]] = [
     (Writer.change_user, 0.02),
     (Writer.change_lease, 0.02),

@@ -1,4 +1,8 @@
-"""The command line, the clusters and the summary."""
+"""The command line, the clusters and the summary.
+
+A cut is a simulated power failure of some or all nodes. A `Trial` puts one cluster through rounds,
+each of which has one cut under load and possibly more during the restart.
+"""
 
 import argparse
 from dataclasses import asdict

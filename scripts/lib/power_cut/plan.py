@@ -1,4 +1,4 @@
-"""The cuts of a run, which follow from its seed."""
+"""The simulated power cuts of a run, which follow from its seed."""
 
 from dataclasses import dataclass
 from random import Random
@@ -16,7 +16,7 @@ SNAPSHOT_COUNTS = (50, 500_000, 500_000)
 
 @dataclass(frozen=True)
 class Cut:
-    # Indexes of nodes.
+    # The indexes of the nodes that lose power.
     victims: list[int]
     # The cut waits for so many changes of the first victim's files.
     file_changes: int
@@ -30,6 +30,8 @@ class Cut:
 
 @dataclass(frozen=True)
 class Round:
+    """One cut under load, and any further cuts that interrupt the restart of the same nodes."""
+
     # The load runs for so many requests, and then for so long.
     requests: int
     load_seconds: float

@@ -1,4 +1,8 @@
-"""One cluster on disks of its own, and the cuts that it goes through."""
+"""One cluster on disks of its own, and the simulated power cuts that it goes through.
+
+A round is one cut under load, and any further cuts that interrupt the restart. The victims of a cut
+are the nodes that lose power.
+"""
 
 import json
 import shutil
@@ -59,6 +63,7 @@ class Trial:
         self._nodes = self._cluster.nodes
         self._cluster.ready_poll_seconds = 0.05
 
+        # Records what the cluster must contain, given its responses to the load.
         self._ledger = Ledger()
         self._load = Load(self._nodes, self._ledger, Random(random.random()))
         processes.checks.append(lambda: checks.require_no_damaged_store(self._nodes))
@@ -81,6 +86,7 @@ class Trial:
             )
 
     def keep_evidence(self, out: Path) -> None:
+        """Kills the cluster, and saves the ledger and the nodes' data for debugging a failure."""
         self._cluster.kill()
         out.mkdir()
         (out / "expected.json").write_text(json.dumps(asdict(self._ledger), indent=1))

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from refdocs import errors, etcd_flags, limits, metrics
-from refdocs.rust import ROOT, Mismatch
+from refdocs.rust import ROOT, UnexpectedSource
 
 TEMPLATES = Path(__file__).parent / "templates"
 PAGES = ROOT / "docs/reference"
@@ -29,8 +29,8 @@ def render(name: str, functions: Mapping[str, Callable[..., str]]) -> str:
         function, *arguments = shlex.split(placeholder[1])
         try:
             return functions[function](*arguments)
-        except Mismatch as mismatch:
-            raise Mismatch(f"{source}: {placeholder[0]}: {mismatch}") from None
+        except UnexpectedSource as error:
+            raise UnexpectedSource(f"{source}: {placeholder[0]}: {error}") from None
 
     notice = f"<!-- Generated from the code and {source} by scripts/reference. Do not edit. -->\n\n"
     return notice + re.sub(r"\{\{(.+?)\}\}", expand, template.read_text(encoding="utf-8"))
@@ -42,7 +42,9 @@ def check_flags(pages: Mapping[str, str]) -> None:
     known = set(flag.findall((PAGES / "commands.md").read_text(encoding="utf-8")))
     for name in ("errors.md", "limits.md", "metrics.md"):
         if unknown := set(flag.findall(pages[name])) - known:
-            raise Mismatch(f"{name} names flags that do not exist: {', '.join(sorted(unknown))}")
+            raise UnexpectedSource(
+                f"{name} names flags that do not exist: {', '.join(sorted(unknown))}"
+            )
 
 
 def render_pages() -> dict[str, str]:
@@ -76,8 +78,8 @@ def main() -> int | str:
 
     try:
         expected = render_pages()
-    except Mismatch as mismatch:
-        return f"reference: {mismatch}"
+    except UnexpectedSource as error:
+        return f"reference: {error}"
 
     if sys.argv[1] == "check":
         stale = [name for name, text in expected.items() if not is_current(name, text)]

@@ -1,6 +1,7 @@
 """The errors of nodes, the balancer and the command line.
 
-The template adds the remedies, and must list every error.
+The template adds the remedies, and must list every error. The outcome of an error says whether the
+request may have been executed. In the Rust sources, `Row` and `row` describe one error.
 """
 
 import re
@@ -9,7 +10,7 @@ from functools import partial
 from http import HTTPStatus
 
 from refdocs import markdown, rust
-from refdocs.rust import BODY_START, Mismatch, Source
+from refdocs.rust import BODY_START, Source, UnexpectedSource
 
 # The identifier of an error, as a string literal in snake case.
 NAME = r'"[a-z]+(?:_[a-z]+)*"'
@@ -22,13 +23,13 @@ def http_status(expression: str) -> str:
     # The crate `http` and Python have different names for status 413.
     name = expression.split("::")[-1].replace("PAYLOAD_TOO_LARGE", "REQUEST_ENTITY_TOO_LARGE")
     if name not in HTTPStatus.__members__:
-        raise Mismatch(f"expected an HTTP status, but found {expression}")
+        raise UnexpectedSource(f"expected an HTTP status, but found {expression}")
     return str(HTTPStatus[name].value)
 
 
 def grpc_code(expression: str) -> str:
     if not expression.startswith("Code::"):
-        raise Mismatch(f"expected a gRPC code, but found {expression}")
+        raise UnexpectedSource(f"expected a gRPC code, but found {expression}")
     return expression.removeprefix("Code::")
 
 
@@ -87,7 +88,9 @@ def check_all_parsed(source: Source, rows: list[list[str]]) -> None:
     # "unknown" is an outcome.
     unparsed = names - {row[2] for row in rows} - {'"unknown"'}
     if unparsed:
-        raise Mismatch(f"{source.path}: cannot read the errors {', '.join(sorted(unparsed))}")
+        raise UnexpectedSource(
+            f"{source.path}: cannot read the errors {', '.join(sorted(unparsed))}"
+        )
 
 
 def node_errors() -> Iterator[Entry]:
@@ -98,8 +101,10 @@ def node_errors() -> Iterator[Entry]:
         check_all_parsed(source, rows)
 
         for code, http, name, message, outcome in rows:
-            name = source.string(name)
-            label = f"`{name}`<br>{markdown.escape(source.string(message))}".removesuffix("<br>")
+            name = source.evaluate_string(name)
+            label = f"`{name}`<br>{markdown.escape(source.evaluate_string(message))}".removesuffix(
+                "<br>"
+            )
             # The REST API does not return the errors of gRPC's transport.
             statuses = [] if source.path.endswith("/transport.rs") else [http_status(http)]
             # The same name can occur with both outcomes.
@@ -125,7 +130,7 @@ def rest_errors() -> Iterator[Entry]:
                 elif "struct Problem " in source.text:
                     continue
 
-            name = source.string(name)
+            name = source.evaluate_string(name)
             yield name, [f"`{name}`", http_status(http)]
 
 
@@ -136,8 +141,8 @@ def balancer_error_name(source: Source, variant: str, kind: str | None) -> str:
     arm = rf"(ProxyError::[\w:|\s]+?)(?:\s+if kind\s+== Kind::(\w+))?\s+=>{BODY_START}({NAME})"
     for variants, guard, name in re.findall(arm, source.text):
         if f"ProxyError::{variant}" in variants.split() and guard in ("", kind):
-            return source.string(name)
-    raise Mismatch(f"{source.path}: cannot read the identifier of ProxyError::{variant}")
+            return source.evaluate_string(name)
+    raise UnexpectedSource(f"{source.path}: cannot read the identifier of ProxyError::{variant}")
 
 
 def balancer_errors() -> Iterator[Entry]:
@@ -145,13 +150,13 @@ def balancer_errors() -> Iterator[Entry]:
     pattern = rf"\(\s*ProxyError::(\w+),\s+(?:Kind::(\w+)|_),?\s*\)\s+=>{BODY_START}row\("
     arms = list(re.finditer(pattern, source.text))
     if len(arms) != len(re.findall(r"\(\s*ProxyError::[^;{}]*?=>", source.text)):
-        raise Mismatch(f"{source.path}: cannot read all arms for ProxyError")
+        raise UnexpectedSource(f"{source.path}: cannot read all arms for ProxyError")
 
     for arm in arms:
         http, code, outcome, message = rust.list_items_at(source.text, arm.end())
         name = balancer_error_name(source, arm[1], arm[2])
-        label = f"`{name}`<br>{markdown.escape(source.string(message))}"
-        outcome = source.string(outcome).replace("_", " ")
+        label = f"`{name}`<br>{markdown.escape(source.evaluate_string(message))}"
+        outcome = source.evaluate_string(outcome).replace("_", " ")
         key = " ".join(filter(None, arm.groups()))
         yield key, [label, grpc_code(code), http_status(http), outcome]
 
@@ -167,7 +172,7 @@ def exit_codes() -> Iterator[Entry]:
 def quote(crate: str, message: str) -> str:
     """Escapes a message that is in no table of errors. Fails if the crate no longer has it."""
     if not any(message in source.text for source in rust.sources(crate)):
-        raise Mismatch(f"{crate} no longer has this message")
+        raise UnexpectedSource(f"{crate} no longer has this message")
     return markdown.escape(message)
 
 
@@ -186,7 +191,7 @@ class ErrorCatalog:
         for table, entries in self.tables.items():
             for name, cells in entries():
                 if self.cells.setdefault(f"{table} {name}", cells) != cells:
-                    raise Mismatch(f"two different errors are called {table} {name}")
+                    raise UnexpectedSource(f"two different errors are called {table} {name}")
         self.unlisted = set(self.cells)
 
     def functions(self) -> dict[str, Callable[..., str]]:
@@ -196,13 +201,13 @@ class ErrorCatalog:
         """The table cells of the error that a placeholder names. Marks the error as listed."""
         name = " ".join(words)
         if name not in self.cells:
-            raise Mismatch("there is no such error")
+            raise UnexpectedSource("there is no such error")
         self.unlisted.discard(name)
         return " | ".join(self.cells[name])
 
     def check_all_listed(self) -> None:
         if self.unlisted:
             missing = "\n".join(f"| {{{{{name}}}}} | REMEDY |" for name in sorted(self.unlisted))
-            raise Mismatch(
+            raise UnexpectedSource(
                 f"add these errors to scripts/lib/refdocs/templates/errors.md.in:\n{missing}"
             )

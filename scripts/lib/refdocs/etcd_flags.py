@@ -20,13 +20,15 @@ def table(treatment: str) -> str:
         name, supported, on_other_value = rust.list_items(flag)
         on_other_value = resolve(on_other_value)
         if not on_other_value.startswith(("Unsupported::NoEffect(", "Unsupported::Refused(")):
-            raise rust.Mismatch(f"{source.path}: unknown treatment of {name}")
+            raise rust.UnexpectedSource(f"{source.path}: unknown treatment of {name}")
 
         if on_other_value.startswith(f"Unsupported::{treatment}("):
-            values = [source.string(value) for value in rust.list_items(resolve(supported))]
-            reason = source.string(rust.list_items(on_other_value)[0])
+            values = [
+                source.evaluate_string(value) for value in rust.list_items(resolve(supported))
+            ]
+            reason = source.evaluate_string(rust.list_items(on_other_value)[0])
             key = (reason, markdown.code_spans(filter(None, values)))
-            rows.setdefault(key, []).append(f"--{source.string(name)}")
+            rows.setdefault(key, []).append(f"--{source.evaluate_string(name)}")
 
     cells = [
         [markdown.code_spans(sorted(names), "<br>"), markdown.escape(reason), supported]
@@ -35,4 +37,5 @@ def table(treatment: str) -> str:
     return markdown.table(["flags", "reason", "except with"], sorted(cells))
 
 
+# The functions that the placeholders of the page's template can call.
 FUNCTIONS: dict[str, Callable[..., str]] = {"table": table}

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 
 from refdocs import rust
-from refdocs.rust import Mismatch
+from refdocs.rust import UnexpectedSource
 
 
 def format_count(number: int) -> str:
@@ -41,7 +41,7 @@ def constant_formatter(unit: str) -> Callable[..., str]:
 
     def value(crate: str, name: str, hint: str = "") -> str:
         found = rust.constant(crate, name, hint)
-        return UNITS[unit](found.source.number(found.expression))
+        return UNITS[unit](found.source.evaluate_number(found.expression))
 
     return value
 
@@ -64,10 +64,11 @@ def flag_maximum(crate: str, variable: str, unit: str) -> str:
     source = rust.file_containing(crate, f'env = "{variable}"')
     found = re.search(rf'env = "{variable}"[^\]]*\.range\(\s*\w+\s*\.\.=(\w+),?\s*\)', source.text)
     if not found:
-        raise Mismatch(f"{source.path}: {variable} has no range")
-    return UNITS[unit](source.number(found[1]))
+        raise UnexpectedSource(f"{source.path}: {variable} has no range")
+    return UNITS[unit](source.evaluate_number(found[1]))
 
 
+# The functions that the placeholders of the pages' templates can call.
 FUNCTIONS: dict[str, Callable[..., str]] = {
     "default": flag_default,
     "highest": flag_maximum,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from refdocs import markdown, rust
-from refdocs.rust import Mismatch, Source
+from refdocs.rust import Source, UnexpectedSource
 
 KINDS = "counter|gauge|histogram"
 # The crates that record the metrics of a server.
@@ -42,7 +42,7 @@ def macro_metrics(files: list[Source]) -> list[Metric]:
     metrics = {}
     for source in files:
         for call in source.calls(rf"describe_(?:{KINDS})!"):
-            name, help = map(source.string, call.arguments)
+            name, help = map(source.evaluate_string, call.arguments)
             kind = call.name.removeprefix("describe_").removesuffix("!")
             metrics[name] = Metric(name, kind, help)
 
@@ -51,7 +51,7 @@ def macro_metrics(files: list[Source]) -> list[Metric]:
             for name in metric_names(source, call):
                 if name not in metrics or not metrics[name].help:
                     problem = f"the metric {name} has no help text: add describe_{call.name}"
-                    raise Mismatch(f"{source.path}: {problem}")
+                    raise UnexpectedSource(f"{source.path}: {problem}")
                 labels = metrics[name].labels + label_names(source, call)
                 metrics[name].labels = list(dict.fromkeys(labels))
 
@@ -66,7 +66,7 @@ def metric_names(source: Source, call: rust.Call) -> list[str]:
         expression = loops[-1] if loops else expression
 
     found = re.findall(rf"{rust.STRING}|\b(?:\w+::)*[A-Z][A-Z_]+\b", expression)
-    return [source.string(name) for name in found or [expression]]
+    return [source.evaluate_string(name) for name in found or [expression]]
 
 
 def label_names(source: Source, call: rust.Call) -> list[str]:
@@ -75,8 +75,8 @@ def label_names(source: Source, call: rust.Call) -> list[str]:
     """
     if call.arguments[1:] == ["&labels"]:
         pairs = rust.list_items(source.text[source.text.rindex("let labels =", 0, call.position) :])
-        return [source.string(rust.list_items(pair)[0]) for pair in pairs]
-    return [source.string(pair.split("=>")[0].strip()) for pair in call.arguments[1:]]
+        return [source.evaluate_string(rust.list_items(pair)[0]) for pair in pairs]
+    return [source.evaluate_string(pair.split("=>")[0].strip()) for pair in call.arguments[1:]]
 
 
 def balancer_metrics() -> list[Metric]:
@@ -89,11 +89,11 @@ def balancer_metrics() -> list[Metric]:
         if help == "help":
             help = rust.assigned_values(source.text[: found.start()], "help")[-1]
         labels = next(labels for start, labels in BALANCER_LABELS.items() if name.startswith(start))
-        metrics.append(Metric(f"quorate_lb_{name}", kind, source.string(help), labels))
+        metrics.append(Metric(f"quorate_lb_{name}", kind, source.evaluate_string(help), labels))
 
     declared = len(re.findall(rf'"({KINDS})"', source.text))
     if len(metrics) != declared or not all(metric.help for metric in metrics):
-        raise Mismatch(f"{source.path}: a metric has no name or no help text")
+        raise UnexpectedSource(f"{source.path}: a metric has no name or no help text")
     return metrics
 
 
@@ -119,4 +119,5 @@ def table(server: str) -> str:
     )
 
 
+# The functions that the placeholders of the page's template can call.
 FUNCTIONS: dict[str, Callable[..., str]] = {"table": table}

@@ -2,7 +2,7 @@
 
 Most of them are private, so no program could ask for them. Everything is found by crate and name,
 so files can move, and it does not matter where lines wrap. Anything that is missing, ambiguous or
-of an unexpected form raises Mismatch.
+of an unexpected form raises UnexpectedSource.
 """
 
 import ast
@@ -31,13 +31,13 @@ OPERATORS: dict[type[ast.operator], Callable[[int, int], int]] = {
 T = TypeVar("T")
 
 
-class Mismatch(Exception):
+class UnexpectedSource(Exception):
     """The sources are not as the reference expects."""
 
 
 def exactly_one(found: Sequence[T], what: str) -> T:
     if len(found) != 1:
-        raise Mismatch(f"expected {what} once, but found it {len(found)} times")
+        raise UnexpectedSource(f"expected {what} once, but found it {len(found)} times")
     return found[0]
 
 
@@ -87,22 +87,22 @@ class Source:
         definition = exactly_one(found, f"the constant {name} that {self.path} uses")
         return definition.source, definition.expression
 
-    def string(self, expression: str) -> str:
+    def evaluate_string(self, expression: str) -> str:
         """The value of a literal or of a constant."""
         if re.fullmatch(STRING, expression):
             # Remove line continuations, and unescape quotes and backslashes.
             return re.sub(r"\\(\n\s*|[\"\\])", lambda escape: escape[1].strip(), expression[1:-1])
         if not is_constant(expression):
-            raise Mismatch(f"{self.path}: expected a string, but found {expression}")
+            raise UnexpectedSource(f"{self.path}: expected a string, but found {expression}")
         source, value = self.resolve(expression)
-        return source.string(value)
+        return source.evaluate_string(value)
 
-    def number(self, expression: str) -> int:
+    def evaluate_number(self, expression: str) -> int:
         """The value of arithmetic on integers and constants. A duration is in milliseconds."""
 
         def constant_value(name: re.Match[str]) -> str:
             source, value = self.resolve(name[0])
-            return str(source.number(value))
+            return str(source.evaluate_number(value))
 
         # Translate the expression to Python, without casts and trailing commas.
         python = " ".join(expression.split())
@@ -114,7 +114,7 @@ class Source:
         try:
             return evaluate(ast.parse(python, mode="eval").body)
         except (SyntaxError, KeyError):
-            raise Mismatch(f"{self.path}: cannot evaluate {expression}") from None
+            raise UnexpectedSource(f"{self.path}: cannot evaluate {expression}") from None
 
 
 @dataclass(frozen=True)

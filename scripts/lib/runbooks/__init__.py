@@ -1,1 +1,1 @@
-"""Drills for the runbooks: see scripts/chaos/runbooks."""
+"""Tests of the runbooks, called drills: see scripts/chaos/runbooks."""

@@ -1,5 +1,7 @@
 """The text of the runbooks, from which the drills must take their commands and the messages that
 they look for.
+
+A drill is the test of one runbook.
 """
 
 import re
@@ -41,13 +43,13 @@ class Runbook:
     def name(self) -> str:
         return self.heading.replace(" ", "-")
 
-    def quote(self, code: str) -> str:
+    def require_mention(self, code: str) -> str:
         """Returns `code`, after checking that the runbook has exactly this text in backticks."""
         if code not in _code_spans(self.text):
             raise Failure(f"the runbook does not have `{code}`")
         return code
 
-    def command(self, command: str, link: str | None = None) -> str:
+    def require_command(self, command: str, link: str | None = None) -> str:
         """Returns `command`, after checking that the runbook has it, and marks it as tested.
 
         With `link`, the runbook must have that link, and the command must be in the linked section.
@@ -59,7 +61,7 @@ class Runbook:
         self._covered.add(command)
         return command
 
-    def block(self, language: str) -> list[str]:
+    def code_block_lines(self, language: str) -> list[str]:
         """The lines of its blocks in that language."""
         return _lines(self.text, language)
 

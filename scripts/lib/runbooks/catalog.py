@@ -1,4 +1,7 @@
-"""Which drills belong to which runbook."""
+"""Which drills belong to which runbook.
+
+A drill is the test of one runbook, and consists of one or more scenarios.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,11 +1,11 @@
-"""The cluster of a runbook's drill."""
+"""The cluster of a drill, which is the test of one runbook."""
 
-from launcher import site
 from launcher.node import Flags, Node
+from launcher.site import Site
 
 
-class Site(site.Site):
-    """Its members use --join."""
+class DrillCluster(Site):
+    """A `Site`, which is a cluster with injectable faults, whose members use --join."""
 
     start_seconds_max = 90
     call_seconds_max = 5
@@ -27,7 +27,7 @@ class Site(site.Site):
         self.start_node(node)
         self.wait_for(node)
 
-    def start_empty(self) -> None:
+    def wipe_and_restart(self) -> None:
         """Stops all nodes, deletes their data, and starts them without waiting."""
         self.stop_all(is_one_at_a_time=True)
         self.wipe()

@@ -1,4 +1,4 @@
-"""What a drill does in the place of the operator."""
+"""A drill tests a runbook by causing its problem, and then following it as an operator would."""
 
 import json
 import re
@@ -12,7 +12,7 @@ from launcher.node import Flags, Node
 from launcher.processes import Failure, Process, Processes, WaitTimeout, log_progress
 
 from .book import Runbook
-from .cluster import Site
+from .cluster import DrillCluster
 
 # Only ends a drill that is stuck.
 WAIT_SECONDS_MAX = 90
@@ -45,33 +45,33 @@ class Drill:
         self._network = network
         self._last_output = ""
 
-    def site(
+    def create_cluster(
         self,
         flags: Flags | None = None,
         *,
         size: int = 3,
         prefix: str = "n",
         has_network: bool = False,
-    ) -> Site:
+    ) -> DrillCluster:
         """A cluster that is not started yet, and to which commands go from now on."""
         names = [f"{prefix}{number + 1}" for number in range(size)]
-        site = Site(
+        cluster = DrillCluster(
             self.processes,
             [str(self.quorate), "node"],
             names,
             self._network if has_network else None,
         )
-        site.flags = flags or {}
-        self.use_endpoints_of(site)
-        return site
+        cluster.flags = flags or {}
+        self.use_endpoints_of(cluster)
+        return cluster
 
-    def use_endpoints_of(self, site: Site) -> None:
-        self.env["ETCDCTL_ENDPOINTS"] = site.endpoints
+    def use_endpoints_of(self, cluster: DrillCluster) -> None:
+        self.env["ETCDCTL_ENDPOINTS"] = cluster.endpoints
 
-    def run(
+    def run_from_runbook(
         self,
         command: str,
-        fill: Mapping[str, object] | None = None,
+        placeholders: Mapping[str, object] | None = None,
         *,
         link: str | None = None,
         code: int = 0,
@@ -79,39 +79,41 @@ class Drill:
     ) -> str:
         """Runs a command of the runbook once, and returns its output. It must exit with `code`.
 
-        `fill` has the values of its placeholders. With `link`, the command is in the section to
-        which the runbook links.
+        `placeholders` maps parts of the command to their replacements. With `link`, the command is
+        in the section to which the runbook links.
         """
         return self.run_shell(
-            _fill_placeholders(self.runbook.command(command, link), fill), code=code, stdin=stdin
+            _fill_placeholders(self.runbook.require_command(command, link), placeholders),
+            code=code,
+            stdin=stdin,
         )
 
     def wait_for_output(
         self,
         command: str,
         *quotes: str,
-        fill: Mapping[str, object] | None = None,
+        placeholders: Mapping[str, object] | None = None,
         pattern: str = "",
     ) -> str:
         """Runs a command of the runbook until it prints what the runbook quotes, and something that
         matches `pattern`.
         """
-        line = _fill_placeholders(self.runbook.command(command), fill)
-        patterns = [*(re.escape(self.runbook.quote(quote)) for quote in quotes), pattern]
+        line = _fill_placeholders(self.runbook.require_command(command), placeholders)
+        patterns = [*(re.escape(self.runbook.require_mention(quote)) for quote in quotes), pattern]
 
         def has_all() -> bool:
-            text = self.attempt(line).text
+            text = self.try_shell(line).text
             return all(re.search(wanted, text) for wanted in patterns)
 
         self.wait(f"`{line}` shows {' and '.join(filter(None, [*quotes, pattern]))}", has_all)
         self._record()
         return self._last_output
 
-    def wait_for_finding(self, code: str, *culprits: Node) -> None:
-        """Waits until `quorate status` has a finding that the runbook names, and blames these
-        members.
+    def wait_for_status_problem(self, code: str, *culprits: Node) -> None:
+        """Waits until `quorate status` reports a problem that the runbook names, and blames
+        these members.
         """
-        self.wait_for_output("quorate status", pattern=rf"\[{self.runbook.quote(code)}\]")
+        self.wait_for_output("quorate status", pattern=rf"\[{self.runbook.require_mention(code)}\]")
         if culprits:
             self.wait(
                 f"{code} blames {' and '.join(node.name for node in culprits)}",
@@ -123,7 +125,7 @@ class Drill:
 
         The file stands for journalctl and `kubectl logs`.
         """
-        self.runbook.quote(quote)
+        self.runbook.require_mention(quote)
 
         def has_message() -> bool:
             self._last_output = "".join(
@@ -143,16 +145,16 @@ class Drill:
         This is for commands that need systemd, Kubernetes or real hardware. `equivalent` says what
         takes their place.
         """
-        log_progress(f"    not `{self.runbook.command(command)}`: {equivalent}")
+        log_progress(f"    not `{self.runbook.require_command(command)}`: {equivalent}")
 
     def run_shell(self, line: str, *, code: int = 0, stdin: str = "") -> str:
         """Runs a command that provokes or checks something, and so need not be in the runbook."""
-        outcome = self.attempt(line, stdin)
+        outcome = self.try_shell(line, stdin)
         self._record()
         self.check(outcome.code == code, f"`{line}` has exited with {outcome.code}, not {code}")
         return outcome.stdout
 
-    def attempt(self, line: str, stdin: str = "") -> CommandResult:
+    def try_shell(self, line: str, stdin: str = "") -> CommandResult:
         """Runs a shell command, which may fail."""
         command = ["bash", "-c", line]
         try:
@@ -184,20 +186,20 @@ class Drill:
         )
 
     def wait_until_healthy(
-        self, *, voters: int = 3, allowed_finding: str | None = None, takes_writes: bool = True
+        self, *, voters: int = 3, allowed_problem: str | None = None, takes_writes: bool = True
     ) -> None:
         """Waits until there are no problems, except for one of which the runbook says that it
         stays.
         """
-        allowed = {self.runbook.quote(allowed_finding)} if allowed_finding else set()
+        allowed = {self.runbook.require_mention(allowed_problem)} if allowed_problem else set()
 
         def is_healthy() -> bool:
-            printed = self.attempt("quorate status -w json").stdout
+            printed = self.try_shell("quorate status -w json").stdout
             if not printed:
                 return False
 
             status = json.loads(printed)
-            # The allowed finding may leave a member unhealthy.
+            # The allowed problem may leave a member unhealthy.
             is_whole = status["voters"] == voters and all(
                 member["health"] == "healthy" or allowed for member in status["members"]
             )
@@ -210,7 +212,7 @@ class Drill:
 
     def _blamed(self, code: str) -> set[str]:
         status = json.loads(
-            self.attempt("quorate status -w json").stdout or '{"members": [], "problems": []}'
+            self.try_shell("quorate status -w json").stdout or '{"members": [], "problems": []}'
         )
         names = {member["id"]: member["name"] for member in status["members"]}
         return {
@@ -225,8 +227,8 @@ class Drill:
             transcript.write(f"{self._last_output}\n")
 
 
-def _fill_placeholders(command: str, fill: Mapping[str, object] | None) -> str:
-    for placeholder, value in (fill or {}).items():
+def _fill_placeholders(command: str, placeholders: Mapping[str, object] | None) -> str:
+    for placeholder, value in (placeholders or {}).items():
         if placeholder not in command:
             raise Failure(f"`{command}` has no {placeholder}")
         command = command.replace(placeholder, str(value))

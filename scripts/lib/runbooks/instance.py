@@ -1,7 +1,7 @@
 """An instance of a service: instance.py PORT RELEASE.
 
 The release `crashes` passes its health checks, but closes the connection without a response if the
-path ends in `/order`. No release answers a path that ends in `/forever`, so that drills can keep
+path ends in `/order`. No release answers a path that ends in `/forever`, so that tests can keep
 requests in flight.
 """
 

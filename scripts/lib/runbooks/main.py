@@ -1,4 +1,7 @@
-"""Chooses the drills, runs them one at a time, and prints the table."""
+"""Chooses the drills, runs them one at a time, and prints the table.
+
+A drill is the test of one runbook. It has a scenario for each cause of the problem that it covers.
+"""
 
 import os
 import shutil

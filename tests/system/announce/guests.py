@@ -18,7 +18,7 @@ GUEST_COUNT = 3 * GUESTS_PER_ROOM
 
 
 def enter():
-    """A connection, and its room."""
+    """A guest, which is a connection, and its room, which is the instance that it has reached."""
     guest = connect(sys.argv[1], proxy=None, open_timeout=TIMEOUT_SECONDS, ping_interval=None)
     return guest, guest.recv(TIMEOUT_SECONDS)
 

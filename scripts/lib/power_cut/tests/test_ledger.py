@@ -1,3 +1,5 @@
+"""A ledger records what a cluster must contain. A change is "unknown" if its outcome is."""
+
 import unittest
 
 from power_cut.ledger import Ledger

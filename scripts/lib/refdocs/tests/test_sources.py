@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from refdocs import __main__ as generator
 from refdocs import limits, rust
-from refdocs.rust import Mismatch, Source
+from refdocs.rust import Source, UnexpectedSource
 
 REAL_SOURCES = rust.sources
 
@@ -26,8 +26,11 @@ def edited(crate, old, new):
 
 class Additions(unittest.TestCase):
     def assert_fails(self, crate, before, added, message):
-        """Inserts `added` in front of the text `before`, and expects a Mismatch with `message`."""
-        with edited(crate, before, added + before), self.assertRaisesRegex(Mismatch, message):
+        """Inserts `added` in front of the text `before`, and expects an error with `message`."""
+        with (
+            edited(crate, before, added + before),
+            self.assertRaisesRegex(UnexpectedSource, message),
+        ):
             generator.render_pages()
 
     def test_an_error_needs_a_remedy(self):
@@ -73,7 +76,7 @@ class Additions(unittest.TestCase):
             "const SNAPSHOTS_MAX: usize = 1;\n",
             "found it 2 times",
         )
-        with self.assertRaisesRegex(Mismatch, "found it 0 times"):
+        with self.assertRaisesRegex(UnexpectedSource, "found it 0 times"):
             rust.constant("kv-node", "MISSING")
 
 
@@ -115,11 +118,11 @@ class Parsing(unittest.TestCase):
     )
 
     def test_values(self):
-        self.assertEqual(self.SOURCE.number("A as usize / 2 - 1"), 16383)
-        self.assertEqual(self.SOURCE.number("Duration::from_secs(2 * 60)"), 120_000)
-        self.assertEqual(self.SOURCE.string("TEXT"), 'a; "b" c')
-        with self.assertRaises(Mismatch):
-            self.SOURCE.number("size_of::<u64>()")
+        self.assertEqual(self.SOURCE.evaluate_number("A as usize / 2 - 1"), 16383)
+        self.assertEqual(self.SOURCE.evaluate_number("Duration::from_secs(2 * 60)"), 120_000)
+        self.assertEqual(self.SOURCE.evaluate_string("TEXT"), 'a; "b" c')
+        with self.assertRaises(UnexpectedSource):
+            self.SOURCE.evaluate_number("size_of::<u64>()")
 
     def test_brackets_in_strings_and_comments_end_no_argument(self):
         self.assertEqual(

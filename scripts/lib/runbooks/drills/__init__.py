@@ -1,4 +1,4 @@
-"""The drills, by subject.
+"""The tests of the runbooks, called drills, by subject.
 
 A scenario provokes the problem, checks the runbook's Diagnosis, and applies its Remedy.
 """

@@ -1,6 +1,9 @@
 """A balancer in front of a cluster and of the service `shop`.
 
 /stats.json stands for its page, which a person would read.
+
+`@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
+the operator, and checks that the runbook contains the commands and messages that the test uses.
 """
 
 import sys
@@ -22,18 +25,18 @@ CALL_SECONDS_MAX = 5
 class Balancer:
     def __init__(self, drill: Drill, flags: Flags | None = None) -> None:
         self._drill = drill
-        self.site = drill.site(size=1).start_all()
+        self.cluster = drill.create_cluster(size=1).start_all()
         self.client_port, self.http_port, self.stats_port = (
             drill.processes.reserve_port() for _ in range(3)
         )
 
         ports = {"client": self.client_port, "http": self.http_port, "stats": self.stats_port}
         listeners = {f"listen-{name}": f"{HOST}:{port}" for name, port in ports.items()}
-        seed = f"{HOST}:{self.site.nodes[0].client_port}"
+        seed = f"{HOST}:{self.cluster.nodes[0].client_port}"
         arguments = ["--web-routes", "--seed", seed, *flag_arguments(listeners | (flags or {}))]
         self.process = drill.processes.start("balancer", drill.quorate, "balancer", *arguments)
 
-    def announce(self, name: str, release: str = "works") -> "Instance":
+    def start_instance(self, name: str, release: str = "works") -> "Instance":
         """Starts an instance of the service. The release "crashes" breaks off all orders."""
         return Instance(self._drill, name, release)
 
@@ -54,7 +57,7 @@ class Balancer:
         self._drill.wait("the balancer serves the service", lambda: self.status_of() == 200)
 
         put = f"ETCDCTL_ENDPOINTS={HOST}:{self.client_port} quorate put a b"
-        self._drill.wait("it serves the store", lambda: self._drill.attempt(put).code == 0)
+        self._drill.wait("it serves the store", lambda: self._drill.try_shell(put).code == 0)
 
     def wait_for_error_of(self, instance: "Instance") -> None:
         def has_error() -> bool:
@@ -103,7 +106,7 @@ class Instance:
 @scenario("QuorateBalancerDown")
 def the_balancer_stops(drill: Drill) -> None:
     balancer = Balancer(drill)
-    balancer.announce("shop-1")
+    balancer.start_instance("shop-1")
     balancer.wait_until_serving()
     balancer.process.terminate()
 
@@ -119,7 +122,7 @@ def the_balancer_stops(drill: Drill) -> None:
 def the_only_instance_fails_and_then_goes(drill: Drill) -> None:
     balancer = Balancer(drill)
     drill.run_shell("""quorate put services/shop '{"path": "/shop"}'""")
-    instance = balancer.announce("shop-1")
+    instance = balancer.start_instance("shop-1")
     balancer.wait_until_serving()
     instance.process.kill()
     drill.wait("no backend is usable", lambda: balancer.metric("quorate_lb_usable_backends") == 0)
@@ -128,23 +131,26 @@ def the_only_instance_fails_and_then_goes(drill: Drill) -> None:
     balancer.wait_for_error_of(instance)
     drill.wait_for_output("quorate services", pattern=f"{instance.url} .* down ")
     instance.stop()
-    drill.check(instance.url not in drill.run("quorate services"), "the instance is still listed")
+    drill.check(
+        instance.url not in drill.run_from_runbook("quorate services"),
+        "the instance is still listed",
+    )
 
-    balancer.announce("shop-2")
+    balancer.start_instance("shop-2")
     balancer.wait_until_serving()
 
 
 @scenario("QuorateBackendDown")
 def one_of_two_instances_fails(drill: Drill) -> None:
     balancer = Balancer(drill)
-    healthy, failing = balancer.announce("shop-1"), balancer.announce("shop-2")
+    healthy, failing = balancer.start_instance("shop-1"), balancer.start_instance("shop-2")
     balancer.wait_until_serving(2)
     failing.process.kill()
     balancer.wait_until_serving(1)
 
     balancer.wait_for_error_of(failing)
-    drill.run("quorate health URL", {"URL": healthy.url})
-    drill.run("quorate health URL", {"URL": failing.url}, code=1)
+    drill.run_from_runbook("quorate health URL", {"URL": healthy.url})
+    drill.run_from_runbook("quorate health URL", {"URL": failing.url}, code=1)
 
     failing.process.start()
     balancer.wait_until_serving(2)
@@ -153,7 +159,7 @@ def one_of_two_instances_fails(drill: Drill) -> None:
 @scenario("QuorateRequestsFail")
 def a_release_crashes(drill: Drill) -> None:
     balancer = Balancer(drill)
-    bad = balancer.announce("shop-1", "crashes")
+    bad = balancer.start_instance("shop-1", "crashes")
     drill.wait(
         "the instance passes its checks", lambda: balancer.metric("quorate_lb_usable_backends") == 1
     )
@@ -163,26 +169,26 @@ def a_release_crashes(drill: Drill) -> None:
     ]:
         drill.check(balancer.status_of(method) >= 500, f"a {method} has not failed")
         drill.check(
-            balancer.metric(drill.runbook.quote(counter)) == 1,
+            balancer.metric(drill.runbook.require_mention(counter)) == 1,
             f"a {method} does not count in {counter}",
         )
 
     bad.stop()
-    balancer.announce("shop-2")
+    balancer.start_instance("shop-2")
     balancer.wait_until_serving()
 
 
 @scenario("QuorateRequestsFail")
 def too_many_requests_are_in_flight(drill: Drill) -> None:
-    limit = drill.runbook.quote("--max-in-flight-per-route")
+    limit = drill.runbook.require_mention("--max-in-flight-per-route")
     balancer = Balancer(drill, {limit.removeprefix("--"): 4})
-    balancer.announce("shop-1")
+    balancer.start_instance("shop-1")
     balancer.wait_until_serving()
     # Twice the limit. The instance never answers this path, so the requests stay in flight.
     for _ in range(8):
         leak_connection(drill, balancer.http_port, "/shop/forever")
 
-    rejected = drill.runbook.quote("quorate_lb_rejected_total")
+    rejected = drill.runbook.require_mention("quorate_lb_rejected_total")
     drill.wait("requests count as rejected", lambda: balancer.metric(rejected) > 0)
 
     balancer.process.kill()
@@ -197,8 +203,10 @@ def too_many_requests_are_in_flight(drill: Drill) -> None:
 
 @scenario("QuorateConnectionsRejected", "ss")
 def a_client_holds_all_connections(drill: Drill) -> None:
-    balancer = Balancer(drill, {drill.runbook.quote("--max-connections").removeprefix("--"): 8})
-    balancer.announce("shop-1")
+    balancer = Balancer(
+        drill, {drill.runbook.require_mention("--max-connections").removeprefix("--"): 8}
+    )
+    balancer.start_instance("shop-1")
     balancer.wait_until_serving()
     connections = []
 

@@ -1,4 +1,8 @@
-"""A client that leaks connections."""
+"""A client that leaks connections.
+
+`@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
+the operator, and checks that the runbook contains the commands and messages that the test uses.
+"""
 
 import resource
 import socket
@@ -27,7 +31,7 @@ def leak_connection(drill: Drill, port: int, path: str) -> socket.socket:
 
 
 def check_leaking_client_is_listed(drill: Drill, port: int, link: str | None = None) -> None:
-    counts = drill.run(COUNT_CONNECTIONS, {"2379": port}, link=link)
+    counts = drill.run_from_runbook(COUNT_CONNECTIONS, {"2379": port}, link=link)
     drill.check(
         counts.split()[1:2] == [LEAKER],
         "the first line is not that of the client with most connections",
@@ -43,10 +47,11 @@ def a_client_leaks_connections(drill: Drill) -> None:
     )
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
-    site = drill.site(size=1)
-    node = site.nodes[0]
-    site.wrappers[node] = ["prlimit", f"--nofile={DESCRIPTORS}"]
-    site.start_all()
+    cluster = drill.create_cluster(size=1)
+    node = cluster.nodes[0]
+    # A wrapper is a prefix of the node's command line.
+    cluster.wrappers[node] = ["prlimit", f"--nofile={DESCRIPTORS}"]
+    cluster.start_all()
 
     def used_fraction() -> float:
         return node.metric("process_open_fds") / node.metric("process_max_fds")
@@ -68,8 +73,8 @@ def a_client_leaks_connections(drill: Drill) -> None:
 
     drill.skip_command("ulimit -Hn N", "prlimit sets the limit")
     # The soft limit is low, because the node must raise it to the hard limit by itself.
-    site.wrappers[node] = ["prlimit", f"--nofile=1024:{2 * DESCRIPTORS}"]
-    site.restart(node)
+    cluster.wrappers[node] = ["prlimit", f"--nofile=1024:{2 * DESCRIPTORS}"]
+    cluster.restart(node)
     use_up_descriptors()
     drill.check(used_fraction() < 0.5, "a higher hard limit has not helped")
     drill.wait_until_healthy(voters=1)

@@ -1,10 +1,14 @@
-"""Backups, the archive, a standby and the audit log."""
+"""Backups, the archive, a standby and the audit log.
+
+`@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
+the operator, and checks that the runbook contains the commands and messages that the test uses.
+"""
 
 import shutil
 from pathlib import Path
 
 from ..catalog import scenario
-from ..cluster import Site
+from ..cluster import DrillCluster
 from ..drill import Drill
 
 
@@ -12,20 +16,20 @@ from ..drill import Drill
 def the_directory_is_gone(drill: Drill) -> None:
     backups = drill.folder / "backups"
     backups.mkdir()
-    site = drill.site({"backup-dir": backups, "backup-interval": "2s"}).start_all()
+    cluster = drill.create_cluster({"backup-dir": backups, "backup-interval": "2s"}).start_all()
     backups.rename(drill.folder / "unmounted")
     drill.wait(
         "a backup has failed",
         lambda: (
-            site.leader().put("key").is_ok
-            and site.leader().metric("quorate_backup_failures_total") > 0
+            cluster.leader().put("key").is_ok
+            and cluster.leader().metric("quorate_backup_failures_total") > 0
         ),
     )
 
-    drill.wait_for_finding("backups-fail")
+    drill.wait_for_status_problem("backups-fail")
     drill.wait_for_output("quorate status", "cannot save scheduled backups", pattern=str(backups))
 
-    drill.run("quorate snapshot save backup.db")
+    drill.run_from_runbook("quorate snapshot save backup.db")
     backups.mkdir()
     drill.wait_until_healthy()
     drill.check(any(backups.glob("*.db")), "there is no new backup")
@@ -35,8 +39,8 @@ def the_directory_is_gone(drill: Drill) -> None:
 def the_directory_of_the_log_is_gone(drill: Drill) -> None:
     folder = drill.folder / "audit"
     folder.mkdir()
-    site = drill.site({"audit-log": folder / "audit.jsonl"}, size=1).start_all()
-    node = site.nodes[0]
+    cluster = drill.create_cluster({"audit-log": folder / "audit.jsonl"}, size=1).start_all()
+    node = cluster.nodes[0]
     shutil.rmtree(folder)
     drill.wait(
         "lines are dropped",
@@ -47,7 +51,7 @@ def the_directory_of_the_log_is_gone(drill: Drill) -> None:
         "No such file" in drill.wait_for_log(node.process, "cannot write the audit log"),
         "the log lacks the reason",
     )
-    drill.run("quorate history KEY", {"KEY": "key"})
+    drill.run_from_runbook("quorate history KEY", {"KEY": "key"})
 
     folder.mkdir()
     drill.wait(
@@ -65,8 +69,8 @@ class Archive:
         self._away = drill.folder / "archive-away"
         self._folder.mkdir()
         self.url = f"file://{self._folder}"
-        self.site: Site = drill.site({"archive": self.url}).start_all()
-        self.site.leader().must_put("key")
+        self.cluster: DrillCluster = drill.create_cluster({"archive": self.url}).start_all()
+        self.cluster.leader().must_put("key")
         drill.wait_for_output("quorate status", "has revision")
 
     def fail(self) -> None:
@@ -84,12 +88,12 @@ class Archive:
 def the_store_fails(drill: Drill) -> None:
     archive = Archive(drill)
     archive.fail()
-    archive.site.leader().must_put("key")
+    archive.cluster.leader().must_put("key")
 
-    drill.wait_for_finding("archive")
+    drill.wait_for_status_problem("archive")
     drill.wait_for_output("quorate status", "The archive fails")
 
-    drill.run("quorate snapshot save backup.db")
+    drill.run_from_runbook("quorate snapshot save backup.db")
     archive.repair()
     drill.wait_for_output("quorate status", "has revision")
     drill.wait_until_healthy()
@@ -98,16 +102,16 @@ def the_store_fails(drill: Drill) -> None:
 @scenario("QuorateArchiveBehind")
 def the_leader_lacks_the_flag(drill: Drill) -> None:
     archive = Archive(drill)
-    site, node = archive.site, archive.site.followers()[0]
-    flags = site.flags
+    cluster, node = archive.cluster, archive.cluster.followers()[0]
+    flags = cluster.flags
     # The follower restarts without --archive, and its priority makes it the leader.
-    site.flags = {"leader-priority": 2}
-    site.restart(node)
+    cluster.flags = {"leader-priority": 2}
+    cluster.restart(node)
 
     drill.wait_for_output("quorate status", "its leader lacks", pattern="--archive")
 
-    site.flags = flags
-    site.restart(node)
+    cluster.flags = flags
+    cluster.restart(node)
     drill.wait_for_output("quorate status", "has revision")
     drill.wait_until_healthy()
 
@@ -115,7 +119,7 @@ def the_leader_lacks_the_flag(drill: Drill) -> None:
 @scenario("QuorateArchiveHasGap", "jq")
 def a_client_compacts_during_an_outage(drill: Drill) -> None:
     archive = Archive(drill)
-    leader = archive.site.leader()
+    leader = archive.cluster.leader()
     archive.fail()
     leader.must_put("key")
     # The leader keeps what it has tried to upload, so only later revisions can be missed.
@@ -129,35 +133,37 @@ def a_client_compacts_during_an_outage(drill: Drill) -> None:
     drill.wait_for_log(leader.process, "The archive lacks revisions")
     # Two rows: before the gap, and after it.
     drill.wait_for_output(
-        "quorate archive list URL", fill={"URL": archive.url}, pattern=r"(?s)\| 1 .*\| 1 +\| \d{4}-"
+        "quorate archive list URL",
+        placeholders={"URL": archive.url},
+        pattern=r"(?s)\| 1 .*\| 1 +\| \d{4}-",
     )
 
     drill.wait_for_output("quorate status", "has revision")
     drill.wait_until_healthy()
 
 
-def _start_primary_and_standby(drill: Drill) -> tuple[Site, Site]:
-    primary = drill.site(size=1, prefix="east").start_all()
-    standby = drill.site({"standby-of": primary.endpoints}, size=1, prefix="west")
+def _start_primary_and_standby(drill: Drill) -> tuple[DrillCluster, DrillCluster]:
+    primary = drill.create_cluster(size=1, prefix="east").start_all()
+    standby = drill.create_cluster({"standby-of": primary.endpoints}, size=1, prefix="west")
     standby.start_node(standby.nodes[0])
     _check_standby_follows(drill, primary, "first")
     return primary, standby
 
 
-def _check_standby_follows(drill: Drill, primary: Site, key: str) -> None:
+def _check_standby_follows(drill: Drill, primary: DrillCluster, key: str) -> None:
     primary.wait_until_ready()
     primary.nodes[0].must_put(key)
     drill.wait(
         f"the standby has {key}",
-        lambda: drill.attempt(f"quorate get {key} --consistency s").code == 0,
+        lambda: drill.try_shell(f"quorate get {key} --consistency s").code == 0,
     )
     drill.wait_for_output("quorate status", "following", pattern=" 0 behind")
     drill.wait_until_healthy(voters=1, takes_writes=False)
 
 
-def _check_standby_lags(drill: Drill, standby: Site, reason: str) -> None:
+def _check_standby_lags(drill: Drill, standby: DrillCluster, reason: str) -> None:
     drill.wait("the lag grows", lambda: standby.nodes[0].metric("quorate_standby_lag_seconds") > 2)
-    drill.wait_for_finding("standby")
+    drill.wait_for_status_problem("standby")
     drill.wait_for_output("quorate status", "cannot follow its source", reason)
 
 
@@ -169,19 +175,19 @@ def the_primary_is_down_and_later_replaced(drill: Drill) -> None:
     primary.start_all()
     _check_standby_follows(drill, primary, "second")
 
-    primary.start_empty()
+    primary.wipe_and_restart()
     _check_standby_lags(drill, standby, "the source has another history")
-    standby.start_empty()
+    standby.wipe_and_restart()
     _check_standby_follows(drill, primary, "third")
 
 
 @scenario("QuorateStandbyBehind")
 def the_primary_has_lost_its_data(drill: Drill) -> None:
     primary, standby = _start_primary_and_standby(drill)
-    primary.start_empty()
+    primary.wipe_and_restart()
     _check_standby_lags(drill, standby, "the source has another history")
 
     primary.kill()
-    drill.run("quorate standby promote --force", {"--force": "--force --yes"})
+    drill.run_from_runbook("quorate standby promote --force", {"--force": "--force --yes"})
     drill.wait_until_healthy(voters=1)
     drill.run_shell("quorate get first")

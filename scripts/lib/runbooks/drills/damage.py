@@ -1,4 +1,8 @@
-"""Stores with wrong bits, or with other data than the majority's."""
+"""Stores with wrong bits, or with other data than the majority's.
+
+`@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
+the operator, and checks that the runbook contains the commands and messages that the test uses.
+"""
 
 import re
 import shutil
@@ -7,7 +11,7 @@ from launcher.disk import MEGABYTE
 from launcher.node import Node
 
 from ..catalog import scenario
-from ..cluster import Site
+from ..cluster import DrillCluster
 from ..drill import Drill
 from .space import compact
 
@@ -24,9 +28,9 @@ def _write_values(node: Node) -> None:
         node.must_put(f"key/{number}", MEGABYTE)
 
 
-def _damage(drill: Drill, site: Site, node: Node) -> None:
+def _damage(drill: Drill, cluster: DrillCluster, node: Node) -> None:
     """Leaves the node stopped, with wrong bytes in the value of `key/0`."""
-    site.stop(node)
+    cluster.stop(node)
     with min(node.data.glob("store/*/values/*")).open("r+b") as file:
         file.seek(MEGABYTE // 2)
         file.write(bytes(64))
@@ -34,9 +38,9 @@ def _damage(drill: Drill, site: Site, node: Node) -> None:
         drill.skip_command(command, NO_HARDWARE)
 
 
-def _damage_only_copy(drill: Drill) -> tuple[Site, Node]:
-    site = drill.site({"snapshot-count": 5}, size=1).start_all()
-    node = site.nodes[0]
+def _damage_only_copy(drill: Drill) -> tuple[DrillCluster, Node]:
+    cluster = drill.create_cluster({"snapshot-count": 5}, size=1).start_all()
+    node = cluster.nodes[0]
     first_segment = min(node.data.glob("wal/*.wal"))
     _write_values(node)
 
@@ -47,26 +51,27 @@ def _damage_only_copy(drill: Drill) -> tuple[Site, Node]:
         poll_seconds=0,
     )
 
-    _damage(drill, site, node)
-    site.start_node(node)
-    drill.wait_for_finding("store-damaged", node)
-    return site, node
+    _damage(drill, cluster, node)
+    cluster.start_node(node)
+    drill.wait_for_status_problem("store-damaged", node)
+    return cluster, node
 
 
 @scenario("QuorateStoreDamaged")
 def another_member_has_the_value(drill: Drill) -> None:
-    site = drill.site().start_all()
-    node = site.followers()[0]
+    cluster = drill.create_cluster().start_all()
+    node = cluster.followers()[0]
     _write_values(node)
-    _damage(drill, site, node)
-    site.start_node(node)
+    _damage(drill, cluster, node)
+    cluster.start_node(node)
 
     drill.wait_for_log(node.process, "the store is damaged")
     drill.wait_for_log(node.process, "repaired damage in the store")
-    drill.wait_for_finding("disk-error", node)
+    drill.wait_for_status_problem("disk-error", node)
     drill.run_shell(f"ETCDCTL_ENDPOINTS={node.client_url} quorate get key/0 >/dev/null")
 
-    site.replace_disk(node)
+    # Restarts the node with an empty data directory.
+    cluster.replace_disk(node)
     drill.wait_until_healthy()
 
 
@@ -78,18 +83,20 @@ def the_only_copy_is_deleted(drill: Drill) -> None:
         "the log does not name the key",
     )
 
-    drill.run("quorate del KEY", {"KEY": "key/0"})
+    drill.run_from_runbook("quorate del KEY", {"KEY": "key/0"})
     compact(drill)
-    drill.wait_until_healthy(voters=1, allowed_finding="disk-error")
+    drill.wait_until_healthy(voters=1, allowed_problem="disk-error")
 
 
 @scenario("QuorateStoreDamaged")
 def the_only_copy_is_salvaged(drill: Drill) -> None:
-    site, node = _damage_only_copy(drill)
+    cluster, node = _damage_only_copy(drill)
 
-    site.stop(node)
+    cluster.stop(node)
     # Exit code 3 means that the backup is partial.
-    report = drill.run("quorate salvage DIR --to salvaged.db", {"DIR": node.data}, code=3)
+    report = drill.run_from_runbook(
+        "quorate salvage DIR --to salvaged.db", {"DIR": node.data}, code=3
+    )
     drill.check("key/0" in report, "the report does not name the key")
 
     node.data = drill.folder / "restored"
@@ -99,25 +106,25 @@ def the_only_copy_is_salvaged(drill: Drill) -> None:
     )
     drill.run_shell(f"quorate snapshot restore salvaged.db --data-dir {node.data} {member}")
 
-    site.start_all()
+    cluster.start_all()
     node.must_put("key/0")
     drill.wait_until_healthy(voters=1)
     drill.run_shell(f"quorate get key/{VALUES - 1} >/dev/null")
 
 
-def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
+def _write_and_stop(drill: Drill, cluster: DrillCluster, value: str) -> None:
     """Starts the cluster, sets `key` to `value`, and stops the cluster.
 
     Its log always ends at the same index, term and leader, so that Raft sees no difference.
     """
-    site.start_all()
-    first, second, last = site.nodes
+    cluster.start_all()
+    first, second, last = cluster.nodes
 
     # Each transfer begins a new term. The one after the loop makes `first` the leader of
     # `LAST_TERM`.
-    while site.leader().metric("quorate_raft_term") < LAST_TERM - 1:
+    while cluster.leader().metric("quorate_raft_term") < LAST_TERM - 1:
         drill.run_shell(
-            f"quorate move-leader {(last if site.leader() is second else second).member_id()}"
+            f"quorate move-leader {(last if cluster.leader() is second else second).member_id()}"
         )
     drill.run_shell(f"quorate move-leader {first.member_id()}")
 
@@ -133,27 +140,27 @@ def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
         last.metric("quorate_raft_term") == LAST_TERM, "an election has disturbed the forgery"
     )
 
-    site.stop(last)
-    site.kill()
+    cluster.stop(last)
+    cluster.kill()
 
 
-def _create_divergent_member(drill: Drill, site: Site) -> Node:
+def _create_divergent_member(drill: Drill, cluster: DrillCluster) -> Node:
     """Lets the same cluster have two pasts, and gives the last member the store of the
     other one.
     """
-    site.start_all()
-    site.kill()
-    divergent, copies = site.nodes[-1], drill.folder / "copies"
-    for node in site.nodes:
+    cluster.start_all()
+    cluster.kill()
+    divergent, copies = cluster.nodes[-1], drill.folder / "copies"
+    for node in cluster.nodes:
         shutil.copytree(node.data, copies / node.name)
 
-    _write_and_stop(drill, site, "wrong")
+    _write_and_stop(drill, cluster, "wrong")
     (divergent.data / "store").rename(copies / "store")
 
-    for node in site.nodes:
+    for node in cluster.nodes:
         shutil.rmtree(node.data)
         (copies / node.name).rename(node.data)
-    _write_and_stop(drill, site, "right")
+    _write_and_stop(drill, cluster, "right")
 
     shutil.rmtree(divergent.data / "store")
     (copies / "store").rename(divergent.data / "store")
@@ -162,20 +169,24 @@ def _create_divergent_member(drill: Drill, site: Site) -> Node:
 
 @scenario("QuorateDataDiffer")
 def a_member_has_the_store_of_another_past(drill: Drill) -> None:
-    site = drill.site()
-    divergent = _create_divergent_member(drill, site)
-    for node in site.nodes:
-        site.start_node(node, {"corrupt-check-time": "2s"})
-    drill.wait("the alarm is raised", lambda: site.nodes[0].metric("quorate_alarms", "CORRUPT") > 0)
+    cluster = drill.create_cluster()
+    divergent = _create_divergent_member(drill, cluster)
+    for node in cluster.nodes:
+        cluster.start_node(node, {"corrupt-check-time": "2s"})
+    drill.wait(
+        "the alarm is raised", lambda: cluster.nodes[0].metric("quorate_alarms", "CORRUPT") > 0
+    )
 
-    drill.wait_for_finding("data-differ", divergent)
+    drill.wait_for_status_problem("data-differ", divergent)
     culprit = divergent.member_id()
     drill.wait_for_output("quorate status", pattern=f"quorate member remove {culprit}")
     drill.wait_for_output("quorate alarm list", "CORRUPT", pattern=str(int(culprit, 16)))
     drill.wait_for_output("quorate member list", pattern=f"{culprit} .* {divergent.name} ")
 
     hashes = dict(
-        re.findall(r"(http://[\d.:]+)\W+(\d+)", drill.run("quorate endpoint hashkv --cluster"))
+        re.findall(
+            r"(http://[\d.:]+)\W+(\d+)", drill.run_from_runbook("quorate endpoint hashkv --cluster")
+        )
     )
     drill.check(
         len(hashes) == 3 and list(hashes.values()).count(hashes[divergent.client_url]) == 1,
@@ -183,10 +194,10 @@ def a_member_has_the_store_of_another_past(drill: Drill) -> None:
     )
     drill.skip_command("dmesg", NO_HARDWARE)
 
-    site.stop(divergent)
-    drill.run("quorate member remove ID", {"ID": culprit})
-    drill.run("quorate alarm disarm")
-    site.replace_disk(divergent)
+    cluster.stop(divergent)
+    drill.run_from_runbook("quorate member remove ID", {"ID": culprit})
+    drill.run_from_runbook("quorate alarm disarm")
+    cluster.replace_disk(divergent)
     drill.wait_until_healthy()
     drill.check(
         "right" in drill.run_shell(f"ETCDCTL_ENDPOINTS={divergent.client_url} quorate get key"),

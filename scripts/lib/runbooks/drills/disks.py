@@ -1,4 +1,8 @@
-"""Disks that are full, stuck or slow. They are loop devices."""
+"""Disks that are full, stuck or slow. They are loop devices.
+
+`@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
+the operator, and checks that the runbook contains the commands and messages that the test uses.
+"""
 
 import os
 import shutil
@@ -8,7 +12,7 @@ from launcher.disk import MEGABYTE, Disk
 from launcher.node import Node
 
 from ..catalog import scenario
-from ..cluster import Site
+from ..cluster import DrillCluster
 from ..drill import Drill
 
 FULL_IN_DF = r" 100% "
@@ -27,10 +31,10 @@ def _write_to_full_disks(leader: Node, disks: list[Disk]) -> None:
 
 @scenario("QuorateWritesBlocked", needs_root=True)
 def the_disks_of_both_followers_are_full(drill: Drill) -> None:
-    site = drill.site()
-    disks = {node: site.give_disk(node) for node in site.nodes}
-    site.start_all()
-    leader, followers = site.leader(), site.followers()
+    cluster = drill.create_cluster()
+    disks = {node: cluster.give_disk(node) for node in cluster.nodes}
+    cluster.start_all()
+    leader, followers = cluster.leader(), cluster.followers()
 
     def is_blocked() -> bool:
         _write_to_full_disks(leader, [disks[node] for node in followers])
@@ -38,9 +42,9 @@ def the_disks_of_both_followers_are_full(drill: Drill) -> None:
 
     drill.wait("a majority stores nothing", is_blocked, poll_seconds=0)
 
-    drill.wait_for_finding("disk-full", *followers)
+    drill.wait_for_status_problem("disk-full", *followers)
     drill.wait_for_output("quorate status", "stalled")
-    drill.wait_for_output("df -h DIR", fill={"DIR": followers[0].data}, pattern=FULL_IN_DF)
+    drill.wait_for_output("df -h DIR", placeholders={"DIR": followers[0].data}, pattern=FULL_IN_DF)
     drill.skip_command("dmesg", "a loop device has no errors of hardware")
 
     for node in followers:
@@ -48,19 +52,19 @@ def the_disks_of_both_followers_are_full(drill: Drill) -> None:
     drill.wait_until_healthy()
 
 
-def _start_with_separate_wal(drill: Drill) -> tuple[Site, Node, Disk]:
+def _start_with_separate_wal(drill: Drill) -> tuple[DrillCluster, Node, Disk]:
     """Starts a cluster in which one follower has its store on a loop device, but not its log.
 
     Returns the cluster, that follower and the device.
     """
-    site = drill.site()
-    node = site.nodes[2]
-    disk = site.give_disk(node)
+    cluster = drill.create_cluster()
+    node = cluster.nodes[2]
+    disk = cluster.give_disk(node)
     (drill.folder / "log").mkdir()
-    site.own_flags[node] = {"wal-dir": drill.folder / "log", "leader-priority": 0}
-    site.start_all()
-    drill.wait("another member leads", lambda: site.leader() is not node)
-    return site, node, disk
+    cluster.own_flags[node] = {"wal-dir": drill.folder / "log", "leader-priority": 0}
+    cluster.start_all()
+    drill.wait("another member leads", lambda: cluster.leader() is not node)
+    return cluster, node, disk
 
 
 def _is_not_applying(node: Node) -> bool:
@@ -73,8 +77,8 @@ def _is_not_applying(node: Node) -> bool:
 
 @scenario("QuorateStoreStalled", needs_root=True)
 def the_disk_of_a_store_is_full(drill: Drill) -> None:
-    site, node, disk = _start_with_separate_wal(drill)
-    leader = site.leader()
+    cluster, node, disk = _start_with_separate_wal(drill)
+    leader = cluster.leader()
 
     def is_stalled() -> bool:
         _write_to_full_disks(leader, [disk])
@@ -82,18 +86,18 @@ def the_disk_of_a_store_is_full(drill: Drill) -> None:
 
     drill.wait("the store applies nothing", is_stalled, poll_seconds=0)
 
-    drill.wait_for_finding("disk-full", node)
-    drill.wait_for_output("df -h DIR", fill={"DIR": node.data}, pattern=FULL_IN_DF)
+    drill.wait_for_status_problem("disk-full", node)
+    drill.wait_for_output("df -h DIR", placeholders={"DIR": node.data}, pattern=FULL_IN_DF)
 
     disk.free()
     drill.wait_until_healthy()
-    site.wait_for(node)
+    cluster.wait_for(node)
 
 
 @scenario("QuorateStoreStalled", needs_root=True)
 def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
-    site, node, disk = _start_with_separate_wal(drill)
-    leader = site.leader()
+    cluster, node, disk = _start_with_separate_wal(drill)
+    leader = cluster.leader()
     disk.freeze()
     drill.wait(
         "the store applies nothing",
@@ -101,12 +105,12 @@ def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
         poll_seconds=0,
     )
 
-    drill.wait_for_finding("disk-stalled", node)
+    drill.wait_for_status_problem("disk-stalled", node)
     drill.skip_command("dmesg", "a frozen file system leaves no message")
 
     node.process.may_exit = True
     node.process.send(signal.SIGKILL)
-    drill.wait_for_finding("member-hangs", node)
+    drill.wait_for_status_problem("member-hangs", node)
     drill.check(
         not node.process.has_exited(), "the process has ended although its write has not returned"
     )
@@ -115,14 +119,14 @@ def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
     disk.thaw()
     node.process.kill()
     shutil.rmtree(drill.folder / "log/quorate")
-    site.replace_disk(node)
+    cluster.replace_disk(node)
     drill.wait_until_healthy()
 
 
 @scenario("QuorateSlowDisk", "strace", "iostat", "pidstat", needs_root=True)
 def the_leader_syncs_slowly(drill: Drill) -> None:
-    site = drill.site().start_all()
-    node, other = site.leader(), site.followers()[0]
+    cluster = drill.create_cluster().start_all()
+    node, other = cluster.leader(), cluster.followers()[0]
 
     # The delay ends with the process, which stands for the faster disk that the next one has.
     delay = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=600ms"]
@@ -141,15 +145,15 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
     syncs = "etcd_disk_wal_fsync_duration_seconds"
     drill.wait("syncs are slow", lambda: node.metric(f"{syncs}_sum") > 2)
 
-    drill.wait_for_finding("disk-slow", node)
+    drill.wait_for_status_problem("disk-slow", node)
     drill.wait_for_output("iostat -x 1 2", "%util", "f_await")
     drill.wait_for_output("pidstat -d 1 2", pattern=rf" {other.process.pid} ")
 
-    drill.run("quorate move-leader ID", {"ID": other.member_id()})
-    drill.check(site.leader() is other, "the leadership has not moved")
+    drill.run_from_runbook("quorate move-leader ID", {"ID": other.member_id()})
+    drill.check(cluster.leader() is other, "the leadership has not moved")
 
     writer.kill()
-    site.stop(node)
+    cluster.stop(node)
     (drill.folder / "fast").mkdir()
     # A plain `sync` would wait for all files of the machine.
     places: dict[str, object] = {
@@ -157,10 +161,10 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
         "/mnt/log": drill.folder / "fast",
         "&& sync": "&& sync fast",
     }
-    drill.run(
+    drill.run_from_runbook(
         "mv /var/lib/quorate/wal /mnt/log/quorate && sync",
         places,
         link="disks.md#a-disk-for-the-log",
     )
-    site.start_node(node, {"wal-dir": drill.folder / "fast"})
+    cluster.start_node(node, {"wal-dir": drill.folder / "fast"})
     drill.wait_until_healthy()

@@ -1,6 +1,9 @@
 """Members that are down, or differ.
 
 Starting and stopping a process stands for systemctl and kubectl.
+
+`@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
+the operator, and checks that the runbook contains the commands and messages that the test uses.
 """
 
 import signal
@@ -16,14 +19,14 @@ REMOVE_N3 = (
 
 @scenario("QuorateNoLeader")
 def two_members_die(drill: Drill) -> None:
-    site = drill.site().start_all()
+    cluster = drill.create_cluster().start_all()
     drill.run_shell("quorate put kept yes")
-    survivor = site.followers()[0]
-    dead = [node for node in site.nodes if node is not survivor]
+    survivor = cluster.followers()[0]
+    dead = [node for node in cluster.nodes if node is not survivor]
     drill.wait(
         "the survivor has the key",
         lambda: (
-            drill.attempt(f"ETCDCTL_ENDPOINTS={survivor.client_url} quorate get kept").code == 0
+            drill.try_shell(f"ETCDCTL_ENDPOINTS={survivor.client_url} quorate get kept").code == 0
         ),
     )
 
@@ -31,28 +34,28 @@ def two_members_die(drill: Drill) -> None:
         node.process.kill()
     drill.wait("there is no leader", lambda: survivor.metric("etcd_server_has_leader") == 0)
 
-    drill.wait_for_finding("no-leader")
-    drill.wait_for_finding("member-down", *dead)
+    drill.wait_for_status_problem("no-leader")
+    drill.wait_for_status_problem("member-down", *dead)
     drill.wait_for_log(survivor.process, "member-down")
-    drill.run_shell(f"quorate get kept {drill.runbook.quote('--consistency s')}")
+    drill.run_shell(f"quorate get kept {drill.runbook.require_mention('--consistency s')}")
 
     for node in dead:
-        site.start_node(node)
+        cluster.start_node(node)
     drill.wait_until_healthy()
     drill.run_shell("quorate get kept")
 
 
 @scenario("QuorateNoFailureTolerance")
 def a_machine_is_lost(drill: Drill) -> None:
-    site = drill.site().start_all()
-    lost = site.nodes[2]
+    cluster = drill.create_cluster().start_all()
+    lost = cluster.nodes[2]
     lost.process.kill()
     drill.wait(
         "no failure is tolerated",
-        lambda: site.leader().metric("quorate_autopilot_failure_tolerance") == 0,
+        lambda: cluster.leader().metric("quorate_autopilot_failure_tolerance") == 0,
     )
 
-    drill.wait_for_finding("member-down", lost)
+    drill.wait_for_status_problem("member-down", lost)
     drill.wait_for_output(
         "quorate cluster autopilot",
         "unreachable",
@@ -60,66 +63,68 @@ def a_machine_is_lost(drill: Drill) -> None:
         pattern=r"n3 .*unreachable.*\| \w[^|]*\|\n",
     )
 
-    new = site.add("n4")
-    site.start_node(new)
-    site.wait_for(new)
-    drill.run(REMOVE_N3, link="members.md#replacing-a-dead-machine")
+    new = cluster.add("n4")
+    cluster.start_node(new)
+    cluster.wait_for(new)
+    drill.run_from_runbook(REMOVE_N3, link="members.md#replacing-a-dead-machine")
     drill.wait_until_healthy()
 
 
 @scenario("QuorateMemberDown")
 def a_process_hangs_and_then_ends(drill: Drill) -> None:
-    site = drill.site().start_all()
-    node = site.followers()[0]
+    cluster = drill.create_cluster().start_all()
+    node = cluster.followers()[0]
     node.process.send(signal.SIGSTOP)
-    drill.wait_for_finding("member-hangs", node)
+    drill.wait_for_status_problem("member-hangs", node)
     node.process.kill()
-    drill.wait_for_finding("member-down", node)
-    site.start_node(node)
+    drill.wait_for_status_problem("member-down", node)
+    cluster.start_node(node)
     drill.wait_until_healthy()
 
 
 @scenario("QuorateMemberDown")
 def autopilot_has_removed_it(drill: Drill) -> None:
-    site = drill.site({"reap-after": "5s"}).start_all()
-    spare = site.add("n4")
-    site.start_node(spare)
-    site.wait_for(spare)
-    node = next(node for node in site.followers() if node is not spare)
+    cluster = drill.create_cluster({"reap-after": "5s"}).start_all()
+    spare = cluster.add("n4")
+    cluster.start_node(spare)
+    cluster.wait_for(spare)
+    node = next(node for node in cluster.followers() if node is not spare)
     former = node.member_id()
 
     node.process.kill()
 
     def is_removed() -> bool:
-        members = drill.attempt(drill.runbook.command("quorate member list"))
+        members = drill.try_shell(drill.runbook.require_command("quorate member list"))
         return members.code == 0 and former not in members.stdout
 
     drill.wait("autopilot has removed it", is_removed)
-    drill.check(site.start_and_wait_for_exit(node) == 1, "a removed member must exit with 1")
+    drill.check(cluster.start_and_wait_for_exit(node) == 1, "a removed member must exit with 1")
     drill.wait_for_log(node.process, "was removed from its cluster")
 
-    site.replace_disk(node)
+    cluster.replace_disk(node)
     drill.wait_until_healthy()
 
 
 @scenario("QuorateMemberRestarting", needs_root=True)
 def a_disk_fails(drill: Drill) -> None:
-    site = drill.site()
-    node = site.nodes[2]
-    disk = site.give_disk(node)
-    site.start_all()
-    site.nodes[0].must_put("kept")
+    cluster = drill.create_cluster()
+    node = cluster.nodes[2]
+    # Puts the node's data on a loop device of its own.
+    disk = cluster.give_disk(node)
+    cluster.start_all()
+    cluster.nodes[0].must_put("kept")
 
     node.process.may_exit = True
-    # From now on, each operation ends with an I/O error.
+    # Simulates a power cut of the disk, after which each operation ends with an I/O error.
     disk.cut()
     drill.wait(
-        "the node has exited", lambda: site.nodes[0].put("key").is_ok and node.process.has_exited()
+        "the node has exited",
+        lambda: cluster.nodes[0].put("key").is_ok and node.process.has_exited(),
     )
     codes = [
         node.process.exit_code,
-        site.start_and_wait_for_exit(node),
-        site.start_and_wait_for_exit(node),
+        cluster.start_and_wait_for_exit(node),
+        cluster.start_and_wait_for_exit(node),
     ]
 
     drill.check(codes == [1, 1, 1], f"the exit codes after a disk error are {codes}")
@@ -127,29 +132,29 @@ def a_disk_fails(drill: Drill) -> None:
     for command in ["systemctl status quorate-node", "kubectl describe pod NAME"]:
         drill.skip_command(command, "the exit codes are those of the processes")
 
-    site.replace_disk(node)
+    cluster.replace_disk(node)
     drill.wait_until_healthy()
     drill.run_shell("quorate get kept")
 
 
 @scenario("QuorateFinding")
 def one_member_has_another_flag(drill: Drill) -> None:
-    site = drill.site()
-    divergent = site.nodes[2]
-    site.own_flags[divergent] = {"max-txn-ops": 256}
-    site.start_all()
+    cluster = drill.create_cluster()
+    divergent = cluster.nodes[2]
+    cluster.own_flags[divergent] = {"max-txn-ops": 256}
+    cluster.start_all()
     drill.wait(
         "the metric has the finding",
         lambda: divergent.metric("quorate_findings", 'code="settings-differ"') > 0,
     )
 
-    drill.wait_for_finding("settings-differ")
+    drill.wait_for_status_problem("settings-differ")
     drill.wait_for_output(
         "quorate status", "--max-txn-ops", pattern=f"256.*{divergent.name}|{divergent.name}.*256"
     )
-    drill.run("quorate status --report FILE", {"FILE": drill.folder / "report.json"})
+    drill.run_from_runbook("quorate status --report FILE", {"FILE": drill.folder / "report.json"})
     drill.check((drill.folder / "report.json").exists(), "there is no report")
 
-    del site.own_flags[divergent]
-    site.restart(divergent)
+    del cluster.own_flags[divergent]
+    cluster.restart(divergent)
     drill.wait_until_healthy()

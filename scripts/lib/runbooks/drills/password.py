@@ -1,4 +1,8 @@
-"""Nobody can log in as root any more."""
+"""Nobody can log in as root any more.
+
+`@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
+the operator, and checks that the runbook contains the commands and messages that the test uses.
+"""
 
 import re
 from collections.abc import Iterator
@@ -8,7 +12,7 @@ from launcher.node import Credentials, Flags, Node
 from launcher.processes import HOST
 
 from ..catalog import scenario
-from ..cluster import Site
+from ..cluster import DrillCluster
 from ..drill import Drill
 
 HEADING = "A forgotten root password"
@@ -31,23 +35,23 @@ def _without_etcdctl_variables(drill: Drill) -> Iterator[None]:
     drill.env = usual
 
 
-def _lock_out(drill: Drill, site: Site) -> None:
+def _lock_out(drill: Drill, cluster: DrillCluster) -> None:
     """Starts the cluster, and enables authentication with the password that is then forgotten."""
-    site.start_all()
+    cluster.start_all()
     drill.run_shell(
         "quorate put kept yes && quorate user add root:forgotten && "
         "quorate user grant-role root root && quorate auth enable"
     )
     drill.check(
         "authentication failed"
-        in drill.attempt(f"quorate get kept --user root:{NEW_PASSWORD}").text,
+        in drill.try_shell(f"quorate get kept --user root:{NEW_PASSWORD}").text,
         "a wrong password is accepted",
     )
 
 
 def _check_recovered(drill: Drill) -> None:
     drill.check(
-        "authentication failed" in drill.attempt("quorate get kept --user root:forgotten").text,
+        "authentication failed" in drill.try_shell("quorate get kept --user root:forgotten").text,
         "the old password still works",
     )
 
@@ -59,7 +63,7 @@ def _check_recovered(drill: Drill) -> None:
     )
 
 
-def _create_site_with_tls(drill: Drill) -> Site:
+def _create_cluster_with_tls(drill: Drill) -> DrillCluster:
     """Members and clients need certificates, and the operator has only an application's at hand."""
     certs = drill.folder / "certs"
     drill.run_shell(f"quorate certs certs --host {HOST} --user shop")
@@ -73,22 +77,24 @@ def _create_site_with_tls(drill: Drill) -> Site:
         "peer-key-file": certs / "peer-key.pem",
         "peer-trusted-ca-file": certs / "peer-ca.pem",
     }
-    site = drill.site(flags | {"client-cert-auth": "true", "peer-client-cert-auth": "true"})
+    cluster = drill.create_cluster(
+        flags | {"client-cert-auth": "true", "peer-client-cert-auth": "true"}
+    )
 
     credentials = Credentials(
         certs / "client-ca.pem", certs / "user-shop.pem", certs / "user-shop-key.pem"
     )
-    for node in site.nodes:
+    for node in cluster.nodes:
         node.credentials = credentials
     drill.env |= {f"ETCDCTL_{name.upper()}": str(path) for name, path in credentials.flags.items()}
-    drill.use_endpoints_of(site)
-    return site
+    drill.use_endpoints_of(cluster)
+    return cluster
 
 
 def _rescue_flags(drill: Drill, node: Node, port: int) -> Flags:
     """The runbook's settings, as flags."""
     flags: Flags = {}
-    for line in drill.runbook.block("ini"):
+    for line in drill.runbook.code_block_lines("ini"):
         name, _, value = line.partition("=")
         value = (
             value.replace(RESCUE, str(drill.folder / "rescue"))
@@ -99,14 +105,14 @@ def _rescue_flags(drill: Drill, node: Node, port: int) -> Flags:
     return flags
 
 
-def _rescue(drill: Drill, site: Site) -> None:
+def _rescue(drill: Drill, cluster: DrillCluster) -> None:
     """Sets a new password through one member that temporarily trusts a new CA."""
-    node, port = site.nodes[0], drill.processes.reserve_port()
+    node, port = cluster.nodes[0], drill.processes.reserve_port()
     local_paths: dict[str, object] = {RESCUE: drill.folder / "rescue"}
-    drill.run(f"quorate certs {RESCUE} --host 127.0.0.1", local_paths)
+    drill.run_from_runbook(f"quorate certs {RESCUE} --host 127.0.0.1", local_paths)
     drill.skip_command(f"chown -R quorate {RESCUE}", "the node runs as the same user")
     drill.skip_command("systemctl restart quorate-node", "the process is restarted")
-    site.restart(node, _rescue_flags(drill, node, port))
+    cluster.restart(node, _rescue_flags(drill, node, port))
 
     # The member must not serve clients on its usual port meanwhile.
     listeners = set(
@@ -118,45 +124,45 @@ def _rescue(drill: Drill, site: Site) -> None:
     )
 
     with _without_etcdctl_variables(drill):
-        stranger = drill.attempt(
+        stranger = drill.try_shell(
             f"quorate user list --endpoints https://{HOST}:{port} --cacert rescue/client-ca.pem"
         )
         drill.check(stranger.code != 0, "a client without a certificate is served")
-        drill.run(
+        drill.run_from_runbook(
             PASSWD, local_paths | {":2379": f":{port}"} | NO_TERMINAL, stdin=f"{NEW_PASSWORD}\n"
         )
 
-    site.restart(node)
-    drill.run(f"rm -r {RESCUE}", local_paths)
+    cluster.restart(node)
+    drill.run_from_runbook(f"rm -r {RESCUE}", local_paths)
     _check_recovered(drill)
 
 
 @scenario(HEADING, "ss")
 def without_tls(drill: Drill) -> None:
-    site = drill.site()
-    _lock_out(drill, site)
-    _rescue(drill, site)
+    cluster = drill.create_cluster()
+    _lock_out(drill, cluster)
+    _rescue(drill, cluster)
 
 
 @scenario(HEADING, "ss")
 def with_tls_and_without_the_key_of_the_ca(drill: Drill) -> None:
-    site = _create_site_with_tls(drill)
+    cluster = _create_cluster_with_tls(drill)
     for name in ["client-ca-key.pem", "user-root-key.pem"]:
         (drill.folder / "certs" / name).unlink()
-    _lock_out(drill, site)
-    _rescue(drill, site)
+    _lock_out(drill, cluster)
+    _rescue(drill, cluster)
 
 
 @scenario(HEADING)
 def with_the_certificate_of_root(drill: Drill) -> None:
-    site = _create_site_with_tls(drill)
-    _lock_out(drill, site)
+    cluster = _create_cluster_with_tls(drill)
+    _lock_out(drill, cluster)
     as_root = AS_ROOT.replace(RESCUE, "certs")
     command = f"quorate user passwd root --endpoints https://NODE:2379 {as_root}"
     with _without_etcdctl_variables(drill):
-        drill.run(
+        drill.run_from_runbook(
             command,
-            {"https://NODE:2379": site.nodes[0].client_url} | NO_TERMINAL,
+            {"https://NODE:2379": cluster.nodes[0].client_url} | NO_TERMINAL,
             stdin=f"{NEW_PASSWORD}\n",
         )
     _check_recovered(drill)

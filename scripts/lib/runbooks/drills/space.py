@@ -1,4 +1,8 @@
-"""Drills in which a quota or the leader's disk fills up."""
+"""A quota or the leader's disk fills up.
+
+`@scenario` names the runbook that a function tests, and any programs that it needs. `drill` acts as
+the operator, and checks that the runbook contains the commands and messages that the test uses.
+"""
 
 import json
 from itertools import count
@@ -17,7 +21,7 @@ SAVE = "quorate snapshot save /elsewhere/backup.db"
 
 
 def compact(drill: Drill) -> None:
-    drill.run(
+    drill.run_from_runbook(
         (
             'quorate compact --physical "$(quorate get any --prefix --count-only -w json | '
             'jq .header.revision)"'
@@ -28,49 +32,51 @@ def compact(drill: Drill) -> None:
 
 @scenario("QuorateQuotaNearlyFull", "jq")
 def nobody_compacts(drill: Drill) -> None:
-    site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
+    cluster = drill.create_cluster({"quota-backend-bytes": QUOTA_BYTES}).start_all()
     # The versions of this key fill 85% of the quota. The warning begins at 80%.
     for _ in range(17):
-        site.nodes[0].must_put("app/state", MEGABYTE // 2)
+        cluster.nodes[0].must_put("app/state", MEGABYTE // 2)
 
-    drill.wait_for_finding("quota-fills-up")
+    drill.wait_for_status_problem("quota-fills-up")
     drill.wait_for_output("quorate status", "STORE")
-    statuses = json.loads(drill.run("quorate endpoint status -w json"))
-    used = statuses[0]["Status"][drill.runbook.quote("dbSizeInUse")]
+    statuses = json.loads(drill.run_from_runbook("quorate endpoint status -w json"))
+    used = statuses[0]["Status"][drill.runbook.require_mention("dbSizeInUse")]
     drill.check(used > 0.8 * QUOTA_BYTES, f"only {used} bytes are in use")
     drill.wait_for_output(
         "quorate get PREFIX --prefix --count-only -w json",
-        fill={"PREFIX": "app/"},
+        placeholders={"PREFIX": "app/"},
         pattern=r'"count":1\b',
     )
 
     compact(drill)
-    site.flags[drill.runbook.quote("--auto-compaction-retention").removeprefix("--")] = "1h"
-    for node in site.nodes:
-        site.restart(node)
+    cluster.flags[
+        drill.runbook.require_mention("--auto-compaction-retention").removeprefix("--")
+    ] = "1h"
+    for node in cluster.nodes:
+        cluster.restart(node)
     drill.wait_until_healthy()
 
 
 @scenario("QuoratePrefixQuotaNearlyFull")
 def a_prefix_fills_its_quota(drill: Drill) -> None:
     set_quota = "quorate quota set PREFIX --bytes SIZE --keys COUNT"
-    site = drill.site().start_all()
-    drill.run(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "10"})
+    cluster = drill.create_cluster().start_all()
+    drill.run_from_runbook(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "10"})
     # These keys use 90% of the quota. The warning begins at 80%.
     for number in range(9):
-        site.nodes[0].must_put(f"app/{number}", 100)
+        cluster.nodes[0].must_put(f"app/{number}", 100)
 
-    drill.wait_for_finding("prefix-quota")
+    drill.wait_for_status_problem("prefix-quota")
     drill.wait_for_output("quorate quota list", "app/")
 
-    drill.run(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "100"})
+    drill.run_from_runbook(set_quota, {"PREFIX": "app/", "SIZE": "1MB", "COUNT": "100"})
     drill.wait_until_healthy()
 
 
 @scenario("QuorateOutOfSpace", "jq")
 def the_quota_is_used_up(drill: Drill) -> None:
-    site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
-    leader, numbers = site.leader(), count()
+    cluster = drill.create_cluster({"quota-backend-bytes": QUOTA_BYTES}).start_all()
+    leader, numbers = cluster.leader(), count()
     drill.wait(
         "a write is rejected",
         lambda: not leader.put(f"junk/{next(numbers)}", MEGABYTE).is_ok,
@@ -78,19 +84,19 @@ def the_quota_is_used_up(drill: Drill) -> None:
     )
 
     drill.wait_for_output("quorate alarm list", "NOSPACE")
-    drill.wait_for_finding("quota-full")
+    drill.wait_for_status_problem("quota-full")
 
-    drill.run("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
+    drill.run_from_runbook("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
     compact(drill)
     drill.wait_until_healthy()
 
 
 def _start_filled_node(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
     # Alone, because the leader of a larger cluster may hand over.
-    site = drill.site(size=1)
-    node = site.nodes[0]
-    disk = site.give_disk(node)
-    site.start_all()
+    cluster = drill.create_cluster(size=1)
+    node = cluster.nodes[0]
+    disk = cluster.give_disk(node)
+    cluster.start_all()
     for number in range(megabytes):
         node.must_put(f"junk/{number}", MEGABYTE)
     drill.wait("the node has its reserve", (node.data / "store.reserve").exists)
@@ -103,29 +109,30 @@ def _check_full_disk_is_reported(drill: Drill, node: Node) -> None:
         lambda: not node.put("key").is_ok and node.metric("quorate_alarms", "NOSPACE") > 0,
     )
     drill.check(
-        drill.runbook.quote("database space exceeded")
-        in drill.attempt("quorate put key value").text,
+        drill.runbook.require_mention("database space exceeded")
+        in drill.try_shell("quorate put key value").text,
         "the error is another one",
     )
     drill.wait_for_output("quorate alarm list", "NOSPACE", pattern=str(int(node.member_id(), 16)))
-    drill.wait_for_finding("disk-full", node)
-    drill.wait_for_output("df -h DIR", fill={"DIR": node.data}, pattern=r" (9\d|100)% ")
+    drill.wait_for_status_problem("disk-full", node)
+    drill.wait_for_output("df -h DIR", placeholders={"DIR": node.data}, pattern=r" (9\d|100)% ")
 
 
 @scenario("QuorateOutOfSpace", "jq", needs_root=True)
 def the_disk_of_the_leader_is_full(drill: Drill) -> None:
     # Deleting this much data frees more than the 192 MiB at which the alarm ends.
     node, disk = _start_filled_node(drill, 220)
+    # Leaves only the blocks that ext4 keeps for root.
     disk.fill_as_user()
     _check_full_disk_is_reported(drill, node)
 
-    drill.run(SAVE, {"/elsewhere": drill.folder})
-    drill.run("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
+    drill.run_from_runbook(SAVE, {"/elsewhere": drill.folder})
+    drill.run_from_runbook("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
     compact(drill)
-    drill.run("quorate defrag --cluster")
+    drill.run_from_runbook("quorate defrag --cluster")
 
     drill.wait("writes resume", lambda: node.put("key").is_ok)
-    drill.wait_for_finding("disk-fills-up", node)
+    drill.wait_for_status_problem("disk-fills-up", node)
     disk.free()
     drill.wait_until_healthy(voters=1)
 
@@ -136,9 +143,9 @@ def root_has_filled_the_disk_and_the_reserve_does_not_help(drill: Drill) -> None
     disk.fill()
     _check_full_disk_is_reported(drill, node)
 
-    drill.run(SAVE, {"/elsewhere": drill.folder}, code=1)
+    drill.run_from_runbook(SAVE, {"/elsewhere": drill.folder}, code=1)
     drill.check(disk.available_bytes < RESERVE_BYTES, "step 4 does not apply")
     disk.free_until(RESERVE_BYTES)
-    drill.run(SAVE, {"/elsewhere": drill.folder})
+    drill.run_from_runbook(SAVE, {"/elsewhere": drill.folder})
     disk.free()
     drill.wait_until_healthy(voters=1)

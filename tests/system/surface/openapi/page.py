@@ -19,6 +19,7 @@ def table(head, rows):
 
 
 def is_gateway(path):
+    """Whether the route belongs to etcd's JSON gateway, which offers the gRPC API over HTTP."""
     return path.startswith("/v3/")
 
 
