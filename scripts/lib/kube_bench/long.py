@@ -1,5 +1,8 @@
-"""The long form: one node that grows to millions of pods, and is then restarted, compacted, copied
-to new members, saved and restored.
+"""`bench-kube long`: one node that grows to millions of pods, and is then restarted, compacted,
+copied to new members, saved and restored.
+
+Each step yields figures: numbers with their titles. A `phase` is the JSON report of one stage of
+`quorate bench`, whose "rows" have the statistics of each kind of request.
 """
 
 import base64
@@ -21,7 +24,7 @@ from .rows import Figures, measure_restart
 
 RATE_TITLE_PREFIX = "updates a second with"
 PODS_PER_REPORT = 500_000
-SETTLE_SECONDS_MAX = 600
+IDLE_WAIT_SECONDS_MAX = 600
 # Concurrent creations end in any order, so an interrupted run leaves gaps among its last pods.
 GAP_PODS_MAX = 50_000
 
@@ -38,7 +41,7 @@ def baseline(cluster: PodCluster, args: Namespace) -> Figures:
     if cluster.pods > args.pods:
         log_progress("  left out: the data that was kept has more pods")
         return
-    cluster.fill(args.pods)
+    cluster.create_pods_up_to(args.pods)
     yield from update(cluster, args)
 
 
@@ -51,7 +54,7 @@ def fill(cluster: PodCluster, args: Namespace) -> Figures:
     started = time.monotonic()
     while cluster.pods < args.many_pods:
         next_report = (cluster.pods // PODS_PER_REPORT + 1) * PODS_PER_REPORT
-        phase = cluster.fill(min(args.many_pods, next_report))
+        phase = cluster.create_pods_up_to(min(args.many_pods, next_report))
         rate = phase["rows"][0]["ops_per_s"]
         log_progress(
             f"  {cluster.pods:,} pods, {rate:,.0f} a second: disk {cluster.disk_mb():,.0f} MB, "
@@ -59,14 +62,14 @@ def fill(cluster: PodCluster, args: Namespace) -> Figures:
         )
     yield "time, s", time.monotonic() - started
 
-    cluster.settle()
+    cluster.wait_until_idle()
     yield f"disk with {cluster.pods:,} pods, MB", cluster.disk_mb()
     yield "memory, MB", cluster.memory_mb()
     yield "peak memory, MB", cluster.peak_memory_mb()
 
 
 def update(cluster: PodCluster, args: Namespace) -> Figures:
-    cluster.settle()
+    cluster.wait_until_idle()
     phase, usage = cluster.update("--total", args.updates)
     updates = phase["rows"][0]
     yield f"{RATE_TITLE_PREFIX} {cluster.pods:,} pods", updates["ops_per_s"]
@@ -74,11 +77,11 @@ def update(cluster: PodCluster, args: Namespace) -> Figures:
     yield "peak memory, MB", cluster.peak_memory_mb()
 
 
-def update_rate(figures: dict[str, dict[str, float]], side: str) -> float | None:
-    """The rate among the figures that `update` has yielded."""
-    for title, sides in figures.items():
-        if title.startswith(RATE_TITLE_PREFIX) and side in sides:
-            return sides[side]
+def update_rate(figures: dict[str, dict[str, float]], system: str) -> float | None:
+    """The rate that `update` has yielded for one of the compared systems, such as "this" tree."""
+    for title, by_system in figures.items():
+        if title.startswith(RATE_TITLE_PREFIX) and system in by_system:
+            return by_system[system]
     return None
 
 
@@ -89,9 +92,9 @@ def restart(cluster: PodCluster, _: Namespace) -> Figures:
 
 def compact(cluster: PodCluster, _: Namespace) -> Figures:
     started, before = time.monotonic(), cluster.usage()
-    (phase,) = cluster.kube("compact")
+    (phase,) = cluster.bench_kube("compact")
     yield "time until the response, s", phase["seconds"]
-    cluster.settle(SETTLE_SECONDS_MAX)
+    cluster.wait_until_idle(IDLE_WAIT_SECONDS_MAX)
     yield "time until the node is idle, s", time.monotonic() - started
     yield "CPU time, s", (cluster.usage() - before).cpu_seconds
     yield "peak memory, MB", cluster.peak_memory_mb()
@@ -108,7 +111,7 @@ def join(cluster: PodCluster, args: Namespace) -> Figures:
         yield "a second member has caught up without load, s", cluster.add_node()
         yield "CPU time of both, s", (cluster.usage() - before).cpu_seconds
 
-        cluster.settle()
+        cluster.wait_until_idle()
         _, usual = _under_load(cluster, args, lambda: time.sleep(args.seconds))
         seconds, meanwhile = _under_load(cluster, args, cluster.add_node)
         yield f"a third has caught up at {args.rate:,} updates a second, s", seconds

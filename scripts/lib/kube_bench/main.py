@@ -1,4 +1,8 @@
-"""The command line."""
+"""The command line.
+
+--sides selects the systems to compare: etcd, another build ("against") and this tree ("this").
+--rows selects the measurements, each of which yields figures: numbers with their titles.
+"""
 
 import argparse
 import os
@@ -12,7 +16,7 @@ from launcher.processes import ROOT, Failure, exit_on_signals, log_progress, tem
 
 from . import long, steady
 from .pods import PodCluster, running
-from .results import SIDES, THIS, Results
+from .results import SYSTEMS, THIS, Results
 from .rows import ROW_GROUPS, ROWS, Figures
 
 # The exceptions with which a measurement fails. OSError is among them, because it is raised when
@@ -31,7 +35,9 @@ def main(description: str) -> int:
     try:
         client = binaries.quorate()
         commands = {
-            side: _command(side, client, args, results) for side in SIDES if side in args.sides
+            system: _command(system, client, args, results)
+            for system in SYSTEMS
+            if system in args.sides
         }
         run = {"compare": _compare, "long": _run_long, "steady": steady.run}[args.form]
         return 0 if run(commands, client, args, results) else 1
@@ -108,16 +114,16 @@ def _parse(description: str) -> argparse.Namespace:
 
     is_long = args.form == "long"
     rows = list(long.STEPS) if is_long else ROWS
-    sides = [
-        side
-        for side in SIDES
-        if side != "against" or args.against or os.environ.get("AGAINST_BINARY")
+    systems = [
+        system
+        for system in SYSTEMS
+        if system != "against" or args.against or os.environ.get("AGAINST_BINARY")
     ]
     # Filling etcd with many pods takes long. If there is another build to compare with, that is
     # only done on request.
-    args.skips_large_etcd_rows = not args.sides and "against" in sides
+    args.skips_large_etcd_rows = not args.sides and "against" in systems
     args.rows = some_of(rows, args.rows, rows)
-    args.sides = some_of(sides, args.sides, [THIS] if is_long else sides)
+    args.sides = some_of(systems, args.sides, [THIS] if is_long else systems)
     args.many_pods = args.many_pods or (10_000_000 if is_long else 1_000_000)
 
     if is_long and (len(args.sides) > 1 or "etcd" in args.sides):
@@ -136,31 +142,33 @@ def _positive(text: str) -> int:
     return int(digits)
 
 
-def _command(side: str, client: Path, args: argparse.Namespace, results: Results) -> list[str]:
-    """The command that starts a node. Also notes the title of the side."""
-    if side == "etcd":
+def _command(system: str, client: Path, args: argparse.Namespace, results: Results) -> list[str]:
+    """The command that starts a node. Also notes the title of the system."""
+    if system == "etcd":
         etcd = binaries.etcd()
-        results.titles[side] = f"etcd {binaries.version_of_etcd(etcd)}"
+        results.titles[system] = f"etcd {binaries.version_of_etcd(etcd)}"
         return [str(etcd)]
-    if side == THIS:
-        results.titles[side] = "Quorate"
+    if system == THIS:
+        results.titles[system] = "Quorate"
         return [str(client), "node"]
-    results.titles[side], program = binaries.baseline_build(args.against)
+    results.titles[system], program = binaries.baseline_build(args.against)
     return [str(program), "node"]
 
 
 def _compare(
     commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results
 ) -> bool:
-    """Measures the rows on each side, and returns whether all succeeded.
+    """Measures the rows on each system, and returns whether all succeeded.
 
     After a failure, only the remaining rows on the same cluster are skipped.
     """
     has_succeeded = True
     for group in ROW_GROUPS:
         rows = {name: row for name, row in group.rows.items() if name in args.rows}
-        for side, command in commands.items():
-            if not rows or (side == "etcd" and group.has_many_pods and args.skips_large_etcd_rows):
+        for system, command in commands.items():
+            if not rows or (
+                system == "etcd" and group.has_many_pods and args.skips_large_etcd_rows
+            ):
                 continue
 
             try:
@@ -169,7 +177,7 @@ def _compare(
                     running(command, client, folder, group.nodes) as cluster,
                 ):
                     for name, row in rows.items():
-                        _measure(name, row, side, cluster, args, results)
+                        _measure(name, row, system, cluster, args, results)
             except FAILURES as failure:
                 log_progress(f"FAILED: {failure}")
                 has_succeeded = False
@@ -179,7 +187,7 @@ def _compare(
 def _run_long(
     commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results
 ) -> bool:
-    ((side, command),) = commands.items()
+    ((system, command),) = commands.items()
     with temporary_folder("bench") as temporary:
         folder = (args.keep or temporary).absolute()
         folder.mkdir(parents=True, exist_ok=True)
@@ -188,30 +196,30 @@ def _run_long(
             for name, step in long.STEPS.items():
                 if name in args.rows:
                     cluster.reset_peak_memory()
-                    _measure(f"long {name}", step, side, cluster, args, results)
+                    _measure(f"long {name}", step, system, cluster, args, results)
 
-    small = long.update_rate(results.rows.get("long baseline", {}), side)
-    large = long.update_rate(results.rows.get("long update", {}), side)
+    small = long.update_rate(results.rows.get("long baseline", {}), system)
+    large = long.update_rate(results.rows.get("long update", {}), system)
     if small and large:
-        results.add("long update", "updates a second, against the baseline", side, large / small)
+        results.add("long update", "updates a second, against the baseline", system, large / small)
     return True
 
 
 def _measure(
     name: str,
     row: Callable[[PodCluster, argparse.Namespace], Figures],
-    side: str,
+    system: str,
     cluster: PodCluster,
     args: argparse.Namespace,
     results: Results,
 ) -> None:
-    log_progress(f"{name}: {results.titles[side]}")
+    log_progress(f"{name}: {results.titles[system]}")
     for index, (title, value) in enumerate(row(cluster, args)):
         # Figures of an earlier run (--add) are only dropped once there is a new one.
         if index == 0:
-            results.forget(name, side)
-        results.add(name, title, side, value)
+            results.forget(name, system)
+        results.add(name, title, system, value)
 
     while cluster.errors:
         kind, count = cluster.errors.popitem()
-        results.add(name, f"errors: {kind}", side, count)
+        results.add(name, f"errors: {kind}", system, count)

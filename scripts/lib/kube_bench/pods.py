@@ -64,7 +64,10 @@ class PodCluster(MeasuredCluster):
         return [*super().client_flags(without), f"--command-timeout={CALL_SECONDS_MAX}"]
 
     def bench(self, *words: object) -> Iterator[Any]:
-        """Runs a load, and yields the results of each phase when it ends."""
+        """Runs `quorate bench`, and yields the JSON report of each phase when it ends.
+
+        A phase is one stage of the load, such as reading the pods or updating them.
+        """
         command = self.command("bench", *words, "-w", "json")
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
             try:
@@ -79,32 +82,32 @@ class PodCluster(MeasuredCluster):
         if child.returncode != 0:
             raise Failure(f"{' '.join(command)} failed; errors: {self.errors}")
 
-    def kube(self, *words: object) -> Iterator[Any]:
+    def bench_kube(self, *words: object) -> Iterator[Any]:
         return self.bench("kube", *words, "--prefix", PREFIX)
 
-    def fill(self, pods: int, *flags: object) -> Any:
+    def create_pods_up_to(self, pods: int, *flags: object) -> Any:
         """Creates pods until there are so many."""
-        (phase,) = self.kube(
+        (phase,) = self.bench_kube(
             "create", "--pods", pods, "--existing", min(self.pods, pods), "--watchers", 0, *flags
         )
         self.pods = max(self.pods, pods)
         return phase
 
-    def update(self, *flags: object, settles: bool = True) -> tuple[Any, Usage]:
+    def update(self, *flags: object, waits_until_idle: bool = True) -> tuple[Any, Usage]:
         """Updates pods, and returns the results and what the nodes have consumed.
 
-        With `settles`, that includes the background work that follows the updates.
+        With `waits_until_idle`, that includes the background work that follows the updates.
         """
-        phases = self.kube("update", "--pods", self.pods, *flags)
+        phases = self.bench_kube("update", "--pods", self.pods, *flags)
         # Skips the first phase, which only reads the revisions of the pods.
         next(phases)
         before = self.usage()
         (phase,) = phases
-        if settles:
-            self.settle()
+        if waits_until_idle:
+            self.wait_until_idle()
         return phase, self.usage() - before
 
-    def settle(self, seconds_max: float = 10) -> None:
+    def wait_until_idle(self, seconds_max: float = 10) -> None:
         """Waits until the nodes are nearly idle, or gives up silently after `seconds_max`."""
         for _ in range(int(seconds_max / IDLE_SAMPLE_SECONDS)):
             before = self.usage()

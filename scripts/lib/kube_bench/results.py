@@ -1,4 +1,7 @@
-"""The figures of a run, as JSON and as a table."""
+"""The figures of a run, as JSON and as a table.
+
+A row is a named measurement, such as "put". It has several figures, each a number with a title.
+"""
 
 import json
 from pathlib import Path
@@ -6,9 +9,10 @@ from pathlib import Path
 from launcher.processes import log_progress
 from launcher.verdict import table
 
-# A side is a column of the table: etcd, the build chosen with --against, or this tree.
+# The systems being compared, each with a column in the table: etcd, the build chosen with
+# --against, and this tree.
 THIS = "this"
-SIDES = ["etcd", "against", THIS]
+SYSTEMS = ["etcd", "against", THIS]
 
 
 def format_number(value: float) -> str:
@@ -30,22 +34,22 @@ class Results:
             json.loads(file.read_text()) if adds and file.exists() else {"titles": {}, "rows": {}}
         )
         self.titles: dict[str, str] = saved["titles"]
-        # By row, title of the figure, and side.
+        # By row, title of the figure, and system.
         self.rows: dict[str, dict[str, dict[str, float]]] = saved["rows"]
 
-    def forget(self, row: str, side: str) -> None:
-        for sides in self.rows.get(row, {}).values():
-            sides.pop(side, None)
+    def forget(self, row: str, system: str) -> None:
+        for values in self.rows.get(row, {}).values():
+            values.pop(system, None)
 
-    def add(self, row: str, title: str, side: str, value: float) -> None:
+    def add(self, row: str, title: str, system: str, value: float) -> None:
         """Prints a figure, and saves all, so that an interrupted run loses none."""
-        sides = self.rows.setdefault(row, {}).setdefault(title, {})
-        sides[side] = value
+        values = self.rows.setdefault(row, {}).setdefault(title, {})
+        values[system] = value
 
         ratios = [
-            f"{_ratio(sides, other)} × {self.titles[other]}"
-            for other in sides
-            if side == THIS != other and sides[other]
+            f"{_ratio(values, other)} × {self.titles[other]}"
+            for other in values
+            if system == THIS != other and values[other]
         ]
         log_progress(
             f"  {title}: {format_number(value)}" + (f" ({', '.join(ratios)})" if ratios else "")
@@ -58,13 +62,13 @@ class Results:
         )
 
     def table(self) -> str:
-        sides = [side for side in SIDES if side in self.titles]
-        others = [side for side in sides if side != THIS] if THIS in sides else []
+        systems = [system for system in SYSTEMS if system in self.titles]
+        others = [system for system in systems if system != THIS] if THIS in systems else []
         heading = [
             "row",
             "figure",
-            *(self.titles[side] for side in sides),
-            *(f"ratio to {self.titles[side]}" for side in others),
+            *(self.titles[system] for system in systems),
+            *(f"ratio to {self.titles[system]}" for system in others),
         ]
 
         lines = [heading]
@@ -72,9 +76,12 @@ class Results:
             for title, values in figures.items():
                 if values:
                     cells = [
-                        format_number(values[side]) if side in values else "" for side in sides
+                        format_number(values[system]) if system in values else ""
+                        for system in systems
                     ]
-                    lines.append([row, title, *cells, *(_ratio(values, side) for side in others)])
+                    lines.append(
+                        [row, title, *cells, *(_ratio(values, system) for system in others)]
+                    )
         return table(lines)
 
 

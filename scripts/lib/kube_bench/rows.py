@@ -1,4 +1,8 @@
-"""The measurements of the comparison. Each yields its figures with their titles."""
+"""The measurements of the comparison. Each yields its figures with their titles.
+
+A measurement is called a row, as in --rows. A `phase` is the JSON report of one stage of
+`quorate bench`, whose own "rows" have the statistics of each kind of request.
+"""
 
 import json
 import shutil
@@ -25,8 +29,8 @@ UPDATES_BEFORE_KILL = 10_000
 
 
 def update(cluster: PodCluster, args: Namespace, *flags: str) -> Figures:
-    created = cluster.fill(args.pods, *flags)
-    cluster.settle()
+    created = cluster.create_pods_up_to(args.pods, *flags)
+    cluster.wait_until_idle()
     yield "values, MB", created["value_bytes"] / 1e6
     yield "creations a second, without watches", created["rows"][0]["ops_per_s"]
     yield "disk of a node before the updates, MB", cluster.disk_mb()
@@ -47,8 +51,8 @@ def random(cluster: PodCluster, args: Namespace) -> Figures:
 
 def p99(cluster: PodCluster, args: Namespace) -> Figures:
     """The latency of updates at a fixed rate, without and with lists and compactions."""
-    cluster.fill(args.pods)
-    cluster.settle()
+    cluster.create_pods_up_to(args.pods)
+    cluster.wait_until_idle()
 
     every = _duration(args.seconds / 4)
     p99s = []
@@ -76,7 +80,7 @@ def p99(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def put(cluster: PodCluster, args: Namespace) -> Figures:
-    cluster.settle()
+    cluster.wait_until_idle()
     load = ["put", "--clients", 1, "--conns", 1, "--duration", _duration(args.seconds / 4)]
     before = cluster.usage()
     (phase,) = cluster.bench(*load)
@@ -144,7 +148,7 @@ def lag(cluster: PodCluster, args: Namespace) -> Figures:
 
 def leases(cluster: PodCluster, args: Namespace) -> Figures:
     """What it costs to keep many leases alive. The renewals are spread evenly over time."""
-    cluster.settle()
+    cluster.wait_until_idle()
     ports = [
         cluster.nodes[number % len(cluster.nodes)].client_port
         for number in range(min(LEASE_CONNECTIONS, args.leases))
@@ -193,8 +197,8 @@ def stalled(cluster: PodCluster, args: Namespace) -> Figures:
         [cluster.nodes[0].client_port] * args.stalled, "Watch/Watch", reads=False
     ) as watches:
         streams.watch_prefix(watches, PREFIX)
-        created = cluster.fill(args.stalled_mb * 1_000_000 // POD_BYTES)
-        cluster.settle()
+        created = cluster.create_pods_up_to(args.stalled_mb * 1_000_000 // POD_BYTES)
+        cluster.wait_until_idle()
         yield "events, MB", created["value_bytes"] / 1e6
         yield f"memory with {args.stalled:,} watches that do not read, MB", cluster.memory_mb()
         yield "peak memory, MB", cluster.peak_memory_mb()
@@ -204,10 +208,10 @@ def stalled(cluster: PodCluster, args: Namespace) -> Figures:
 def lists(cluster: PodCluster, args: Namespace) -> Figures:
     times = []
     for pods in (max(1, args.many_pods // 10), args.many_pods):
-        cluster.fill(pods)
-        cluster.settle()
+        cluster.create_pods_up_to(pods)
+        cluster.wait_until_idle()
         before = cluster.usage()
-        (phase,) = cluster.kube("list", "--pods", pods)
+        (phase,) = cluster.bench_kube("list", "--pods", pods)
         times.append((cluster.usage() - before).cpu_seconds)
         if phase["pods"] != pods:
             raise Failure(f"a list has {phase['pods']} of {pods} pods")
@@ -216,7 +220,7 @@ def lists(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def restart(cluster: PodCluster, args: Namespace) -> Figures:
-    cluster.fill(args.many_pods)
+    cluster.create_pods_up_to(args.many_pods)
     yield f"ready after kill -9, {args.many_pods:,} pods, s", measure_restart(cluster)
     yield "memory then, MB", cluster.memory_mb()
     yield "disk then, MB", cluster.disk_mb()
@@ -225,7 +229,9 @@ def restart(cluster: PodCluster, args: Namespace) -> Figures:
 def measure_restart(cluster: PodCluster) -> float:
     """Kills the nodes right after updates, and returns the seconds until they are ready again."""
     updates = min(UPDATES_BEFORE_KILL, cluster.pods)
-    cluster.update("--total", updates, "--working-set", updates, "--watchers", 0, settles=False)
+    cluster.update(
+        "--total", updates, "--working-set", updates, "--watchers", 0, waits_until_idle=False
+    )
     cluster.kill()
     return cluster.start()
 

@@ -1,5 +1,5 @@
-"""The steady form: healthy clusters run side by side for hours under a light load, to show whether
-anything keeps growing.
+"""`bench-kube steady`: healthy clusters run side by side for hours under a light load, to show
+whether anything keeps growing.
 """
 
 import os
@@ -86,18 +86,19 @@ def peaks(samples: list[dict[str, float]]) -> Figures:
 
 
 def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: Results) -> bool:
+    """`commands` has the command that starts a node for each of the systems being compared."""
     with ExitStack() as stack:
-        sides = {
-            side: stack.enter_context(_under_load(command, client))
-            for side, command in commands.items()
+        clusters = {
+            system: stack.enter_context(_under_load(command, client))
+            for system, command in commands.items()
         }
 
         started = time.monotonic()
         for count in range(1, args.minutes * 60 // SAMPLE_SECONDS + 1):
             time.sleep(max(0, started + count * SAMPLE_SECONDS - time.monotonic()))
-            for side, observed in sides.items():
+            for system, observed in clusters.items():
                 if observed.load.has_ended():
-                    raise Failure(f"the load on {results.titles[side]} has ended")
+                    raise Failure(f"the load on {results.titles[system]} has ended")
                 observed.sample()
                 if count % SAMPLES_PER_REPORT == 0:
                     values = "; ".join(
@@ -105,13 +106,14 @@ def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: 
                         for title, value in observed.samples[-1].items()
                     )
                     log_progress(
-                        f"{results.titles[side]} after {count * SAMPLE_SECONDS // 60} min: {values}"
+                        f"{results.titles[system]} after {count * SAMPLE_SECONDS // 60} min: "
+                        f"{values}"
                     )
 
-        for side, observed in sides.items():
-            log_progress(f"steady: {results.titles[side]}")
+        for system, observed in clusters.items():
+            log_progress(f"steady: {results.titles[system]}")
             for title, value in observed.figures():
-                results.add("steady", title, side, value)
+                results.add("steady", title, system, value)
     return True
 
 
@@ -146,6 +148,7 @@ def _under_load(command: list[str], client: Path) -> Iterator[ObservedCluster]:
             in_background(cluster.command("bench", "kube", "update", *pods, *pace)) as load,
         ):
             streams.watch_prefix(watches, PREFIX)
+            # Waits until the load has read the pods, after which its updates begin.
             load.skip_phase()
             yield ObservedCluster(cluster, load, watches, _term(cluster))
 

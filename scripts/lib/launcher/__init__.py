@@ -1,4 +1,7 @@
-"""The kit for drills and benchmarks. A drill adds only its faults, its requests and its checks.
+"""The shared code of drills and benchmarks.
+
+A drill is a script that tests a real cluster under faults. It adds only its faults, its requests
+and its checks.
 
 arguments, verdict                  the command line, the report and the exit code
 binaries, processes, namespaces     programs: finding, isolating, running and waiting for them

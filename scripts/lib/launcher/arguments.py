@@ -1,4 +1,4 @@
-"""What the command lines of the drills have in common."""
+"""What the command lines of the drills, the scripts that inject faults, have in common."""
 
 import argparse
 from collections.abc import Callable, Collection

@@ -36,8 +36,8 @@ def etcd(version: str | None = "3.5") -> Path:
 
     `version` is the argument of that script. None selects its default, which CI compares with.
     """
-    oracle = [str(ROOT / "scripts/oracle"), *([version] if version else [])]
-    return _program_from_variable("ETCD") or Path(output_of(oracle).splitlines()[-1]) / "etcd"
+    installer = [str(ROOT / "scripts/oracle"), *([version] if version else [])]
+    return _program_from_variable("ETCD") or Path(output_of(installer).splitlines()[-1]) / "etcd"
 
 
 def version_of_etcd(program: Path) -> str:

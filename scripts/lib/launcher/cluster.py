@@ -37,6 +37,7 @@ class Cluster:
         return flag_arguments(flags)
 
     def command_of(self, node: Node, changes: Flags | None = None) -> list[str]:
+        """`changes` are flags that are added to the node's usual ones, or replace them."""
         return [
             *self._node_command,
             *self.arguments(node.flags | self._bootstrap_flags() | (changes or {})),

@@ -1,7 +1,7 @@
 """ext4 on a loop device, which can be filled, frozen or lose its power.
 
-A cut shuts the file system down without writing its journal or its dirty pages. What the device has
-received stays, as on a disk without a volatile cache.
+A power cut shuts the file system down without writing its journal or its dirty pages. What the
+device has received stays, as on a disk without a volatile cache.
 """
 
 import ctypes
@@ -150,7 +150,7 @@ def _write_durably(path: Path, contents: bytes) -> None:
 
 
 def _run(*command: str | Path) -> None:
-    """Runs a command. A failure is the machine's fault, so it makes the run undecided."""
+    """Runs a command. A failure is the machine's fault, so the run neither passes nor fails."""
     try:
         output_of(command)
     except Failure as failure:

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from .client import Response, to_base64
 from .processes import Failure
 
-# With fewer answered operations, the checkers call a run undecided.
+# With fewer answered operations, the checkers neither pass nor fail a run.
 OPERATIONS_MIN = 50
 Json = dict[str, Any]
 
@@ -38,6 +38,7 @@ class History:
         # The revision of each write, in the order of the responses.
         self.acknowledged: dict[str, int] = {}
         self.cluster_ids: set[str] = set()
+        # The injected faults, each with its `start_ns` and `end_ns`.
         self.faults: list[Json] = []
         # The key for `read_last`. Before the first write, it is one that does not exist.
         self._last_key = f"{prefix}none"

@@ -1,4 +1,4 @@
-"""The threads of a load. A drill supplies only the requests that its clients make."""
+"""The threads of a load. The calling script supplies only the requests that its clients make."""
 
 import threading
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""Runs a drill in Linux namespaces of its own, so that its mounts and routes end with it."""
+"""Runs a script in Linux namespaces of its own, so that its mounts and routes end with it."""
 
 import os
 import sys

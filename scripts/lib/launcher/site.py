@@ -1,4 +1,4 @@
-"""A cluster for drills: what faults and operators can do to its processes, disks and links."""
+"""A site is one cluster with its processes, disks and links, on which faults and operators act."""
 
 import shutil
 import signal

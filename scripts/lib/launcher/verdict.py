@@ -1,4 +1,7 @@
-"""Runs a drill to its end, and turns the outcome into a report and an exit code."""
+"""Runs a drill to its end, and turns the outcome into a report and an exit code.
+
+A drill is a script that injects faults into a real cluster, and checks its guarantees.
+"""
 
 import json
 import sys

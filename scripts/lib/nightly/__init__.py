@@ -1,1 +1,1 @@
-"""The long forms of the tests, which `scripts/test nightly` runs within a time budget."""
+"""The long-running tests, which `scripts/test nightly` runs within a time budget."""

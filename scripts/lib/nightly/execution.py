@@ -1,4 +1,7 @@
-"""Runs the command of a step, and reads its result from the exit code and the log."""
+"""Runs the command of a step, and reads its result from the exit code and the log.
+
+A section is a named group of tests, such as "fuzzing", and a step is one of its commands.
+"""
 
 import os
 import re
@@ -18,7 +21,7 @@ STEP_SECONDS_MAX = 3600
 PROGRESS_SECONDS = 60
 # A summary such as "12 seeds, 1 failed". The first number is the amount of work.
 COUNTS = re.compile(r"^\s*(\d+) \w+, \d+ failed", re.MULTILINE)
-# The lines in which the simulation, nextest and the drills name a failure.
+# The lines in which the simulation, nextest and the chaos scripts name a failure.
 FAILURE = re.compile(
     r"^(?:seed \d+: |\S+\.json: | +(?:FAIL|TIMEOUT|SIG[A-Z]+) \["
     r"|FAILED|UNDECIDED|[Ee]rror: |\[\d+ left\] .*FAILED$).*",
@@ -102,7 +105,7 @@ def _wait(child: subprocess.Popen[bytes], title: str) -> str | None:
 
 
 def _stop(child: subprocess.Popen[bytes]) -> None:
-    """Kills the process group, after giving drills time to remove their mounts and containers."""
+    """Kills the process group, after giving scripts time to remove their mounts and containers."""
     with suppress(ProcessLookupError):
         os.killpg(child.pid, signal.SIGTERM)
         with suppress(subprocess.TimeoutExpired):

@@ -1,4 +1,7 @@
-"""The record of a run, which is saved after every step so that the run can be resumed."""
+"""The record of a run, which is saved after every step so that the run can be resumed.
+
+A section is a named group of tests, such as "fuzzing", and a step is one of its commands.
+"""
 
 import json
 from dataclasses import asdict, dataclass, field
@@ -12,8 +15,8 @@ class SectionRecord:
     """What one section has done."""
 
     results: list[StepResult] = field(default_factory=list)
-    # The amount of work in a section that has a fixed list of steps. None if the section is
-    # endless, or the amount is not known in advance.
+    # The amount of work, such as a number of tests, in a section that has a fixed list of steps.
+    # None if the section runs until its time is used up, or the amount is not known in advance.
     total: int | None = None
 
     @property

@@ -1,4 +1,8 @@
-"""The command line of `scripts/test nightly`."""
+"""The command line of `scripts/test nightly`.
+
+A section is a named group of tests, such as "fuzzing", and a step is one of its commands.
+The journal is the saved record of a run, from which --resume continues it.
+"""
 
 import argparse
 import fcntl

@@ -1,4 +1,7 @@
-"""Sections, their steps, and the results of steps."""
+"""Sections, their steps, and the results of steps.
+
+A section is a named group of tests, such as "fuzzing", and a step is one of its commands.
+"""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -28,7 +31,7 @@ class SectionContext:
 
     section: str
     run_seed: int
-    # For logs, failing plans and evidence.
+    # For logs, the inputs of failed simulations, and other evidence.
     folder: Path
     # The name of the deliberate bug that the simulation enables, or None in a normal run.
     plant: str | None

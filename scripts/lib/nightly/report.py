@@ -1,4 +1,8 @@
-"""The table and the verdict of a run."""
+"""The table and the verdict of a run.
+
+A section is a named group of tests, such as "fuzzing", and the journal records their results. A
+planted bug is a deliberate one, which --plant enables to show that the tests find it.
+"""
 
 from launcher.verdict import Verdict
 

@@ -1,8 +1,10 @@
 """Divides the budget among the sections, and decides which steps run.
 
 Each section gets its share of the time that is left, so time that one does not need passes on to
-the later ones. A step that has begun always finishes, because an aborted drill has no verdict. The
+the later ones. A step that has begun always finishes, because an aborted test has no verdict. The
 budget is therefore exceeded by at most one step.
+
+A section is a named group of tests, such as "fuzzing", and a step is one of its commands.
 """
 
 from collections.abc import Callable, Sequence

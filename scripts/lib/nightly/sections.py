@@ -1,4 +1,9 @@
-"""What the nightly run consists of. docs/internals/verification.md describes each method."""
+"""What the nightly run consists of. docs/internals/verification.md describes each method.
+
+A section is a named group of tests, such as "fuzzing", and a step is one of its commands.
+A drill is a test that injects faults into a real cluster. A plan is the saved input of one run of
+the simulation, and a planted mistake is a deliberate bug that the tests must find.
+"""
 
 import json
 import os

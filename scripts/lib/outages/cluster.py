@@ -87,7 +87,7 @@ class Cluster(Site):
             node: {"initial-advertise-peer-urls": _peer_url(member)}
             for member, node in enumerate(self.nodes)
         }
-        self.names = names
+        self.name_resolution = names
         self.pipes: list[LogPipe] = []
 
     def give_log_pipes(self) -> None:
@@ -103,7 +103,7 @@ class Cluster(Site):
 
     def repair(self) -> None:
         super().repair()
-        self.names.repair()
+        self.name_resolution.repair()
         for pipe in self.pipes:
             pipe.repair()
 

@@ -77,8 +77,8 @@ def _lengthen_round_trips(cluster: Cluster, members: Members) -> None:
 
 
 @Fault("dns", "DNS is down, and the leader dies")
-def _kill_leader_without_names(cluster: Cluster, members: Members) -> None:
-    cluster.names.fail()
+def _kill_leader_without_dns(cluster: Cluster, members: Members) -> None:
+    cluster.name_resolution.fail()
     cluster.processes.sleep(HOSTS_CACHE_SECONDS)
     members[0].process.kill()
 

@@ -1,4 +1,8 @@
-"""The command line, one trial for each fault and store, and the table."""
+"""The command line, one trial for each fault and store, and the table.
+
+A trial is one run on a new cluster of one store, which is etcd or Quorate. With --clients, a use is
+one kind of call by one client, and a setup says whether clients use a proxy and TLS.
+"""
 
 import argparse
 import os

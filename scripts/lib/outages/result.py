@@ -1,4 +1,7 @@
-"""What a fault has cost, from what the clients saw. No I/O."""
+"""What a fault has cost, from what the clients saw. No I/O.
+
+A pause is a time in which no write, or no read, succeeded.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -25,7 +28,10 @@ class FaultImpact:
     def measure(
         observations: Sequence[Observations], healthy: Sequence[int], began: float, ended: float
     ) -> "FaultImpact":
-        """Without `healthy` members, the pause is that of a client which uses any member."""
+        """`healthy` has the indexes of the members that must serve during the fault.
+
+        Without any, the pause is that of a client which uses any member.
+        """
         groups = [[observations[member]] for member in healthy] or [list(observations)]
         writes = [[at for client in group for at in client.writes] for group in groups]
         reads = [[at for client in group for at in client.reads] for group in groups]

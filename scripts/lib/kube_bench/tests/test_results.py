@@ -12,6 +12,7 @@ class ResultsTest(unittest.TestCase):
         with tempfile.TemporaryDirectory() as folder, contextlib.redirect_stderr(io.StringIO()):
             file = Path(folder, "results.json")
             first = Results(file, adds=True)
+            # The keys name the systems being compared. "this" is the build of this tree.
             first.titles = {"etcd": "etcd", "this": "Quorate"}
             first.add("put", "rate", "etcd", 400)
             first.add("put", "rate", "this", 600)

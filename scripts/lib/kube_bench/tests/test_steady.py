@@ -9,6 +9,7 @@ class SteadyTest(unittest.TestCase):
         self.assertEqual([value for _, value in peaks(samples)], [2, 9, 5, 8])
 
     def test_a_finding_that_has_ended_does_not_count(self) -> None:
+        # A finding is a problem that a node diagnoses. Its metric is 1 while the problem lasts.
         metrics = (
             'quorate_findings{code="disk-slow",culprit="n1"} 1\n'
             'quorate_findings{code="no-leader",culprit=""} 0\n'

@@ -21,6 +21,7 @@ class Commands(unittest.TestCase):
         )
 
     def test_a_change_replaces_a_flag(self) -> None:
+        # A change is a flag for one start of a node, which overrides its usual flags.
         cluster = self.cluster()
         command = cluster.command_of(cluster.nodes[1], membership.EXISTING)
         expected = [

@@ -1,4 +1,7 @@
-"""How the end of a drill, or of one of its clients, becomes the exit code."""
+"""How the end of a drill, or of one of its clients, becomes the exit code.
+
+A drill is a script that injects faults into a real cluster, and checks its guarantees.
+"""
 
 import io
 import unittest

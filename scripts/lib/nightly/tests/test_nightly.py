@@ -1,6 +1,7 @@
 """The budget, the resumption of a run, and its verdict.
 
-Steps of the schedule take simulated time.
+A section is a named group of tests, and a step is one of its commands. Steps of the schedule take
+simulated time.
 """
 
 import argparse
@@ -103,6 +104,7 @@ class Scheduling(unittest.TestCase):
 
     def test_a_run_that_misses_its_planted_mistake_is_no_pass(self):
         run = self.run_sections([endless("a")], 10)
+        # Names a deliberate bug, which the run is expected to find.
         run.plant = "range-torn"
         self.assertEqual(report.verdict(run), Verdict.UNDECIDED)
         self.assertIn("range-torn", report.conclusion(run))

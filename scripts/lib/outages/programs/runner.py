@@ -27,7 +27,7 @@ CA, CERT, KEY, PASSWORD = (
 )
 IS_SECURE = bool(CA)
 HAS_RANGE_STREAM = bool(os.environ["HAS_RANGE_STREAM"])
-# Only set if tokens expire within the trial.
+# Only set if tokens expire within the test.
 TOKEN_TTL_SECONDS = int(os.environ.get("TOKEN_TTL_SECONDS", "0"))
 
 # The drill writes this key before it starts the programs.
@@ -96,7 +96,7 @@ class Use:
             self.report("served", cue)
         return True
 
-    def call_around_fault(self, call: Callable[[], object]) -> bool:
+    def call_before_and_after_fault(self, call: Callable[[], object]) -> bool:
         return self.call_on_cues(call, ["before", "after"])
 
     def call_within_token_ttl(self, call: Callable[[], object]) -> bool:
@@ -183,7 +183,7 @@ def _call_in_turn(call: Callable[[], object]) -> object:
 
 
 def _applies(name: str) -> bool:
-    """Whether the use runs in this trial. `login` and `token` need a cluster with users."""
+    """Whether the use runs in this test. `login` and `token` need a cluster with users."""
     # With a short TTL, the tokens of the other uses would expire between two cues.
     if TOKEN_TTL_SECONDS:
         return name == "token"

@@ -1,6 +1,8 @@
 """The uses of aetcd, which has no TLS.
 
-A use is one kind of call that should survive an outage. `runner.py` runs them.
+A use is one kind of call that should survive an outage. `runner.py` runs them. A cue is the
+signal to make the next call. The script that causes the outage gives one before, one during and one
+after the fault.
 """
 
 import asyncio

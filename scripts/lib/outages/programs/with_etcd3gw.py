@@ -1,6 +1,8 @@
 """The uses of etcd3gw, which calls the JSON gateway.
 
-A use is one kind of call that should survive an outage. `runner.py` runs them.
+A use is one kind of call that should survive an outage. `runner.py` runs them. A cue is the
+signal to make the next call. The script that causes the outage gives one before, one during and one
+after the fault.
 """
 
 from base64 import b64encode
@@ -75,7 +77,7 @@ def watch(use: Use, client: Any) -> Any:
 READ_TXN = {"success": [{"request_range": {"key": encoded(EXISTING_KEY)}}]}
 USES: runner.LibraryUses = {
     "read": lambda use, client: use.call_on_cues(lambda: client.get(EXISTING_KEY)),
-    "idle": lambda use, client: use.call_around_fault(lambda: client.get(EXISTING_KEY)),
+    "idle": lambda use, client: use.call_before_and_after_fault(lambda: client.get(EXISTING_KEY)),
     "write": lambda use, client: use.write_on_cues(lambda key: client.put(key, "new")),
     "writer": lambda use, client: use.keep_writing(lambda key: client.put(key, "new")),
     "read-txn": lambda use, client: use.call_on_cues(

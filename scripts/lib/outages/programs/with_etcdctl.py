@@ -1,6 +1,8 @@
 """The uses of etcdctl, which stands for etcd's Go client. With users, each call logs in first.
 
-A use is one kind of call that should survive an outage. `runner.py` runs them.
+A use is one kind of call that should survive an outage. `runner.py` runs them. A cue is the
+signal to make the next call. The script that causes the outage gives one before, one during and one
+after the fault.
 """
 
 import os
@@ -111,7 +113,7 @@ def read_first_event(use: Use) -> bool:
     watch = stream_etcdctl(use, f"watch {use.key}")
     line = next(watch)
     # In some outages, Quorate makes the client resume its watch elsewhere, and may send one
-    # progress notification first. The drill then sets this variable.
+    # progress notification first. This variable is set for those outages.
     if line.startswith("progress notify") and "MOVES_GO_WATCHES" in os.environ:
         line = next(watch)
 

@@ -1,6 +1,8 @@
 """The uses of plain grpcio. Its calls wait for a connection, and are never repeated.
 
-A use is one kind of call that should survive an outage. `runner.py` runs them.
+A use is one kind of call that should survive an outage. `runner.py` runs them. A cue is the
+signal to make the next call. The script that causes the outage gives one before, one during and one
+after the fault.
 """
 
 from importlib import import_module

@@ -1,6 +1,8 @@
 """The uses of python-etcd3, which logs in only once and sets no deadlines.
 
-A use is one kind of call that should survive an outage. `runner.py` runs them.
+A use is one kind of call that should survive an outage. `runner.py` runs them. A cue is the
+signal to make the next call. The script that causes the outage gives one before, one during and one
+after the fault.
 """
 
 import os
@@ -38,7 +40,9 @@ def renew(use: Use, client: Any) -> bool:
 
 USES: runner.LibraryUses = {
     "read": lambda use, client: use.call_on_cues(lambda: client.get(EXISTING_KEY)[0]),
-    "idle": lambda use, client: use.call_around_fault(lambda: client.get(EXISTING_KEY)[0]),
+    "idle": lambda use, client: use.call_before_and_after_fault(
+        lambda: client.get(EXISTING_KEY)[0]
+    ),
     "write": lambda use, client: use.write_on_cues(lambda key: client.put(key, "new")),
     "read-txn": lambda use, client: use.call_on_cues(
         lambda: client.transaction([], [client.transactions.get(EXISTING_KEY)], [])[1][0]

@@ -1,4 +1,7 @@
-"""The results of trials, and what counts as a violation."""
+"""The results of trials, and what counts as a violation.
+
+A trial runs the clients through one outage, on either etcd or Quorate.
+"""
 
 import json
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Three members of either store, with the proxy, certificates and users of a setup."""
+"""Three members of etcd or Quorate, with the proxy, certificates and users of a `Setup`."""
 
 import json
 import math
@@ -20,8 +20,8 @@ STATS_PORT = 8404
 # One outage adds a member.
 MEMBERS_MAX = MEMBERS + 1
 GATEWAY_RETRY_SECONDS = 0.2
-# On a busy machine, the TLS handshakes of an unoptimized build take longer than the default
-# timeouts.
+# For --untimed, which is meant for a busy machine. There, the TLS handshakes of an unoptimized
+# build take longer than the default timeouts.
 UNTIMED_NODE_FLAGS: Flags = {"heartbeat-interval": 250, "election-timeout": 2500}
 UNTIMED_BALANCER_FLAGS: Flags = {
     "check-interval": "1s",
@@ -88,7 +88,7 @@ class Deployment(Site):
             self._start_proxy()
         self.wait_until_serving()
 
-    def steer_gateway(self, target: Node) -> None:
+    def restrict_gateway_to(self, target: Node) -> None:
         """Makes `etcd gateway` connect only to `target`, until the next repair.
 
         The gateway assigns connections in turn, so a third of the clients would escape a fault by
@@ -181,7 +181,7 @@ class Deployment(Site):
         if self.setup.is_secure:
             flags |= self._credentials("user-root").flags
 
-        # Within the member's namespace, `steer_gateway` has no effect.
+        # Within the member's namespace, `restrict_gateway_to` has no effect.
         words = [
             *self.wrappers[node],
             str(self.etcd.with_name("etcdctl")),

@@ -1,4 +1,8 @@
-"""Runs the trials of some setups and outages side by side, and compares their results."""
+"""Runs the trials of some setups and outages side by side, and compares their results.
+
+A trial runs the clients through one outage, on either etcd or Quorate. Its setup says whether they
+use a proxy and TLS. A use is one kind of call by one client.
+"""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +23,7 @@ class Matrix:
     setups: list[str]
     outages: list[str]
     clients: list[str]
+    # False with --untimed, which lengthens the timeouts for a busy machine.
     is_timed: bool
     # The directory of the installed clients.
     installed: Path
@@ -122,6 +127,6 @@ class Matrix:
 
 
 def _cell(on_etcd: TrialResult, on_quorate: TrialResult) -> str:
-    """How many of the client calls ("uses") that survive on etcd also survive on Quorate."""
+    """How many of the uses that survive on etcd also survive on Quorate."""
     required = comparison.required_uses(on_etcd, on_quorate)
     return f"{sum(use in on_quorate.survivors for use in required)} of {len(required)}"

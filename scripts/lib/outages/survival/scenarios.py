@@ -1,7 +1,8 @@
 """The outages.
 
-Each gives the cue `during`, at which the client programs make their calls, and ends with all
-members running. `Programs.node` is the follower that they connect to if there is no proxy.
+Each gives the cue `during`, the signal at which the client programs make their calls, and ends with
+all members running. `Programs.node` is the follower that they connect to if there is no proxy. A
+use is one kind of call by one client, and a setup says whether clients use a proxy and TLS.
 """
 
 import time
@@ -118,6 +119,7 @@ def _restart_in_turn(programs: Programs) -> None:
 def _restart_all(programs: Programs) -> None:
     programs.deployment.kill()
     _call_during_fault(programs)
+    # Starts all members, without waiting until they are ready.
     programs.deployment.launch()
 
 

@@ -1,4 +1,8 @@
-"""One store in one setup and one outage. `matrix` runs this module in new namespaces."""
+"""One store in one setup and one outage. `matrix` runs this module in new namespaces.
+
+The store is etcd or Quorate, and the setup says whether clients use a proxy and TLS. A cue is a
+signal that tells the client programs which stage of the outage begins.
+"""
 
 import os
 import sys
@@ -57,6 +61,7 @@ def _run(trial: Trial, out: Path, installed: Path, clients: list[str], is_timed:
         log_progress("the fault has ended")
         deployment.wait_until_serving()
 
+        # Lets the clients make their last calls, and ends the wait of watches, locks and elections.
         programs.release()
         reference = out / Trial(trial.setup, trial.outage, "etcd").name
         with suppress(WaitTimeout):
@@ -91,7 +96,7 @@ def _prepare(
 
     node, other = deployment.followers()
     # etcd's gateway connects all clients to a member that the fault hits.
-    deployment.steer_gateway(other if outage.spares_node else node)
+    deployment.restrict_gateway_to(other if outage.spares_node else node)
     programs = Programs(deployment, node, clients)
     programs.start(installed, variables)
     # Lets the gateway reach all members again. If the faulty member accepts connections that it
@@ -111,6 +116,7 @@ def _is_decided(programs: Programs, reference: Path) -> bool:
 def _main() -> int:
     name, out, installed, timing, *clients = sys.argv[1:]
     trial = Trial(*name.split("."))
+    # An untimed run has longer timeouts, for a busy machine.
     is_timed = timing == "timed"
     return exit_code(partial(_run, trial, Path(out), Path(installed), clients, is_timed))
 

@@ -11,6 +11,11 @@ def served(*ranges):
 
 
 class FaultImpactTest(unittest.TestCase):
+    """Healthy members are those that must serve during the fault. `measure` gets their indexes.
+
+    A watch is silent if it stays open, but receives no more events.
+    """
+
     def test_the_pause_is_the_longest_of_any_healthy_member(self):
         observations = [
             Observations(has_watch_ended=True),

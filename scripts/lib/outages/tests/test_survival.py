@@ -3,6 +3,8 @@ import unittest
 from launcher.processes import Failure
 from outages.survival.comparison import TrialResult, violations, wrong_writes
 
+# Two uses. A use is one kind of call by one client. A result has the reason why each has failed in
+# an outage, or None if it has survived.
 READ, WATCH = "aetcd read", "aetcd watch"
 ALL = TrialResult({READ: None, WATCH: None})
 SOME = TrialResult({READ: None, WATCH: "is silent"})
