@@ -12,7 +12,7 @@ import unittest
 from pathlib import Path
 
 from kube import programs
-from kube.logs import running
+from kube.logs import processes_with_kept_logs
 from kube.manifests import CHART
 from launcher import binaries
 from launcher.processes import HOST, ROOT
@@ -208,7 +208,7 @@ class Values(unittest.TestCase):
 
 class Scripts(unittest.TestCase):
     def setUp(self):
-        self.processes = self.enterContext(running("chart"))
+        self.processes = self.enterContext(processes_with_kept_logs("chart"))
         self.folder = self.processes.folder
         for name in ["bin", "passwords", "backups", "first", "second"]:
             (self.folder / name).mkdir()
@@ -325,6 +325,7 @@ class Scripts(unittest.TestCase):
         (backup,) = set(backups.iterdir()) - {old, foreign}
         self.assertTrue(old.exists() and foreign.exists() and backup != older)
 
+        # FOUNDERS is the number of pods that may bootstrap the cluster.
         volume, peer_url = self.folder / "second", self.url()
         restore = {
             "DATA": volume,

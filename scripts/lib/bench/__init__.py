@@ -1,4 +1,4 @@
-"""The drivers of scripts/bench-*, and what they share with kube_bench.
+"""The code of scripts/bench-*, and what it shares with kube_bench.
 
 `quorate bench` generates the load.
 """

@@ -1,4 +1,7 @@
-"""The ratios of scripts/bench-etcd as a bar chart in SVG."""
+"""The ratios of scripts/bench-etcd as a bar chart in SVG.
+
+`this` is the cluster of this source tree, and `other` is etcd or another build of Quorate.
+"""
 
 import math
 from html import escape

@@ -1,4 +1,7 @@
-"""A cluster that is loaded by Quorate's command line, and measured."""
+"""A cluster that is loaded by Quorate's command line, and measured.
+
+A `Row` is the result of one run of `quorate bench`.
+"""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""What the command lines of the drivers have in common."""
+"""What the command lines of scripts/bench-* have in common."""
 
 import argparse
 import os
@@ -39,7 +39,7 @@ def progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
-def run(driver: Callable[[argparse.Namespace], None], args: argparse.Namespace) -> int:
+def run(benchmark: Callable[[argparse.Namespace], None], args: argparse.Namespace) -> int:
     """Runs a benchmark, reports its failure if it has one, and returns the exit code.
 
     Relative paths in flags and variables begin at the root of the repository.
@@ -47,7 +47,7 @@ def run(driver: Callable[[argparse.Namespace], None], args: argparse.Namespace) 
     os.chdir(ROOT)
     exit_on_signals()
     try:
-        driver(args)
+        benchmark(args)
     except (Failure, OSError) as failure:
         progress(f"{os.path.basename(sys.argv[0])}: {failure}")
         return 2 if isinstance(failure, UsageError) else 1

@@ -1,12 +1,16 @@
-"""The table of scripts/bench-etcd."""
+"""The table of scripts/bench-etcd.
+
+`this` is the cluster of this source tree, and `other` is etcd or another build of Quorate. A `Row`
+is the result of one run of `quorate bench`.
+"""
 
 from dataclasses import dataclass, field
 from statistics import median
 
 from .load import Row
 
-# The load that is compared with the floor: crates/wal/examples/floor.rs, which measures the least
-# that a replicated write can cost on this machine.
+# A single client that writes to the leader. This load is compared with the floor: the least that a
+# replicated write can cost on this machine, as measured by crates/wal/examples/floor.rs.
 LONE_PUT = "put at the leader, 1"
 
 
@@ -80,7 +84,7 @@ def _table_row(load: str, other: list[Row], this: list[Row]) -> str:
         return [[row[key] for row in rows] for rows in (other, this)]
 
     def medians(key: str, form: str) -> str:
-        return " · ".join(format(median(side), form) for side in values(key))
+        return " · ".join(format(median(numbers), form) for numbers in values(key))
 
     cells = [
         load,

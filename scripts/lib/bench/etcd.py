@@ -1,4 +1,8 @@
-"""scripts/bench-etcd: the same loads on two clusters."""
+"""scripts/bench-etcd: the same loads on two clusters.
+
+`this` is the cluster of this source tree, and `other` is etcd or another build of Quorate. A `Row`
+is the result of one run of `quorate bench`.
+"""
 
 import os
 import sys
@@ -34,6 +38,7 @@ LOADS = {
     # First, so that it does not pay for the background work that heavier loads leave behind.
     LIGHT_LOAD: "watch --watchers 1 --idle 50 --writers 1 --conns 3 --rate 20",
     LARGE_VALUES: "put --clients 16 --value-size 65536 --total 1200",
+    # Unlike the next load, whose client talks to a follower, this one talks to the leader.
     LONE_PUT: "put --clients 1",
     "put, 1 client": "put --clients 1",
     "put, 32": "put --clients 32",
@@ -66,6 +71,7 @@ class Side:
     node_command: list[str]
     client: Path
     host: str
+    # How many simulated browsers keep the nodes' web console open during the loads.
     consoles: int = 0
     credentials: Credentials | None = None
     has_users: bool = False
@@ -151,7 +157,10 @@ def _compare(args: Namespace) -> None:
 
 
 def _train(args: Namespace) -> None:
-    """Runs the loads on an instrumented build, first in plain text and then with TLS and users."""
+    """Collects the profile for profile-guided optimization.
+
+    Runs the loads on an instrumented build, first in plain text and then with TLS and users.
+    """
     quorate = binaries.quorate()
     plain = Side("plain text", [str(quorate), "node"], quorate, HOST)
     secure = Side("TLS and users", [str(quorate), "node"], quorate, OTHER_HOST, has_users=True)

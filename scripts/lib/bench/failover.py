@@ -1,4 +1,7 @@
-"""scripts/bench-failover: the pause of writes when the leader is killed."""
+"""scripts/bench-failover: the pause of writes when the leader is killed.
+
+A `Row` is the result of one run of `quorate bench`.
+"""
 
 from argparse import Namespace
 from statistics import median_low

@@ -1,4 +1,7 @@
-"""The limit for a lone write on this machine, see crates/wal/examples/floor.rs."""
+"""Measures the floor: the least that a replicated write can cost on this machine.
+
+It runs crates/wal/examples/floor.rs, and returns the result as a `Row`, like those of the loads.
+"""
 
 import json
 import subprocess

@@ -1,5 +1,7 @@
 """scripts/bench-growth: etcd and Quorate with larger values, and with more nodes, watchers and
 keys.
+
+A `Row` is the result of one run of `quorate bench`.
 """
 
 import math
@@ -108,11 +110,11 @@ def _table_of_keys(highest: int, commands: dict[str, list[str]], client: Path) -
         f"memory MB then |\n{TABLE_SEPARATOR}"
     )
     for count in key_counts(highest):
-        for side, command in commands.items():
+        for system, command in commands.items():
             with empty_cluster(command, client, size=1) as cluster:
                 filled = _fill(cluster, count)
                 restarted = _restart(cluster)
-            yield f"| {count} | {side} | {filled} | {restarted} |"
+            yield f"| {count} | {system} | {filled} | {restarted} |"
 
 
 def _fill(cluster: MeasuredCluster, keys: int) -> str:

@@ -1,5 +1,7 @@
 """scripts/bench-replace: how long the replacement of a lost follower takes, and what it does to
 writes.
+
+A `Row` is the result of one run of `quorate bench`.
 """
 
 import time
@@ -87,6 +89,7 @@ def _measure(args: Namespace) -> None:
         f"--reap-after={SILENT_SECONDS}s",
     ]
 
+    # --newcomer names a folder, ideally on another disk, for the data of the replacement node.
     other_disk = temporary_folder("replace", args.newcomer) if args.newcomer else nullcontext()
     with other_disk as new_folder, empty_cluster(command, quorate, joins=True) as cluster:
         leader = cluster.leader()

@@ -1,5 +1,8 @@
 """The servers of scripts/bench-web: the example shop, HAProxy in front of its storefronts, and its
 home page as a file.
+
+A storefront is the shop's web server. It announces itself by registering as a backend of the
+balancer.
 """
 
 import json

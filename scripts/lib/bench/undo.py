@@ -1,5 +1,7 @@
 """scripts/bench-undo: how long it takes to undo a large deletion, and what that does to other
 writes.
+
+A `Row` is the result of one run of `quorate bench`.
 """
 
 import hashlib

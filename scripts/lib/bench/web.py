@@ -1,4 +1,7 @@
-"""scripts/bench-web: what the balancer adds to a page, and the shop to a put."""
+"""scripts/bench-web: what the balancer adds to a page, and the shop to a put.
+
+The pages come from a storefront, which is a web server of the example shop.
+"""
 
 import shutil
 import subprocess

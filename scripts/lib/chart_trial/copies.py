@@ -1,4 +1,8 @@
-"""Scenarios with a copy of the cluster: its archive, and a standby."""
+"""Scenarios with a copy of the cluster: its archive, and a standby.
+
+A `Trial` is one run of a scenario, with clients that write throughout it. Its `history` records
+their requests and responses.
+"""
 
 import json
 from functools import partial
@@ -7,14 +11,14 @@ from launcher import binaries
 from launcher.minio import Minio
 from launcher.processes import Failure, log_progress
 
-from .release import Release, Values, variables
+from .release import Release, Values, extra_env_vars
 from .trial import Trial
 
 
 def archive(trial: Trial) -> None:
     """a release and its volumes are deleted, and another starts from its archive in MinIO"""
     namespace = trial.namespace
-    minio = Minio(binaries.minio(), trial.processes, trial.family.machine)
+    minio = Minio(binaries.minio(), trial.processes, trial.family.host_address)
     minio.start()
     url = minio.url("archive")
     access = minio.access()
@@ -26,8 +30,8 @@ def archive(trial: Trial) -> None:
         *(f"--from-literal={name}={value}" for name, value in access.items()),
     )
 
-    values = variables(QUORATE_ARCHIVE=url) | {"extraEnvVarsSecret": "s3"}
-    release = trial.install(trial.release(values))
+    values = extra_env_vars(QUORATE_ARCHIVE=url) | {"extraEnvVarsSecret": "s3"}
+    release = trial.install(trial.new_release(values))
     archived = _wait_until_archived(trial, release)
 
     log_progress("  deleting the release and its volumes")
@@ -38,6 +42,7 @@ def archive(trial: Trial) -> None:
 
     listing = namespace.run(binaries.quorate(), "archive", "list", url, "-w", "json", **access)
     (timeline,) = json.loads(listing)["timelines"]
+    # A timeline is what one cluster has archived, and a span is a range of it that can be restored.
     last = timeline["spans"][-1]["last"]["revision"]
     original = trial.history
     if last < archived:
@@ -48,12 +53,13 @@ def archive(trial: Trial) -> None:
     )
 
     source = {"startFromArchive": {"enabled": True, "url": url, "to": last}}
-    restored = trial.release(values | source | _passwords_of(release), "quorate-restored")
+    restored = trial.new_release(values | source | _passwords_of(release), "quorate-restored")
     trial.begin_history("restored/")
     trial.install(restored)
 
     found = restored.wait_for(
-        "the old keys are read", partial(restored.service().call, "kv/range", original.all_keys)
+        "the old keys are read",
+        partial(restored.service_client().call, "kv/range", original.all_keys),
     )
     original.require_writes(restored.name, found, up_to=last)
     # The chart's restore skips a billion revisions. Writes alone cannot add a million in this run.
@@ -66,13 +72,13 @@ def archive(trial: Trial) -> None:
         restored.wait_until_ready()
 
     _wait_until_archived(trial, restored)
-    trial.verify(restored)
+    trial.stop_load_and_check_data(restored)
 
 
 def standby(trial: Trial) -> None:
     """a second release follows the first and is promoted, and the first then follows it"""
-    east = trial.install(trial.release(name="quorate-east"))
-    west = trial.release(_passwords_of(east), "quorate-west")
+    east = trial.install(trial.new_release(name="quorate-east"))
+    west = trial.new_release(_passwords_of(east), "quorate-west")
     west.values |= _standby_values(east, secret=east.name)
     trial.install(west)
     _wait_until_following(west)
@@ -83,10 +89,10 @@ def standby(trial: Trial) -> None:
     with trial.step("making the old primary the standby"):
         old = east.uids()
         east.apply(_standby_values(west, secret=east.name))
-        east.wait_until_ready(gone=old)
+        east.wait_until_ready(old_uids=old)
         _wait_until_following(east)
 
-    trial.verify(west, east)
+    trial.stop_load_and_check_data(west, east)
 
 
 def _passwords_of(release: Release) -> Values:
@@ -98,7 +104,7 @@ def _standby_values(primary: Release, secret: str) -> Values:
         "name": "ROOT_PASSWORD_OF_PRIMARY",
         "valueFrom": {"secretKeyRef": {"name": secret, "key": "etcd-root-password"}},
     }
-    flags = variables(
+    flags = extra_env_vars(
         QUORATE_STANDBY_OF=primary.url, QUORATE_STANDBY_USER="root:$(ROOT_PASSWORD_OF_PRIMARY)"
     )
     return {"extraEnvVars": [password, *flags["extraEnvVars"]]}

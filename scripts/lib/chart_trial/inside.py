@@ -1,4 +1,8 @@
-"""Starts Kubernetes on Quorate in a namespace for network and mounts, and runs scenarios in it."""
+"""Starts Kubernetes on Quorate in a namespace for network and mounts, and runs scenarios in it.
+
+A `Trial` is one run of a scenario. The `Machine` is the only Kubernetes node, and runs the pods in
+Docker in place of a kubelet.
+"""
 
 import os
 import subprocess
@@ -9,7 +13,7 @@ from pathlib import Path
 from kube import programs
 from kube.control_plane import ControlPlane
 from kube.kubeadm import Kubeadm
-from kube.logs import running
+from kube.logs import processes_with_kept_logs
 from kube.store import Store, StoreKind
 from launcher import binaries
 from launcher.processes import ROOT, Processes, log_progress
@@ -50,7 +54,7 @@ def main(names: list[str]) -> None:
 
 def _run_scenarios(names: list[str]) -> None:
     family = SCENARIOS[names[0]].family
-    with running(f"chart-trial/kubernetes-ipv{family.version}") as processes:
+    with processes_with_kept_logs(f"chart-trial/kubernetes-ipv{family.version}") as processes:
         network = Network(family, processes)
         plane = _start_kubernetes(network, processes)
         machine = Machine(plane, network, processes, RESULTS)
@@ -72,10 +76,11 @@ def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:
 
     # With one node, a busy machine causes no elections. scripts/kubernetes breaks a store of three.
     kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], {})
-    urls = Store(kind, kubeadm, processes, size=1).serve()
+    urls = Store(kind, kubeadm, processes, size=1).start_for_api_server()
 
     plane = ControlPlane(kubeadm, processes)
     plane.start(
-        urls, {"advertise-address": family.machine, "service-cluster-ip-range": family.services}
+        urls,
+        {"advertise-address": family.host_address, "service-cluster-ip-range": family.services},
     )
     return plane

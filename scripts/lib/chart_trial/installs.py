@@ -1,4 +1,8 @@
-"""Scenarios that install all parts: nodes, balancers, web apps and backups."""
+"""Scenarios that install all parts: nodes, balancers, web apps and backups.
+
+A `Trial` is one run of a scenario, with clients that write throughout it. Its `history` records
+their requests and responses.
+"""
 
 from functools import partial
 
@@ -39,7 +43,7 @@ def tls(trial: Trial) -> None:
             *(f"--from-file={certs / file}.pem" for file in files),
         )
 
-    release = trial.release()
+    release = trial.new_release()
     release.files = [CHART.parent / "examples/production.yaml"]
     release.tls = tls_context(
         certs / "client-ca.pem", certs / "client.pem", certs / "client-key.pem"
@@ -47,25 +51,29 @@ def tls(trial: Trial) -> None:
     trial.install(release)
 
     _check_balancers_and_web_apps(trial, release)
-    if Gateway(release.service().host, None, release.password).call("maintenance/status", {}).is_ok:
+    if (
+        Gateway(release.service_client().host, None, release.password)
+        .call("maintenance/status", {})
+        .is_ok
+    ):
         raise Failure("a node has answered without TLS")
 
     run_rolling_update(trial, release)
-    trial.verify(release)
+    trial.stop_load_and_check_data(release)
     _restore_backup(trial, release)
 
 
 def ipv6(trial: Trial) -> None:
     """nodes, balancers and web apps in a cluster that has only IPv6; a rolling update"""
     release = trial.install(
-        trial.release({"balancer": {"enabled": True}, "webapp": {"enabled": True}})
+        trial.new_release({"balancer": {"enabled": True}, "webapp": {"enabled": True}})
     )
     addresses = [address["ip"] for pod in release.pods() for address in pod["status"]["podIPs"]]
     if not all(":" in address for address in addresses):
         raise Failure(f"the pods have addresses of IPv4: {addresses}")
     _check_balancers_and_web_apps(trial, release)
     run_rolling_update(trial, release)
-    trial.verify(release)
+    trial.stop_load_and_check_data(release)
 
 
 def _check_balancers_and_web_apps(trial: Trial, release: Release) -> None:
@@ -79,8 +87,9 @@ def _check_balancers_and_web_apps(trial: Trial, release: Release) -> None:
                 f"two pods of {component} are ready", partial(are_ready, component), POLL_SECONDS
             )
 
-        trial.load.add_writers(partial(release.service, "-balancer"))
-        balancer = release.service("-balancer")
+        trial.load.add_writers(partial(release.service_client, "-balancer"))
+        balancer = release.service_client("-balancer")
+        # The 0 is the client ID under which the history records the scenario's own requests.
         release.wait_for(
             "a balancer passes a write on", partial(trial.history.put, 0, balancer, "balancer")
         )
@@ -99,14 +108,14 @@ def _restore_backup(trial: Trial, release: Release) -> None:
 
     namespace.helm("uninstall", release.name, "--wait")
     source = {"enabled": True, "existingClaim": "quorate-backup", "snapshotFilename": backup}
-    restored = trial.release(
+    restored = trial.new_release(
         {"auth": {"rbac": {"existingSecret": release.name}}, "startFromSnapshot": source},
         "quorate-restored",
     )
     trial.begin_history("restored/")
     trial.install(restored)
 
-    read_old_keys = partial(restored.service().call, "kv/range", saved.all_keys)
+    read_old_keys = partial(restored.service_client().call, "kv/range", saved.all_keys)
     found = restored.wait_for("the old keys are read", read_old_keys)
     saved.require_writes(restored.name, found)
-    trial.verify(restored)
+    trial.stop_load_and_check_data(restored)

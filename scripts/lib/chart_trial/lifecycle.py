@@ -1,17 +1,22 @@
-"""Scenarios in which one cluster is changed or loses pods."""
+"""Scenarios in which one cluster is changed or loses pods.
+
+A `Trial` is one run of a scenario, with clients that write throughout it.
+"""
 
 from launcher import binaries
 from launcher.processes import Failure, output_of
 
 from .images import export_earlier_release
-from .release import Release, variables
+from .release import Release, extra_env_vars
 from .trial import Trial
 
 
 def upgrade(trial: Trial) -> None:
     """from the chart and the image of the latest release to those of this tree"""
+    # Tells the checks of the clients' history that some responses come from an older release.
     trial.has_older_release = True
-    release = trial.release()
+    release = trial.new_release()
+    # The image `earlier` has the latest release, and `today` is built from this tree.
     release.values["image"]["tag"] = "earlier"
     current_chart = release.chart
     release.chart = export_earlier_release(trial.namespace.folder)
@@ -25,18 +30,18 @@ def upgrade(trial: Trial) -> None:
         release.chart = current_chart
         release.values["image"]["tag"] = "today"
         release.apply()
-        release.wait_until_ready(gone=old)
+        release.wait_until_ready(old_uids=old)
 
     if (versions := _versions(trial, release)) != {version}:
         raise Failure(f"the pods run {versions}, and not {version}")
     _require_members(release, members)
-    trial.verify(release)
+    trial.stop_load_and_check_data(release)
 
 
 def scale(trial: Trial) -> None:
     """from three nodes to five, back to three, and to five with the old volumes"""
     # The default would make the run wait for 10 minutes.
-    release = trial.install(trial.release(variables(QUORATE_REAP_AFTER="45s")))
+    release = trial.install(trial.new_release(extra_env_vars(QUORATE_REAP_AFTER="45s")))
     first = release.uids()
 
     for size, returning in [(5, []), (3, []), (5, ["quorate-3", "quorate-4"])]:
@@ -50,12 +55,12 @@ def scale(trial: Trial) -> None:
         if not first <= release.uids():
             raise Failure("scaling has restarted one of the first three pods")
 
-    trial.verify(release)
+    trial.stop_load_and_check_data(release)
 
 
 def lost_volume(trial: Trial) -> None:
     """the first pod loses its volume, and then the second"""
-    release = trial.install(trial.release())
+    release = trial.install(trial.new_release())
     for pod in release.pod_names[:2]:
         before = release.wait_for_members()
         with trial.step(f"deleting {pod} and its claim"):
@@ -65,12 +70,12 @@ def lost_volume(trial: Trial) -> None:
                 raise Failure(
                     f"{pod} is the same member, although it has lost its log and its vote"
                 )
-    trial.verify(release)
+    trial.stop_load_and_check_data(release)
 
 
 def all_pods(trial: Trial) -> None:
     """all pods are deleted at once, then by force, and then stopped with replicaCount 0"""
-    release = trial.install(trial.release())
+    release = trial.install(trial.new_release())
     members = release.wait_for_members()
 
     for what, flags in {
@@ -80,7 +85,7 @@ def all_pods(trial: Trial) -> None:
         with trial.step(what):
             old = release.uids()
             trial.namespace.kubectl("delete", "pods", "--all", "--wait=false", *flags)
-            release.wait_until_ready(gone=old)
+            release.wait_until_ready(old_uids=old)
         _require_members(release, members)
 
     with trial.step("scaling to 0, and back"):
@@ -88,25 +93,25 @@ def all_pods(trial: Trial) -> None:
             release.apply({"replicaCount": size})
             release.wait_until_ready()
     _require_members(release, members)
-    trial.verify(release)
+    trial.stop_load_and_check_data(release)
 
 
 def no_volumes(trial: Trial) -> None:
     """without persistence, a pod is deleted, and all are replaced in turn"""
-    release = trial.install(trial.release({"persistence": {"enabled": False}}))
+    release = trial.install(trial.new_release({"persistence": {"enabled": False}}))
     with trial.step("deleting the first pod"):
         trial.namespace.kubectl("delete", "pod", release.pod_names[0])
         release.wait_until_ready()
         release.wait_for_members()
     run_rolling_update(trial, release)
-    trial.verify(release)
+    trial.stop_load_and_check_data(release)
 
 
 def run_rolling_update(trial: Trial, release: Release) -> None:
     with trial.step("a rolling update"):
         old = release.uids()
         release.apply({"podAnnotations": {"restarted": "true"}})
-        release.wait_until_ready(gone=old)
+        release.wait_until_ready(old_uids=old)
 
 
 def _versions(trial: Trial, release: Release) -> set[str]:

@@ -21,7 +21,7 @@ class Load(Workers):
     def __init__(self, history: History) -> None:
         super().__init__()
         self._history = history
-        # The final checks are client 0.
+        # The IDs under which the history records the clients' requests. 0 is for the checks.
         self._clients = count(1)
 
     def add_writers(self, connect: Callable[[], Gateway]) -> None:

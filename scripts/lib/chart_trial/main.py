@@ -53,6 +53,7 @@ def _run(names: list[str]) -> int:
             images.build("earlier", tree, binaries.baseline_build(images.EARLIER_RELEASE)[1])
 
     for family in dict.fromkeys(SCENARIOS[name].family for name in names):
+        # Runs the scenarios in a child process, inside new network and mount namespaces.
         inside.run(
             python, [name for name in names if SCENARIOS[name].family == family], program_paths
         )

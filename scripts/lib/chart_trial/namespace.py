@@ -1,4 +1,7 @@
-"""The namespace of a scenario: its volumes, its pods, and kubectl and Helm in it."""
+"""The namespace of a scenario: its volumes, its pods, and kubectl and Helm in it.
+
+The `Machine` is the only Kubernetes node, and runs the pods in Docker in place of a kubelet.
+"""
 
 from itertools import count
 from pathlib import Path

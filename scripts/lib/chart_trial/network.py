@@ -37,7 +37,9 @@ class AddressFamily:
     """The addresses of a cluster that has only IPv4, or only IPv6."""
 
     version: int
-    machine: str
+    # The address of the machine, which is the only Kubernetes node.
+    host_address: str
+    # The address ranges of pods and services.
     pods: str
     services: str
     default_route: str
@@ -65,14 +67,14 @@ class Network:
             "link add name outer type veth peer name nowhere",
             "link set nowhere up",
             "link set outer up",
-            f"address add {self.family.machine} dev outer",
+            f"address add {self.family.host_address} dev outer",
             f"route add {self.family.services} dev outer",
         ]:
             output_of(["ip", f"-{self.family.version}", *command.split()])
 
-    def serve(self, kubeconfig: Path, machine_name: str) -> None:
+    def start_proxy_and_dns(self, kubeconfig: Path, machine_name: str) -> None:
         """Starts kube-proxy and CoreDNS, and makes CoreDNS the resolver of this namespace."""
-        folder, address = self._processes.folder, self.family.machine
+        folder, address = self._processes.folder, self.family.host_address
         # Some kernels lack what the newer iptables needs for kube-proxy's rules.
         (folder / "bin").mkdir()
         for name in [

@@ -18,7 +18,7 @@ from .namespace import POLL_SECONDS, Namespace
 Values = dict[str, Any]
 
 
-def variables(**values: str) -> Values:
+def extra_env_vars(**values: str) -> Values:
     return {"extraEnvVars": [{"name": name, "value": value} for name, value in values.items()]}
 
 
@@ -26,6 +26,7 @@ class Release:
     def __init__(self, namespace: Namespace, name: str, values: Values) -> None:
         """The name must contain `quorate`, so that the chart uses it unchanged for its objects."""
         self.name = name
+        # The image with the tag `today` is built from this source tree.
         self.values: Values = {"image": {"repository": REPOSITORY, "tag": "today"}} | values
         self.chart = CHART
         self.files: list[Path] = []
@@ -66,12 +67,12 @@ class Release:
             *(f"--values={values}" for values in [*self.files, file]),
         )
 
-    def service(self, suffix: str = "", *, is_anonymous: bool = False) -> Gateway:
+    def service_client(self, suffix: str = "", *, is_anonymous: bool = False) -> Gateway:
         return Gateway(
             f"{self.name}{suffix}.{self._domain}", self.tls, None if is_anonymous else self.password
         )
 
-    def node(self, pod: str) -> Gateway:
+    def pod_client(self, pod: str) -> Gateway:
         return Gateway(f"{pod}.{self.name}-headless.{self._domain}", self.tls, self.password)
 
     def pods(self) -> list[Any]:
@@ -86,13 +87,15 @@ class Release:
             f"{self.name}-0", "quorate", *arguments, f"--user=root:{self.password}"
         )
 
-    def wait_until_ready(self, gone: set[str] | None = None) -> None:
-        """Waits for exactly its pods, of which none may have a UID in `gone`."""
+    def wait_until_ready(self, old_uids: set[str] | None = None) -> None:
+        """Waits for exactly its pods, of which none may have a UID in `old_uids`."""
         shown = ""
 
         def is_ready() -> bool:
             nonlocal shown
-            states = {pod["metadata"]["name"]: _state(pod, gone or set()) for pod in self.pods()}
+            states = {
+                pod["metadata"]["name"]: _state(pod, old_uids or set()) for pod in self.pods()
+            }
             line = ", ".join(f"{name} {state}" for name, state in states.items()) or "no pods"
             if line != shown:
                 shown = line
@@ -124,7 +127,7 @@ class Release:
 
     def wait_for_status(self, field: str, what: str, is_true: Callable[[Any], object]) -> Any:
         """Waits until a field of the cluster status meets a condition, and returns the field."""
-        service = self.service()
+        service = self.service_client()
         status = self.wait_for(
             f"{self.name} {what}",
             lambda: service.get("/v1/cluster"),
@@ -141,7 +144,7 @@ class Release:
             ]
             return sorted(members) == voters
 
-        voters, service = [(name, False) for name in self.pod_names], self.service()
+        voters, service = [(name, False) for name in self.pod_names], self.service_client()
         listed = self.wait_for(
             f"the members are {self.pod_names}, and vote",
             lambda: service.call("cluster/member/list", {}),
@@ -157,9 +160,9 @@ def is_ready(pod: Any) -> bool:
     )
 
 
-def _state(pod: Any, gone: set[str]) -> str:
+def _state(pod: Any, old_uids: set[str]) -> str:
     if "deletionTimestamp" in pod["metadata"]:
         return "ending"
-    if pod["metadata"]["uid"] in gone:
+    if pod["metadata"]["uid"] in old_uids:
         return "old"
     return "ready" if is_ready(pod) else "starting"

@@ -10,6 +10,7 @@ from .trial import Trial
 
 @dataclass(frozen=True)
 class Scenario:
+    # The `Trial` provides a Kubernetes namespace, a load and the final checks.
     run: Callable[[Trial], None]
     family: AddressFamily = IPV4
 

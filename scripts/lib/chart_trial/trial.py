@@ -1,4 +1,8 @@
-"""One run of a scenario: its load, its steps, and the checks that all scenarios end with."""
+"""One run of a scenario: its load, its steps, and the checks that all scenarios end with.
+
+The history records the clients' requests and responses. The checkers of `quorate chaos` test it for
+violations of consistency.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -54,15 +58,15 @@ class Trial:
         (self._results / "events.txt").write_text(self.namespace.kubectl("get", "events"))
         self.namespace.delete()
 
-    def release(self, values: Values | None = None, name: str = "quorate") -> Release:
+    def new_release(self, values: Values | None = None, name: str = "quorate") -> Release:
         return Release(self.namespace, name, values or {})
 
     def install(self, release: Release) -> Release:
         """The clients begin before the pods are ready."""
         with self.step(f"installing {release.name}"):
             release.apply()
-            self.load.add_writers(release.service)
-            self.load.add_anonymous_reader(release.service(is_anonymous=True))
+            self.load.add_writers(release.service_client)
+            self.load.add_anonymous_reader(release.service_client(is_anonymous=True))
             release.wait_until_ready()
             release.wait_for_members()
         return release
@@ -77,6 +81,7 @@ class Trial:
         goal = len(self.history.acknowledged) + WRITES_PER_STEP_MIN
         self.processes.wait_until("writes succeed", lambda: len(self.history.acknowledged) >= goal)
 
+        # The history calls any period of disruption a fault.
         fault = {"what": what, "start_ns": began, "end_ns": self.history.now()}
         self.history.faults.append(fault)
         errors = self.history.errors(fault)
@@ -90,7 +95,7 @@ class Trial:
             *(f"  {number} times {error}" for error, number in errors.most_common()),
         ]
 
-    def verify(self, *releases: Release) -> None:
+    def stop_load_and_check_data(self, *releases: Release) -> None:
         """Stops the load, and checks that no write is lost and that all nodes have the same data.
 
         The first release is the primary; others are its standbys.
@@ -100,9 +105,10 @@ class Trial:
         self.load.check()
 
         primary, history = releases[0], self.history
+        # The history records the requests of these checks under the client ID 0.
         for pod in primary.pod_names:
             found = primary.wait_for(
-                f"{pod} returns all keys", partial(history.read_all, 0, primary.node(pod))
+                f"{pod} returns all keys", partial(history.read_all, 0, primary.pod_client(pod))
             )
             history.require_writes(pod, found)
 
@@ -113,7 +119,7 @@ class Trial:
             for pod in release.pod_names:
                 hashes[pod] = release.wait_for(
                     f"{pod} has revision {revision}",
-                    partial(history.hash, 0, release.node(pod), revision),
+                    partial(history.hash, 0, release.pod_client(pod), revision),
                 )["hash"]
         if len(set(hashes.values())) != 1:
             raise Failure(f"the hashes of revision {revision} differ: {hashes}")
@@ -149,6 +155,6 @@ class Trial:
 
     def _check(self) -> None:
         self.load.check()
-        restarts = Counter(self.namespace.machine.restarted(self.namespace.name))
+        restarts = Counter(self.namespace.machine.container_restarts(self.namespace.name))
         if restarted := restarts - Counter(self.expected_restarts):
             raise Failure(f"containers were restarted: {'; '.join(restarted)}")

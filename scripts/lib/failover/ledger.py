@@ -1,4 +1,8 @@
-"""What the clusters have answered, and what a cluster must therefore contain. No I/O."""
+"""What the clusters have answered, and what a cluster must therefore contain. No I/O.
+
+The ledger records which writes were acknowledged or refused. A site is one of the clusters, and an
+item is a key, a lease or a role.
+"""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -87,12 +91,12 @@ class Ledger:
 
     def differences(self, expected: Iterable[Write], found: Contents) -> list[str]:
         with self._lock:
-            strays = [
+            unexpected = [
                 f"{item} is there, although {self._forbidden[item]}"
                 for item in found
                 if item in self._forbidden
             ]
-        return [*find_missing(expected, found), *strays]
+        return [*find_missing(expected, found), *unexpected]
 
 
 def key_writes(writes: Iterable[Write]) -> list[Write]:

@@ -1,4 +1,8 @@
-"""Clients that write to both clusters, whatever their roles, and record responses in a ledger."""
+"""Clients that write to both clusters, whatever their roles, and record responses in a ledger.
+
+A `Site` is one cluster. The ledger tracks which keys, leases and roles a cluster must or must not
+contain.
+"""
 
 import itertools
 import time
@@ -38,7 +42,7 @@ class Load(Workers):
         with self._locks[site]:
             yield
 
-    def drain(self, site: Site) -> float:
+    def wait_for_responses(self, site: Site) -> float:
         """Waits until the ledger has all responses of a cluster that has stopped.
 
         Later writes begin after the time that it returns.
@@ -64,6 +68,7 @@ class Load(Workers):
         if response.is_ok:
             revision = int(response.json().get("header", {}).get("revision", 0))
             self._ledger.acknowledge(Write(item, site.name, revision, began, time.monotonic()))
+        # A refusal, as by a standby, means that the request was certainly not executed.
         elif response.is_refusal:
             self._ledger.refuse(item, site.name, began)
         elif not response.is_outage:

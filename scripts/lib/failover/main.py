@@ -1,4 +1,8 @@
-"""The command line and the rounds."""
+"""The command line and the rounds.
+
+Each round runs one drill: a test scenario, such as a promotion or a restore, on the `Pair` of a
+primary and its standby. The `Ledger` records which writes they have acknowledged.
+"""
 
 import argparse
 import shutil

@@ -1,4 +1,8 @@
-"""A primary, its standby and their archive: the steps and the checks that the drills share."""
+"""A primary, its standby and their archive: the steps and the checks that the drills share.
+
+A drill is a test scenario, such as a promotion or a restore, and a `Site` is one cluster. The
+ledger records the acknowledged writes, each of which creates one item: a key, a lease or a role.
+"""
 
 import itertools
 import time
@@ -65,13 +69,14 @@ class Pair:
         return self.minio.url(self._path)
 
     def timeline_folder(self, timeline: int) -> Path:
+        """The folder of a timeline: the part of the archive that one cluster has written."""
         return self.minio.folder(f"{self._path}/{timeline:04}")
 
     def create_clusters(self) -> None:
         """Sets up two new clusters, with a new archive."""
         for site in (self.primary, self.standby):
             site.wipe()
-            self.load.drain(site)
+            self.load.wait_for_responses(site)
         self.ledger.clear()
 
         self._path = next(self._paths)

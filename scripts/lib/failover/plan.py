@@ -1,4 +1,8 @@
-"""The drills of a run and the faults before them, which follow from its seed."""
+"""The drills of a run and the faults before them, which follow from its seed.
+
+A drill is a test scenario, such as a promotion or a restore, on the `Pair` of a primary and its
+standby.
+"""
 
 from random import Random
 
@@ -21,6 +25,7 @@ def inject_random_fault(pair: Pair, random: Random) -> str | None:
     choice = random.random()
     if choice < 0.4:
         site = random.choice([pair.primary, pair.standby])
+        # Kills the leader, and restarts it at once.
         site.crash(site.leader())
         # Waits for the election.
         site.leader()

@@ -1,6 +1,9 @@
-"""The drills of docs/operating/standby.md.
+"""The drills, or test scenarios, for the procedures in docs/operating/standby.md.
 
 Each returns what it has done, and leaves a primary and a standby running.
+
+The `Pair` holds both clusters. Its `ledger` records the acknowledged writes that they must contain.
+A write that is discarded from it with a reason must not exist any more.
 """
 
 import time
@@ -13,7 +16,8 @@ from .pair import Pair, drill, require_none
 from .site import TIMEOUT_SECONDS
 
 PROMOTION_ATTEMPTS = 5
-# A fence lasts only milliseconds before a standby of a cluster takes over.
+# During a promotion the primary is fenced: it refuses clients, so that the standby can catch up.
+# That lasts only milliseconds if the standby follows the cluster directly.
 FENCE_POLL_SECONDS = 0.001
 # Nodes look at the archive and at the other cluster every second, so a stale fence would take
 # effect in this time.
@@ -47,6 +51,7 @@ def _switch(pair: Pair, fault: str, random: Random) -> None:
     if victim and leader:
         # Through the archive, a promotion takes a second or two.
         pair.processes.sleep(random.uniform(0, 1.5 if pair.follows_archive else 0.15))
+        # Kills the leader, and restarts it at once.
         victim.crash(leader)
     attempts = 1 if fault == "no fault" else PROMOTION_ATTEMPTS
     promoted_at = _finish_promotion(pair, command, attempts)
@@ -103,9 +108,10 @@ def force(pair: Pair, random: Random) -> str:
         "archive", "reports an archived revision", lambda archive: archive.get("revision")
     )["revision"]
     old.kill()
-    killed_at = pair.load.drain(old)
+    killed_at = pair.load.wait_for_responses(old)
     pair.take_over_by_force(archived)
 
+    # A replaced primary reports `diverged`, because it may have writes that the new one lacks.
     old.launch()
     old.wait_for_status(
         "standby", "learns that it was replaced", lambda standby: standby["state"] == "diverged"
@@ -117,17 +123,17 @@ def force(pair: Pair, random: Random) -> str:
     )
 
     old.kill()
-    pair.load.drain(old)
-    strays = pair.ledger.writes(old.name, killed_at)
+    pair.load.wait_for_responses(old)
+    old_primary_writes = pair.ledger.writes(old.name, killed_at)
     require_none(
         f"{old.name} has accepted writes as a diverged cluster",
-        find_late_writes(strays, [], diverged_at),
+        find_late_writes(old_primary_writes, [], diverged_at),
     )
-    pair.ledger.discard(strays, "only the replaced primary had it")
+    pair.ledger.discard(old_primary_writes, "only the replaced primary had it")
 
     pair.rebuild_standby()
     prefix = "MinIO paused before, " if is_lagging else ""
-    return f"{prefix}the old primary accepted {len(strays)} more writes"
+    return f"{prefix}the old primary accepted {len(old_primary_writes)} more writes"
 
 
 @drill
@@ -149,7 +155,7 @@ def rescue(pair: Pair, _random: Random) -> str:
     )
     standby.kill()
     command.kill()
-    pair.load.drain(standby)
+    pair.load.wait_for_responses(standby)
 
     # If the kill came too late, the standby was the primary for a moment, and the old one may have
     # copied some of its writes.

@@ -1,6 +1,9 @@
-"""The drills of docs/operating/archive.md.
+"""The drills, or test scenarios, for the procedures in docs/operating/archive.md.
 
 Each returns what it has done, and leaves a primary and a standby running.
+
+The `Pair` holds both clusters. Its `ledger` records the acknowledged writes that they must contain.
+A write that is discarded from it with a reason must not exist any more.
 """
 
 import shutil
@@ -12,14 +15,15 @@ from launcher.processes import Failure
 
 from .ledger import Write, last_revision
 from .pair import Pair, drill, require_ok
-from .site import BUMP_FLAGS
+from .site import BUMP_REVISION_FLAGS
 
 # An empty cluster can pass this revision in seconds. A forced promotion or a restore jumps far
 # beyond it.
 REACHABLE_REVISION = 2000
 # How long to wait for something that must not happen. Nodes try again every second.
 OBSERVE_SECONDS = 5
-# After this time, a restore must no longer return the data of a practice cluster by default.
+# After this time, a restore must no longer return by default the data of a cluster on which an
+# operator practices a restore.
 NOTICE_SECONDS = 25
 # After this time, the leader must have made up for an object that was deleted from the archive.
 HEAL_SECONDS = 40
@@ -48,7 +52,7 @@ def empty_disks(pair: Pair, _random: Random) -> str:
     pair.wait_for_standby(original_writes)
 
     emptied.wipe()
-    wiped_at = pair.load.drain(emptied)
+    wiped_at = pair.load.wait_for_responses(emptied)
     # Some room for writes that got no response.
     goal = last_revision(pair.ledger.writes()) + 50
 
@@ -71,7 +75,7 @@ def empty_disks(pair: Pair, _random: Random) -> str:
     pair.processes.sleep(OBSERVE_SECONDS)
 
     emptied.kill()
-    pair.load.drain(emptied)
+    pair.load.wait_for_responses(emptied)
     pair.ledger.discard(
         pair.ledger.writes(emptied.name, wiped_at), "only the cluster with empty disks had it"
     )
@@ -88,13 +92,16 @@ def clean_stop(pair: Pair, random: Random) -> str:
     """Stops the primary cleanly, and restores it from the archive, which must have all writes."""
     primary = pair.primary
     is_one_at_a_time = random.random() < 0.5
-    is_bumped = random.random() < 0.5
+    bumps_revision = random.random() < 0.5
 
     primary.stop_all(is_one_at_a_time)
-    pair.load.drain(primary)
+    pair.load.wait_for_responses(primary)
     writes = pair.ledger.writes()
 
-    require_ok("`snapshot restore`", primary.restore(pair.url, *(BUMP_FLAGS if is_bumped else [])))
+    require_ok(
+        "`snapshot restore`",
+        primary.restore(pair.url, *(BUMP_REVISION_FLAGS if bumps_revision else [])),
+    )
     primary.launch()
     pair.require_contents(
         f"{primary.name}, restored after a clean stop,", writes, primary.contents()
@@ -112,18 +119,22 @@ def clean_stop(pair: Pair, random: Random) -> str:
     pair.rebuild_standby()
 
     order = "one at a time" if is_one_at_a_time else "at once"
-    return f"stopped {order}, restored {'with' if is_bumped else 'without'} a bump"
+    return f"stopped {order}, restored {'with' if bumps_revision else 'without'} a bump"
 
 
 @drill
 def practice(pair: Pair, random: Random) -> str:
     """Restores a third cluster, and starts it with the primary's flags, including --archive.
 
-    A later restore must return the primary's keys, or ask which timeline to use.
+    A later restore must return the primary's keys, or ask which timeline to use. A timeline is
+    the part of the archive that one cluster has written.
     """
     site = pair.practice
-    is_bumped = random.random() < 0.5
-    require_ok("`snapshot restore`", site.restore(pair.url, *(BUMP_FLAGS if is_bumped else [])))
+    bumps_revision = random.random() < 0.5
+    require_ok(
+        "`snapshot restore`",
+        site.restore(pair.url, *(BUMP_REVISION_FLAGS if bumps_revision else [])),
+    )
     site.flags = dict(pair.primary.flags)
     site.launch()
     timeline = site.wait_for_status(
@@ -141,7 +152,7 @@ def practice(pair: Pair, random: Random) -> str:
     site.wipe()
     shutil.rmtree(pair.timeline_folder(timeline))
     pair.check_restore(writes)
-    return f"timeline {timeline}, restored {'with' if is_bumped else 'without'} a bump"
+    return f"timeline {timeline}, restored {'with' if bumps_revision else 'without'} a bump"
 
 
 def _check_beside_practice(pair: Pair, writes: list[Write]) -> None:

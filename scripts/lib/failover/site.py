@@ -1,4 +1,4 @@
-"""One cluster: its promotion, its restore, its status and its contents."""
+"""One cluster, called a site: its promotion, its restore, its status and its contents."""
 
 import json
 from base64 import b64decode
@@ -17,7 +17,7 @@ from .ledger import Contents
 TIMEOUT_SECONDS = 60
 STATUS_POLL_SECONDS = 0.3
 # As in the manual.
-BUMP_FLAGS: list[str] = ["--bump-revision=1000000000", "--mark-compacted"]
+BUMP_REVISION_FLAGS: list[str] = ["--bump-revision=1000000000", "--mark-compacted"]
 
 # The field `archive` or `standby` of the status.
 StatusSection = dict[str, Any]
@@ -94,6 +94,7 @@ class Site(site.Site):
         return found
 
     def contents(self) -> Contents:
+        """Maps each key to its revision, and each lease and role to 0."""
         keys = self.keys()
         leases = [
             f"lease {lease['ID']}" for lease in self.call("lease/leases", {}).get("leases", [])
@@ -102,7 +103,10 @@ class Site(site.Site):
         return {**keys, **dict.fromkeys([*leases, *roles], 0)}
 
     def call(self, method: str, request: object, node: Node | None = None) -> Any:
-        """Calls `node`, or else the first node. Retries during outages, but fails on a refusal."""
+        """Calls `node`, or else the first node. Retries during outages.
+
+        Fails at once if the cluster refuses the request because it is a standby.
+        """
         return self.answer(
             node or self.nodes[0], method, request, lambda response: response.is_refusal
         )

@@ -16,8 +16,8 @@ CALL_SECONDS_MAX = 70
 COMPACTION_INTERVAL = "90s"
 # With the default of 15 s, the check of the example shop's autoscaler would have to wait.
 AUTOSCALER_INTERVAL = "1s"
-# Longer than any run, because there is no kubelet to confirm that a machine is still ready.
-MACHINE_GRACE_PERIOD = "24h"
+# Longer than any run, because there is no kubelet to confirm that a Kubernetes node is ready.
+NODE_MONITOR_GRACE_PERIOD = "24h"
 
 
 class ControlPlane:
@@ -44,6 +44,7 @@ class ControlPlane:
         self._start("kube-apiserver", {"bind-address": HOST, **store, **(api_flags or {})})
         self.wait_until_ready()
 
+        # `is_supervised` restarts a program when it exits.
         # These two exit when they cannot renew their leases for 10 s.
         plugins = self._kubeadm.folder / "volume-plugins"
         flags = {
@@ -51,7 +52,7 @@ class ControlPlane:
             "flex-volume-plugin-dir": plugins,
             "horizontal-pod-autoscaler-sync-period": AUTOSCALER_INTERVAL,
         }
-        flags["node-monitor-grace-period"] = MACHINE_GRACE_PERIOD
+        flags["node-monitor-grace-period"] = NODE_MONITOR_GRACE_PERIOD
         self._start("kube-controller-manager", flags, is_supervised=True)
         self._start("kube-scheduler", {"secure-port": 0}, is_supervised=True)
 
@@ -81,7 +82,7 @@ class ControlPlane:
     def get(self, path: str) -> Any:
         return self._call_with_retries("GET", path).json()
 
-    def cache_fills(self) -> int:
+    def watch_cache_initializations(self) -> int:
         """How often the API server has listed a whole resource to fill its cache.
 
         It does when its watch fails.

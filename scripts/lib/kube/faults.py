@@ -1,4 +1,9 @@
-"""What is done to the nodes. After each fault, all of them run again."""
+"""What is done to the nodes. After each fault, all of them run again.
+
+The store is the cluster of etcd or Quorate below Kubernetes. Two clients of the API server run
+during the faults: `Counter` increments and watches one object, and `Churn` keeps replacing the pods
+of a deployment.
+"""
 
 import shutil
 import signal
@@ -104,6 +109,7 @@ def _restore(target: FaultTarget) -> None:
         node.process.start()
         store.wait_until_ready()
 
+    # Stops the counter's writes, so that the archive can have all of them before the restore.
     revision = target.counter.pause()
 
     def is_archived() -> bool:
@@ -123,7 +129,8 @@ def _restore(target: FaultTarget) -> None:
 
     store.restore(url)
     target.counter.resume(target.plane)
-    target.churn.request_again()
+    # The restore may have lost the update of the deployment that began the current rollout.
+    target.churn.resend_rollout_request()
 
 
 @Fault("promote", "a standby promoted, and given the addresses", is_only_for_quorate=True)
@@ -137,6 +144,7 @@ def _promote(target: FaultTarget) -> None:
     target.processes.wait_until("the standby has caught up", follows)
     standby.quorate("standby", "promote")
     log_progress("  the standby is promoted")
+    # The standby's nodes take over the client URLs, so the API server needs no change.
     target.store.move_to(standby)
 
 

@@ -1,7 +1,7 @@
 """What the writer and the watcher of the counter saw, and whether that is allowed. No I/O.
 
-One writer increments the counter by compare-and-set. Each attempt stores its own number with the
-count, so every event names the write that caused it.
+The counter is a Kubernetes object that one writer increments by compare-and-set. Each attempt
+stores its own number with the count, so every event names the write that caused it.
 """
 
 from dataclasses import dataclass, field

@@ -52,6 +52,8 @@ def _state_of(counter: Any) -> State:
 
 
 class Counter:
+    """Keeps incrementing one object by compare-and-set, watches it, and records what it sees."""
+
     def __init__(self, plane: ControlPlane, processes: Processes) -> None:
         subject = {"kind": "Namespace", "namespace": "default", "name": "default"}
         self._object = plane.create(
@@ -169,7 +171,7 @@ class Counter:
 
 
 def create_machines(plane: ControlPlane) -> None:
-    """Gives the scheduler somewhere to put pods."""
+    """Registers Kubernetes nodes, here called machines, on which the scheduler can put pods."""
     resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
     for number in range(MACHINES):
         status = {"capacity": resources, "allocatable": resources}
@@ -229,8 +231,8 @@ class Churn:
                 f"{self._seen}"
             ) from None
 
-    def request_again(self) -> None:
-        """A restore may have lost the last request."""
+    def resend_rollout_request(self) -> None:
+        """Requests the current rollout again, because a restore may have lost that request."""
         self._is_requested = False
 
     def _labels(self) -> dict[str, str]:

@@ -10,7 +10,7 @@ KEPT_LOGS = ROOT / "target/kubernetes-logs"
 
 
 @contextmanager
-def running(name: str) -> Iterator[Processes]:
+def processes_with_kept_logs(name: str) -> Iterator[Processes]:
     """Provides the processes of a run, in a temporary folder.
 
     Leaves nothing behind, except the logs, which replace those of the last run of this name.

@@ -1,4 +1,8 @@
-"""The command line."""
+"""The command line.
+
+A store is the cluster of etcd or Quorate in which Kubernetes keeps its data. `trial` starts
+Kubernetes on a store, and measures it during faults.
+"""
 
 import argparse
 import math
@@ -135,6 +139,7 @@ def _compare(kinds: list[StoreKind], kubernetes: Path, faults: list[Fault], pods
 
 
 def _check_manifests(cluster: trial.Cluster, kubernetes: Path) -> None:
+    # Applies the manifests of examples/shop, and then the Kustomize base and the Helm chart.
     shop.check(cluster.plane, cluster.processes, kubernetes)
     manifests.check(cluster.plane, cluster.processes, kubernetes)
 

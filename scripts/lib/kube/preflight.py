@@ -13,7 +13,7 @@ from launcher import binaries, namespaces
 from launcher.processes import Failure, log_progress
 
 from .kubeadm import Kubeadm
-from .logs import running
+from .logs import processes_with_kept_logs
 from .store import Store, StoreKind
 
 SIOCSIFFLAGS = 0x8914
@@ -28,13 +28,13 @@ def check(programs: Path) -> None:
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
 
-    with running("preflight") as processes:
+    with processes_with_kept_logs("preflight") as processes:
         port = processes.reserve_port()
         local = Kubeadm(programs, processes.folder, port, {})
         local.write_files()
 
         kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], {})
-        endpoints = Store(kind, local, processes, size=1).serve()
+        endpoints = Store(kind, local, processes, size=1).start_for_api_server()
         external = {
             "endpoints": endpoints,
             "caFile": str(local.pki / "etcd/ca.crt"),

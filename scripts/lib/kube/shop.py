@@ -1,6 +1,8 @@
 """Applies the manifests of the example shop, and checks what the controllers make of them.
 
 Without a kubelet, no pod runs.
+
+The storefront is the shop's web server.
 """
 
 import json

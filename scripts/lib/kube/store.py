@@ -18,7 +18,7 @@ from .kubeadm import Kubeadm
 
 @dataclass(frozen=True)
 class StoreKind:
-    """What a column of the table measures."""
+    """One of the stores that are compared: etcd, Quorate, or Quorate behind its balancer."""
 
     name: str
     title: str
@@ -53,7 +53,7 @@ class Store(Cluster):
     def arguments(self, flags: Flags) -> list[str]:
         return self._kubeadm.flags("etcd", flags)
 
-    def serve(self) -> list[str]:
+    def start_for_api_server(self) -> list[str]:
         """Starts a new cluster, and returns the URLs for the API server."""
         self.start()
         if self.kind.balancer:
@@ -69,6 +69,7 @@ class Store(Cluster):
     def join(self, node: Node) -> None:
         """What `kubeadm join` does."""
         membership.add(self, node, is_learner=True)
+        # `EXISTING` is the flag --initial-cluster-state=existing.
         self.start_node(node, membership.EXISTING)
         membership.promote(self, node)
 

@@ -1,4 +1,9 @@
-"""One run of Kubernetes on one kind of store."""
+"""One run of Kubernetes on one kind of store.
+
+The store is the cluster of etcd or Quorate below Kubernetes, and machines are Kubernetes nodes. Two
+clients run during the faults: `Counter` increments and watches one object, and `Churn` keeps
+replacing the pods of a deployment.
+"""
 
 import time
 from collections.abc import Iterator
@@ -14,7 +19,7 @@ from .faults import Fault, FaultTarget
 from .history import Outcome
 from .kubeadm import Kubeadm
 from .load import Churn, Counter, create_machines
-from .logs import running
+from .logs import processes_with_kept_logs
 from .programs import KUBERNETES_VERSION
 from .store import Store, StoreKind
 
@@ -36,12 +41,12 @@ class Results:
 
 @contextmanager
 def cluster_on(kind: StoreKind, programs: Path) -> Iterator[Cluster]:
-    with running(kind.name) as processes:
+    with processes_with_kept_logs(kind.name) as processes:
         log_progress(f"{kind.title}: starting three nodes")
         kubeadm = Kubeadm(programs, processes.folder, processes.reserve_port(), kind.kubeadm_etcd)
         kubeadm.write_files()
         store = Store(kind, kubeadm, processes)
-        urls = store.serve()
+        urls = store.start_for_api_server()
 
         log_progress(f"starting Kubernetes {KUBERNETES_VERSION}")
         plane = ControlPlane(kubeadm, processes)
@@ -59,7 +64,7 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
 
     history = counter.history
     results = Results()
-    fills = first_fills = cluster.plane.cache_fills()
+    fills = first_fills = cluster.plane.watch_cache_initializations()
 
     for fault in faults:
         if fault.is_only_for_quorate and cluster.store.kind.name != "quorate":
@@ -73,7 +78,7 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
 
         pause = history.longest_pause(began)
         results.pauses.setdefault(fault.title, []).append(pause)
-        earlier_fills, fills = fills, cluster.plane.cache_fills()
+        earlier_fills, fills = fills, cluster.plane.watch_cache_initializations()
         log_progress(
             f"  writes paused for {pause:.2f} s, "
             f"events were up to {history.longest_delay(began):.2f} s late; "

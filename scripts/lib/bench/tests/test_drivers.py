@@ -1,4 +1,4 @@
-"""The arguments, decisions and reports of the drivers."""
+"""The arguments, decisions and reports of scripts/bench-*."""
 
 import io
 import unittest
@@ -12,6 +12,7 @@ from launcher.processes import Failure
 
 
 def row(rate: float = 1000, **changes: float) -> Row:
+    """The result of one run of a load, at `rate` operations per second."""
     latencies = {"p50_ms": 1, "p99_ms": 8, "p999_ms": 9, "max_ms": 12}
     return (
         {"ops": 50, "ops_per_s": rate, "cpu_us": 100, "switches": 20, "errors": 0}
@@ -65,6 +66,8 @@ Errors: 3 · 0."""
         self.assertEqual(comparison.table("etcd", other, this), expected)
 
     def test_only_the_lone_put_is_compared_with_the_floor(self) -> None:
+        # The floor is the least that a replicated write can cost on the machine. The lone put is
+        # the load in which a single client writes to the leader.
         this = comparison.Results(
             {"put": [row(1), row(1)], comparison.LONE_PUT: [row(500), row(1500)]}
         )
@@ -90,6 +93,7 @@ Errors: 3 · 0."""
         self.assertEqual(comparison.ratio([0, 2, 4], [1, 1, 1]), "**0.50** (0.25–0.50)")
 
 
+# A gap is the pause of writes after a leader was killed.
 class Failover(unittest.TestCase):
     def test_the_median_is_a_gap_that_was_measured(self) -> None:
         self.assertEqual(

@@ -1,4 +1,7 @@
-"""Registers a machine, and starts and ends the pods that Kubernetes gives it."""
+"""Registers a machine, and starts and ends the pods that Kubernetes gives it.
+
+A machine is a Kubernetes node. The word node is reserved for the nodes of Quorate.
+"""
 
 import os
 import subprocess
@@ -50,12 +53,14 @@ class Machine:
             "conditions": [{"type": "Ready", "status": "True"}],
         }
         addresses = {
-            "addresses": [{"type": "InternalIP", "address": self._context.network.family.machine}]
+            "addresses": [
+                {"type": "InternalIP", "address": self._context.network.family.host_address}
+            ]
         }
         metadata = {"name": NAME, "labels": {"kubernetes.io/hostname": NAME}}
         self._plane.create("/api/v1/nodes", {"metadata": metadata, "status": status | addresses})
 
-        self._context.network.serve(self._plane.kubeconfig, NAME)
+        self._context.network.start_proxy_and_dns(self._plane.kubeconfig, NAME)
         self._processes.checks.append(self._check)
         self._processes.cleanups.append(self._remove_containers)
         self._workers.repeat(POLL_SECONDS, self._sync_pods)
@@ -64,7 +69,7 @@ class Machine:
         pods = [pod for pod in self._pods_of(namespace) if pod.name == name]
         return pods[-1].containers[container].id
 
-    def restarted(self, namespace: str) -> list[str]:
+    def container_restarts(self, namespace: str) -> list[str]:
         """The containers that have ended by themselves or failed a probe, even if their pods are
         gone.
         """

@@ -24,7 +24,7 @@ RESTART_SECONDS = 10
 
 @dataclass(frozen=True)
 class PodContext:
-    """What all pods of a machine share."""
+    """What all pods of a Kubernetes node share."""
 
     api: Api
     network: Network
@@ -113,7 +113,7 @@ class Pod:
         self._address = network.connect(sandbox, pid)
 
         files = volumes.write_resolver_files(
-            self._pod, self._address, network.family.machine, self._folder
+            self._pod, self._address, network.family.host_address, self._folder
         )
         self._shared_flags = [
             f"--network=container:{sandbox}",

@@ -1,4 +1,4 @@
-"""The parts of the trial that a passing run does not prove."""
+"""The parts of scripts/chart-trial that a passing run does not prove."""
 
 import json
 import unittest

@@ -1,3 +1,5 @@
+"""Tests the ledger: the record of the writes that each site, or cluster, has acknowledged."""
+
 import unittest
 
 from failover.ledger import Ledger, Write, find_holes, find_late_writes, find_missing, last_revision
