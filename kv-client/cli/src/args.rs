@@ -1,8 +1,8 @@
 //! The command-line arguments of all commands.
 //!
 //! The types that are defined here can grow. Those that the crate exports, such as [`PutArgs`] and
-//! [`crate::LeaseCommand`], are released and cannot. So a new flag goes beside the released ones, as in
-//! [`Action::Put`], and so does a new subcommand, as in [`BenchAction`]. To change a released
+//! [`crate::LeaseCommand`], are released and cannot. So a new flag goes beside the released ones,
+//! as in [`Action::Put`], and so does a new subcommand, as in [`BenchAction`]. To change a released
 //! subcommand, give its group an enum here, such as [`EndpointAction`].
 
 use clap::{Parser, Subcommand};

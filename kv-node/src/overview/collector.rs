@@ -213,7 +213,7 @@ impl Overview {
                 let window = std::mem::replace(&mut window_start, Instant::now()).elapsed();
                 busiest = self.take_busiest_prefixes(window);
             }
-            let mut results = self.poll_results_with_report(&poll_state).await;
+            let mut results = self.poll_results_with_member_health(&poll_state).await;
             self.complete_attribution(&mut results).await;
             let usage =
                 (started_at.elapsed() >= INTERVAL).then(|| poll_state.usage(&results.attribution));

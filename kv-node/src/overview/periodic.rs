@@ -71,7 +71,9 @@ impl Overview {
             if is_due || !published.is_empty() || self.has_symptoms(&poll_state, local_state) {
                 // A routine poll omits the request statistics, which cost time to measure.
                 self.poll_members(&mut poll_state, Requester::Routine).await;
-                published.update(&merge(&self.poll_results_with_report(&poll_state).await));
+                published.update(&merge(
+                    &self.poll_results_with_member_health(&poll_state).await,
+                ));
                 polled_at = Some(Instant::now());
             }
         }

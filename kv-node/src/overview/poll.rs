@@ -205,7 +205,10 @@ impl Overview {
 
     /// The responses, with the leader's report on the health of the members. A leader of an earlier
     /// release is asked for it separately.
-    pub(super) async fn poll_results_with_report(&self, poll_state: &PollState) -> PollResults {
+    pub(super) async fn poll_results_with_member_health(
+        &self,
+        poll_state: &PollState,
+    ) -> PollResults {
         let mut results = self.poll_results(poll_state);
         if !results.has_report() && self.0.node.leader().is_some() {
             let deadline = Instant::now() + SILENT_MEMBER_TIMEOUT;

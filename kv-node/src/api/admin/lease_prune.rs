@@ -165,6 +165,7 @@ async fn revoke(
     let purpose = TxnPurpose {
         action: ACTION,
         detail: &detail,
+        // Undo, revert and import mark their revisions by a suffix of the author's address.
         address_suffix: "",
     };
     // `LeaseExpire` only carries the IDs here. `RevokeLeases` ignores its timestamp.
@@ -181,7 +182,7 @@ async fn revoke(
     };
     let proposer = &node.inner.proposer;
     let result = session
-        .retry_while_leaderless(|| proposer.propose_unmodified(&revocation, session.deadline()))
+        .retry_while_leaderless(|| proposer.propose_log_command(&revocation, session.deadline()))
         .await
         .and_then(|outcome| Ok((outcome.revision, outcome.result?)));
     pending.end(result.as_ref());

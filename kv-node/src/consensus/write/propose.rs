@@ -136,7 +136,7 @@ impl Proposer {
         amendment: Amendment,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        self.propose_unmodified(&LogCommand::Amend(amendment), deadline)
+        self.propose_log_command(&LogCommand::Amend(amendment), deadline)
             .await
     }
 
@@ -145,7 +145,7 @@ impl Proposer {
     ///
     /// # Errors
     /// See [`ProposeError`].
-    pub(crate) async fn propose_unmodified(
+    pub(crate) async fn propose_log_command(
         &self,
         log_command: &LogCommand<'_>,
         deadline: Instant,

@@ -25,6 +25,11 @@ class TrialResult:
     def survivors(self) -> list[str]:
         return [use for use, problem in self.problems.items() if problem is None]
 
+    @property
+    def uses(self) -> list[str]:
+        """All uses that have run, whether or not they had a problem."""
+        return list(self.problems)
+
     def save(self, folder: Path) -> None:
         """The file appears at once, because another trial may be waiting for it."""
         draft = folder / f"{RESULT_FILE}.new"

@@ -120,7 +120,7 @@ class Matrix:
     def _report_end(self, trial: Trial, process: Process) -> None:
         if result := self._result(trial):
             log_progress(
-                f"{trial.name}: {len(result.survivors)} of {len(result.problems)} uses survive"
+                f"{trial.name}: {len(result.survivors)} of {len(result.uses)} uses survive"
             )
         else:
             log_progress(f"{trial.name} has no result:\n{process.log.read_text(errors='replace')}")
