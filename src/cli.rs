@@ -343,7 +343,8 @@ fn parse_main_command(arguments: &[OsString], warnings: &mut Vec<String>) -> Mai
         arguments.to_vec()
     };
 
-    // Parses with all commands, so that the help contains the client's. Only ours can get here.
+    // Parse with all commands, so that the help also lists those of the client. A client command
+    // never reaches this point.
     let parser = with_concise_help(full_parser());
     #[cfg(feature = "demo")]
     let parser = with_fault_help(parser, &arguments);

@@ -222,8 +222,9 @@ impl BackendBody {
 
     /// How a response ends whose HTTP/2 stream has failed.
     fn handle_stream_error(&self, error: &h2::Error) -> Result<Frame<Bytes>, BoxError> {
-        // Clients can cause the other resets: with a deadline, or by not reading a response whose
-        // memory a node needs.
+        // A reset counts against the backend only if its code is `INTERNAL_ERROR`. Clients can
+        // cause other resets: with a deadline, or by not reading a response whose memory a node
+        // needs.
         if !error.is_reset() || error.reason() == Some(Reason::INTERNAL_ERROR) {
             self.count_error();
         }

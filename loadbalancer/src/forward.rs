@@ -262,7 +262,8 @@ impl Delivery<'_> {
     /// Whether a response is a refusal that the client should not get yet.
     fn should_retry(&self, response: &Response<BodySource>) -> bool {
         let headers = response.headers();
-        // A web app may pass on an error of the store after it has done something itself.
+        // Only refusals from nodes are retried. A web app may pass on such an error from the store
+        // after it has already executed part of the request.
         if self.pool.kind != Kind::Node
             || !hold::is_retryable_rejection(headers)
             || !self.attempt.replay.is_replayable()

@@ -66,7 +66,8 @@ impl SavedForm {
         let content_type = request.headers.get(CONTENT_TYPE)?.as_bytes();
         let is_form = request.method == Method::POST
             && content_type.starts_with(b"application/x-www-form-urlencoded");
-        // Sent from the error page, the form of another site would pass for one of this site.
+        // A form from another site is not saved: if the error page sent it again, it would appear
+        // to come from this site.
         let is_cross_site = kv_proto::origin::is_another(&request.uri, &request.headers);
         if !is_form || is_cross_site || !is_allowed(&request.uri) {
             return None;

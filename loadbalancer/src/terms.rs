@@ -109,8 +109,8 @@ impl TermTracker {
             None if self.has_served_node() && self.belongs_to_copy(addr, term.id) => {
                 ClusterMembership::Copy
             }
-            // Other members do not prove a copy. `ClusterSelector` excludes such a node by its
-            // member list, and decides whether it takes over.
+            // A different member list does not prove that the node belongs to a copy.
+            // `ClusterSelector` excludes such a node, and decides whether its cluster takes over.
             None if has_other_members => ClusterMembership::Undecided,
             None => ClusterMembership::Served,
         };

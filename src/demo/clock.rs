@@ -84,7 +84,8 @@ pub(super) async fn compare_reads(nodes: &NodeUrls) -> Vec<NodeReads> {
         NodeReads {
             node: node.clone(),
             linearizable: read_time(url, Consistency::Linearizable).await,
-            // Afterwards, because a node that has answered has applied the write.
+            // This read comes second, because a node that has answered the linearizable read has
+            // applied the write.
             serializable: read_time(url, Consistency::Serializable).await,
         }
     });

@@ -127,7 +127,8 @@ impl Names {
         self.update_state(|state| {
             for event in events {
                 let Some(kv) = &event.kv else { continue };
-                // Skips the rest of a revision that caused a reset. Listeners get it from the list.
+                // Skip the remaining events of a revision that caused a reset. Listeners see those
+                // changes when they reload the list of names.
                 if state
                     .start_revision
                     .is_some_and(|start_revision| start_revision >= kv.mod_revision)

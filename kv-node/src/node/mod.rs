@@ -359,8 +359,8 @@ impl Node {
         let has_leader = leader.await.is_some();
 
         if has_leader {
-            // Clear the flag now, because its task notices a new leader only later. Until then,
-            // each new stream that requires a leader would end at once.
+            // Clear `leaderless` now, because the task that updates it notices a new leader only
+            // later. While the flag is set, each new stream that requires a leader ends at once.
             let leaderless = &self.inner.leadership.serving().leaderless;
             leaderless.send_if_modified(std::mem::take);
         }

@@ -107,7 +107,8 @@ impl ReportJson {
         report["hides_busiest"] = json!(false);
         report["busiest"] = json!(busiest);
 
-        // Clients of all releases copy `problems` into bug reports, so names need another field.
+        // Clients of all releases copy `problems` into bug reports, so the findings with the names
+        // of keys and clients go into a separate field.
         let detailed: Vec<_> = detailed_findings.iter().map(Finding::to_public).collect();
         let detailed = json!(detailed);
         if detailed != report["problems"] {

@@ -315,8 +315,9 @@ fn infer_leader(results: &PollResults) -> Option<String> {
     let has_majority = supporters.count() > voters.count() / 2;
 
     let is_leading = match leader_member.and_then(PolledMember::fresh_response) {
-        // Any report of this leader lacks a quorum, or it would have been used. A few late
-        // heartbeats cause that, as during a membership change.
+        // If this leader has sent a report, that report shows no quorum, or the caller would have
+        // used it. A few late heartbeats can cause that, as during a membership change, so the
+        // member still counts as the leader if a majority of the voters follows it.
         Some(response) => {
             response.node.leader.as_ref() == Some(leader)
                 && (response.report.is_none() || has_majority)

@@ -84,7 +84,8 @@ impl Accounts {
 
     /// The account of a user; `None` if it does not exist, or if authentication is disabled.
     pub(crate) fn find(&self, name: &str) -> Option<Arc<Account>> {
-        // Locked first, so that a deletion is either in the store, or is recorded afterwards.
+        // Lock before reading the store. If the user is being deleted, either the store already
+        // shows that, or `record_change` runs afterwards and ends the account.
         let mut state = self.state.lock();
         let credentials = self.store.auth(|auth| credentials_version(auth, name))?;
 

@@ -135,7 +135,7 @@ impl Inbox {
             return;
         };
 
-        // If the inbox was already closed, it was from a later revision.
+        // If `closed_from` is already set, it is later than `first`, so it can be overwritten.
         state.closed_from = Some(first);
         self.drain(&mut state);
         self.notify.notify_one();

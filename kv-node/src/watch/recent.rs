@@ -44,8 +44,9 @@ impl RecentEvents {
     /// in the same order.
     pub(super) fn add(&mut self, records: &[(Revision, Record)], delivered: Vec<Arc<Event>>) {
         let bytes = records.iter().map(|(_, record)| event_bytes(record)).sum();
-        // No watch has needed the events for a whole budget. The older ones are dropped as well,
-        // because the kept events must reach up to the last published revision.
+        // Events that exceed the budget are not kept; it is renewed only when a watch is behind.
+        // The older events are dropped as well, because the kept events must reach up to the last
+        // published revision.
         let Some(budget_bytes) = self.budget_bytes.checked_sub(bytes) else {
             *self = RecentEvents::default();
             return;

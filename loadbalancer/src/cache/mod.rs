@@ -126,7 +126,8 @@ impl CacheSlot<'_> {
     ) -> Response<RecordingBody<B>> {
         let status = response.status();
         if !self.lookup.request.method.is_safe() {
-            // A server error does not tell whether anything has changed.
+            // Only a client error shows that the write has changed nothing. After a server error,
+            // cached pages may be outdated too.
             self.invalidates_on_drop = !status.is_client_error();
             if self.invalidates_on_drop {
                 let links = [LOCATION, CONTENT_LOCATION].map(|name| response.headers().get(name));

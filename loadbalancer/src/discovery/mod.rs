@@ -250,7 +250,8 @@ impl Discovery {
         let listed: BTreeSet<Seed> = self.config.seeds.iter().chain(&hosts).cloned().collect();
         self.names.resolve(listed.clone(), &hosts).await;
 
-        // Held until the new ones are reported, so that a cause that remains does not look new.
+        // Keep the previous rejections until the new ones are reported, so that a cause that
+        // persists is not logged as a new one.
         let _previous = std::mem::take(&mut self.rejected);
         let mut candidates = Candidates::new();
         self.add_seeds(&mut candidates);

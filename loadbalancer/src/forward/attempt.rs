@@ -203,7 +203,8 @@ impl<'a> Attempt<'a> {
             .forwarded_request(backend, &body)
             .to_http1(self.is_websocket)
             .map(|()| body);
-        // A WebSocket cannot be repeated once it is open, so the node has to hold its calls.
+        // The headers tell the node that the balancer will repeat a refused call. The balancer
+        // cannot repeat the calls within an open WebSocket, so a handshake is sent without them.
         if let Some(hold) = self.hold.filter(|_| !self.is_websocket) {
             hold.add_headers(request.headers_mut());
         }

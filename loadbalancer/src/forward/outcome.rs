@@ -24,8 +24,9 @@ pub(super) fn record_response(
     attempt: &Attempt<'_>,
     status: StatusCode,
 ) {
-    // 503 and 504 describe the cluster behind a service. A node's 500 is an answer too: as in etcd,
-    // the gateway returns it for an election without a leader, for example.
+    // 503 and 504 do not count against a backend, because they describe the cluster behind it.
+    // Neither does a node's 500: as in etcd, the gateway returns it for ordinary errors, such as an
+    // election without a leader.
     let is_error = matches!(
         status,
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY

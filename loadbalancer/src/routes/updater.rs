@@ -171,7 +171,8 @@ impl RouteUpdater {
             }
 
             self.remove_route(path);
-            // The new owner gets the place of the old one, however many others are waiting.
+            // If the path has a new owner, add its route at once, ahead of the paths that are
+            // waiting for room in the table.
             return self.add_route(path.clone());
         }
 

@@ -310,7 +310,7 @@ fn unknown_field_warnings(json: &str) -> Vec<String> {
 fn suggest_field(unknown: &str) -> Option<&'static str> {
     let name = unknown.trim().to_lowercase();
 
-    // From the end, so that `health_path` leads to `health`.
+    // Search from the end, so that `health_path` suggests `health` rather than `path`.
     let (field, _) = KNOWN_FIELDS.into_iter().rfind(|(known, aliases)| {
         aliases.contains(&&*name)
             || name.split(['_', '-']).any(|part| part == *known)

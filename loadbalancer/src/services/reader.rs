@@ -277,7 +277,8 @@ impl AnnouncementReader {
             expired = self.find_expired(client).await.unwrap_or_default();
         }
 
-        // Nothing waits after this, so the position always belongs to the last list that was sent.
+        // Reserve room in the channel first. With no `await` between recording the position and
+        // sending the list, the position always belongs to the last list that was sent.
         let Ok(permit) = self.updates.reserve().await else {
             return;
         };

@@ -129,8 +129,8 @@ impl StandbyLeader<'_> {
                 self.apply_large_revision(part, authors, last <= compacted)
                     .await?;
             } else if self.exceeds_log_entry_limit(part) {
-                // The cause may only be an unresponsive member whose release is unknown, so the
-                // caller retries.
+                // The revision needs `CopyLarge`, which not all members are known to support. A
+                // member may merely have failed to report its release, so the caller retries.
                 return Err(ConfigChangeError::NotUpgraded.into());
             } else {
                 let part = Copied {

@@ -326,8 +326,8 @@ impl FailoverDriver<'_> {
         let mut status = self.status.lock();
         status.source_revision = source_status.revision.or(status.source_revision);
         status.forced_because = None;
-        // Until the successor takes over, no cluster accepts writes. The lag grows, so that the
-        // alert fires.
+        // A fenced cluster never counts as caught up: no cluster accepts writes until its successor
+        // takes over, and the growing lag makes the alert fire.
         if source_status.is_caught_up
             && source_status.stale_reason.is_none()
             && !matches!(node.role(), Role::Fenced { .. })

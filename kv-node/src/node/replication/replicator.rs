@@ -429,8 +429,9 @@ impl<'a> Replicator<'a> {
             .into_copy(local_metadata.unwrap_or_default(), secret)
             .map_err(|_| ReplicationError::Unreadable)?;
 
-        // Entries without data, such as those of an election, are no loss. A standby that was
-        // upgraded has data but no position yet.
+        // Store the source's log position only if there is data to copy: it does not matter if the
+        // source loses entries without data, such as those of an election. The exception is a
+        // standby that was upgraded, which has data but no stored position yet.
         let has_data =
             !copied.records.is_empty() || copied.leases.is_some() || copied.auth.is_some();
         if has_data

@@ -57,7 +57,8 @@ pub(super) async fn resolve_split_brain(
         return Ok(());
     }
 
-    // A restore can also begin in a later epoch without a known parent, but it replaces nothing.
+    // A restored cluster can look like a successor from release 0.1.2, because it can also begin in
+    // a later epoch without a known parent. But it has replaced no other cluster.
     let is_successor = local.is_successor_of(&remote)
         || local.has_replaced_by_force(&remote, cluster_config.replaced_cluster)
         || (node.inner.restored_from.is_none() && local.may_be_legacy_successor_of(&remote));

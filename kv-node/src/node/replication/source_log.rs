@@ -103,8 +103,9 @@ impl SourceHistory {
     /// Whether the source still has the entry at an earlier position.
     pub(super) fn compare_position(&self, position: CopiedPosition) -> Evidence {
         test_only_bug!("source-rollback-forgotten" => return Evidence::Inconclusive);
-        // A cluster that was rolled back as a standby has copied everything again before its
-        // promotion.
+        // The source has been a standby since `position` was stored. If it was rolled back during
+        // that time, it copied the lost data again before its promotion, so a missing log entry
+        // does not prove a loss.
         if self.lineage.promotions > position.promotions {
             return Evidence::Inconclusive;
         }

@@ -339,8 +339,9 @@ async fn fetch_from_cluster(
         .await?;
     let source = SourceHistory::parse(header.as_deref())?;
 
-    // The client's retries can hide a restart. The answer omits the terms before the cursor, so
-    // only a new cursor shows what is lost.
+    // The source may have restarted with an older log while the client was retrying. This response
+    // omits the terms before the cursor, so it cannot show how much is lost. The error makes the
+    // next step start with a new cursor, and compare the logs again.
     let previous = cursor.source.as_ref().and_then(SourceHistory::position);
     if let Some((source, previous)) = source.as_ref().zip(previous)
         && source.compare_position(previous) == Evidence::Contradicts

@@ -198,7 +198,8 @@ async fn exchange(
     member: &Member,
     peer_state: PeerState,
 ) -> Option<PeerState> {
-    // The round is read first, so that the changes include everything for which it was begun.
+    // Read the round before the changes, so that the request includes every token that was extended
+    // before this round began.
     let round = *node.inner.tokens.round.borrow();
     let (sent_version, changes) = node
         .authenticator()

@@ -137,7 +137,8 @@ impl Node {
             status => return Ok(status),
         }
 
-        // A member that reaches only the leader can serve, so it must also be able to reject.
+        // The leader's response is enough even without a majority: a member that reaches only the
+        // leader can serve requests, so it must also be able to reject expired tokens.
         let enough_responses = sharing.wait_for_peers(|peers| {
             let leader = self.leader().and_then(|leader| peers.get(&leader));
             self.has_majority(peers, round) || leader.is_some_and(|leader| leader.round >= round)

@@ -48,7 +48,8 @@ pub(in crate::overview) fn failure_tolerance(
         _ => 0,
     };
 
-    // Connections that are open may still work, so only the leader can say that there is no quorum.
+    // `link_tolerance` is never negative, because open connections may still work on a link whose
+    // probes fail. Only the leader's figure can show that there is no quorum.
     leader_tolerance.min(link_tolerance as i64)
 }
 

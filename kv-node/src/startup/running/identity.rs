@@ -31,8 +31,8 @@ pub(super) fn load_or_create(
     let start_settings = settings.flags_to_persist.clone();
     let stored = match load(dir, settings)? {
         Some(identity) if is_outdated(&identity, settings)? => {
-            // Only the identity: a log or a store beside it belongs to an earlier identity whose
-            // file was lost, and may be the last copy.
+            // Remove only the identity. A log or a store in the directory belongs to an earlier
+            // identity whose file was lost, and may be the last copy of the data.
             dir.remove_identity()?;
             None
         }

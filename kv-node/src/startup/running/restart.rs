@@ -48,8 +48,8 @@ impl Running {
             duplicate_check.check_stored_address(),
         );
 
-        // Unlike a static list, discovery says where the members are now. Recreated containers have
-        // no other link.
+        // Unlike a static list, discovery says where the members are now. After containers have
+        // been recreated at new addresses, there is no other way to find them.
         if !matches!(self.settings.bootstrap, Bootstrap::Static { .. }) {
             responses.extend(listed_peers.iter().map(|(_, hello)| hello.clone()));
         }

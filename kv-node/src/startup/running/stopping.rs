@@ -104,8 +104,8 @@ impl Running {
         self.client_servers.close();
         self.client_servers.wait().await;
 
-        // Other nodes receive the outcomes of their proposals, which the new leader may not have
-        // committed yet.
+        // Wait until the proposals that other nodes have forwarded to this one are answered. The
+        // new leader may not have committed them yet.
         if tokio::time::timeout(
             FORWARDED_DRAIN_TIMEOUT,
             node.inner.proposer.drain_forwarded(),
@@ -120,7 +120,7 @@ impl Running {
 
         // Another stopping node may have transferred leadership to this one.
         record_leadership(node);
-        // The peer ports stay open for a moment, to deliver those outcomes.
+        // The peer ports stay open for a moment, to deliver the responses to forwarded proposals.
         closing::shutdown_token(&node.inner.raft).cancel();
 
         // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task,

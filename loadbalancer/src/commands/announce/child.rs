@@ -54,9 +54,9 @@ impl Child {
     /// Starts the command, with the standard input, output and error of this process.
     pub(super) fn start(command: &[OsString]) -> io::Result<Child> {
         let sigchld = unix::signal(SignalKind::child())?;
-        // Orphans of the command then become children of this process, as they do if it is the
-        // first one of a container. So no other process has to reap them before their group is
-        // empty. Without that, `terminate` may only take longer.
+        // Adopt the orphans of the command, as the first process of a container does. A process
+        // group is empty only once its processes are reaped, and this process can then reap them
+        // itself. If the call fails, the only effect is that `terminate` may take longer.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 
