@@ -222,7 +222,8 @@ impl DuplicateCheck {
                 Ok(Some(process)) if process.hello.instance != local_hello.instance => {
                     return Err(process.into_duplicate_error());
                 }
-                // A member must be able to move while the others run an earlier release.
+                // A peer of an earlier release cannot check the address. That counts as a response
+                // too, so that a member can move to a new address during an upgrade.
                 Ok(_) | Err(ControlError::Unsupported { .. }) => return Ok(true),
                 Err(error) => {
                     tracing::debug!(%error, "a peer has not checked this member's address")

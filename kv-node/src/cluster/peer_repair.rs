@@ -139,7 +139,8 @@ impl RepairOffer {
     pub(crate) fn has_snapshot(self, index: u64) -> bool {
         match self {
             RepairOffer::Nothing | RepairOffer::Records => false,
-            // Such a release does not report its applied index, so the snapshot has to be tried.
+            // A peer before release 0.1.3 does not report its applied index, so its snapshot has to
+            // be tried.
             RepairOffer::Snapshot => true,
             RepairOffer::Both(applied) => applied >= index,
         }

@@ -146,8 +146,8 @@ impl VersionTracker {
         let round = self.fetch_versions().await;
         self.versions.lock().record(round);
 
-        // A member that has never answered must not turn quotas off. If it runs an earlier
-        // release, it stops at the first entry that they apply to.
+        // A member that has never answered must not turn quotas off. If that member runs a release
+        // without quotas, it stops at the first log entry that is subject to a quota.
         let feature = Feature::PrefixQuotas;
         self.space.set_prefix_quotas_suspended(
             self.is_known_unsupported(feature) || !self.all_responding_support(feature),

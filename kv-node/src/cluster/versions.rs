@@ -32,7 +32,8 @@ impl MemberVersions {
 
     /// Takes the answer of each other member, or `None` if it did not respond.
     pub(super) fn record(&mut self, round: BTreeMap<u64, Option<u32>>) {
-        // A complete round starts the minimum afresh, which is the only way for it to rise.
+        // If all members have answered, forget the minimum of earlier rounds. This is the only way
+        // for `confirmed_version` to rise.
         if round.values().all(Option::is_some) {
             self.confirmed_by = round.keys().copied().collect();
             self.confirmed_version = self.local_version;

@@ -258,7 +258,8 @@ impl ReadIndex {
             let started_at = Instant::now();
             let deadline = started_at + timeout.max(peer_timeouts(&self.leadership).read_index());
             match self.barrier(deadline).await {
-                // Applying the entries that were written meanwhile may take nearly as long again.
+                // The barrier was slow, so repeat it: applying the entries that were written during
+                // it may take nearly as long again.
                 Ok(())
                     if target_duration < started_at.elapsed()
                         && started_at.elapsed() < previous_duration =>

@@ -75,7 +75,8 @@ impl AdvertisedUrls {
             // listen URL is no sign that the node has moved either.
             true
         } else if from_flags.listen == self.listen {
-            // Only the host name can have changed. That matters only where it is the address.
+            // The listen URLs are the same, so only the host name can have changed. The new name is
+            // adopted only with `--join`, where host names are the members' addresses.
             !context.is_dynamic
         } else {
             // The operator has moved the node, unless it only listens on more addresses than

@@ -314,7 +314,8 @@ impl SpaceMonitor {
             }
             has_warned = is_near;
 
-            // After a compaction, the store needs space to free that of the compacted values.
+            // After a compaction, the store needs some free disk space before it can reclaim the
+            // space of the compacted values.
             let previously_compacted = std::mem::replace(&mut compacted, self.store.compacted());
             self.adjust_reserve(compacted > previously_compacted || self.is_blocked())
                 .await;

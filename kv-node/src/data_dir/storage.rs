@@ -156,7 +156,8 @@ pub(crate) fn open_log(
 ) -> Result<Wal, StorageError> {
     let options = kv_wal::Options {
         log_id: identity.node_id,
-        // An empty log in place of a missing one would be accepted by the next start.
+        // Never recreate a log that has gone missing: the next start would accept the empty log,
+        // and the loss would go unnoticed.
         create: !identity.log_created,
         segment_bytes: SEGMENT_BYTES,
         max_record_bytes: format::MAX_ENTRY_BYTES,

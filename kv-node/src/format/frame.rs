@@ -90,7 +90,7 @@ pub(super) fn seal_with_suffix<T: Serialize + ?Sized>(
 
     let mut frame = Vec::with_capacity(HEADER_BYTES + size);
     frame.extend([version, 0, 0, 0, 0]);
-    // With a limit, bincode would measure the value once more.
+    // The size has been checked above. With a limit, bincode would compute it a second time.
     let unlimited = options().with_no_limit();
     unlimited
         .serialize_into(&mut frame, first_fields)

@@ -143,8 +143,9 @@ impl Node {
         let applied = self.store().applied()?.index;
         let mut log = log_terms(self.inner.peer_logs.history())?.truncate_to(applied)?;
 
-        // Release 0.1.4 could drop this many terms from the middle of the list, so the term before
-        // them may seem longer than it was.
+        // Release 0.1.4 could drop `TERMS_MAX` terms from the middle of the list. The term before
+        // such a gap would seem to include the entries of the dropped terms, so keep only the terms
+        // after the last gap.
         let mut pairs = log.terms.windows(2);
         if let Some(gap) =
             pairs.rposition(|pair| pair[1].number >= pair[0].number + TERMS_MAX as u64)

@@ -65,7 +65,8 @@ impl ResponseEncoding {
         match self {
             // One copy as read from the store, and one encoded.
             ResponseEncoding::Binary => 2,
-            // The gateway decodes them again, and base64 is larger.
+            // The gateway also decodes the binary response and encodes it as JSON, in which base64
+            // makes the keys and values larger.
             ResponseEncoding::Json => 4,
         }
     }

@@ -173,7 +173,8 @@ impl Api {
             (None, _) => Credentials::Anonymous,
         };
 
-        // The call may fail before its token is checked, which must not expire during the outage.
+        // Without a leader, the call may fail before the token check, which normally extends the
+        // token. Extend it here, so that it does not expire during the outage.
         if let Credentials::Token(token) = &credentials
             && self.node().leader().is_none()
         {

@@ -69,7 +69,8 @@ impl WatchPermit {
         }
 
         let Some(account) = &self.account else {
-            // The stream may have a certificate, or a token that this node has ignored so far.
+            // Authentication was enabled after the watch began. The watch can continue if its
+            // stream has a certificate, or a token that this node has ignored so far.
             let permit = Box::pin(WatchPermit::acquire(session, &self.interest)).await;
             *self = permit.map_err(|_| ApiError::LoginRequired)?;
             return Ok(());

@@ -286,7 +286,8 @@ impl WatchStream {
             let event = events.next()?;
             let Revision { main, sub } = event.at;
 
-            // A notification has all events of its revisions.
+            // A revision is never split across notifications. So if no further event of this
+            // revision follows in `events`, the next write belongs to a later revision.
             let next = match events.peek() {
                 Some(next) if next.at.main == main => Revision { main, sub: sub + 1 },
                 _ => Revision {

@@ -148,8 +148,9 @@ impl TxnBuilder {
     /// Moves on to a key that has a guard of its own, which ends a range of leased keys. With
     /// `is_exempt`, the key is left out of all range comparisons.
     fn advance_to(&mut self, key: &Bytes, is_exempt: bool) -> Result<(), RewriteError> {
-        // There is nothing to close if the key is the start of the range. If it is also the
-        // smallest key, it would even mean "unbounded" as a range end.
+        // If `key` is the start of the remaining range, no keys precede it, so there is no range to
+        // close. Closing at the smallest key, a zero byte, would even be wrong: as a range end,
+        // that byte means "unbounded".
         if self
             .remaining
             .as_ref()

@@ -112,7 +112,8 @@ impl ReportBuilder {
                 entry.after.as_deref(),
             ];
 
-            // A new or deleted value differs in every line, and its beginning says enough.
+            // A diff of a new or deleted value would only repeat all of its lines, so the report
+            // shows just the beginning of the value, unless it is a Kubernetes object.
             let needs_diff = match entry.action {
                 Action::Update => true,
                 Action::Keep => false,

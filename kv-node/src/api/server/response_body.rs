@@ -89,7 +89,8 @@ impl ResponseBody {
             .is_some();
         let piece_bytes = match version {
             Version::HTTP_2 => SMALL_MESSAGE_BYTES,
-            // Without chunks, clients do not see the pieces.
+            // HTTP/1.1 sends a body of known length without chunked encoding, so the client cannot
+            // tell that it was split into pieces.
             _ if has_length => SMALL_MESSAGE_BYTES,
             _ => usize::MAX,
         };

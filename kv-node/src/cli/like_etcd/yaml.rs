@@ -52,8 +52,8 @@ pub(super) fn parse_documents(text: &str) -> Result<Vec<Node>, YamlError> {
             max_total_scalar_bytes: EXPANDED_BYTES_MAX,
             enforce_alias_anchor_ratio: false,
         },
-        // In etcd the last value counts, also if it comes from a merge. The library would prefer
-        // the map's own.
+        // If a key occurs twice, etcd uses the last value, even if it comes from a YAML merge
+        // (`<<`). The library would prefer the value that is written directly in the map.
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
         merge_keys: MergeKeyPolicy::AsOrdinary,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
@@ -80,7 +80,8 @@ fn convert_error(error: &Error) -> YamlError {
         Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => {
             return YamlError::TooLarge;
         }
-        // The parser's messages contain at most one character of the text.
+        // The parser's messages are safe to show: they quote at most one character of the file,
+        // which may contain secrets.
         Error::ExternalMessage { msg, .. } => msg,
         Error::UnknownAnchor { .. } => {
             "an alias without an anchor: put a value that begins with * in quotes"

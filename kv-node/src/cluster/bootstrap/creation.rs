@@ -201,7 +201,8 @@ fn check_same_backup(
     ids: &StaticIds,
     local_backup: Option<String>,
 ) -> Result<(), BootstrapError> {
-    // The cluster's ID contains the hash of the backup. Members that have joined since have none.
+    // A responder with the expected cluster ID is no mismatch, because that ID depends on the hash
+    // of the backup. It may report no backup if it joined after the restore.
     let mismatches = responses.values().filter(|(_, hello)| {
         hello.restored != local_backup && hello.seen.cluster_id != Some(ids.cluster_id)
     });
@@ -210,9 +211,9 @@ fn check_same_backup(
     };
 
     // If the cluster runs already, this node may be a member that has lost its data, including the
-    // backup. That has a more specific error. Every responder is checked, because only a majority
-    // is certain to know that the member has started. It is looked up by name, because its ID
-    // depends on the backup.
+    // backup. `check_never_started` returns a more specific error for that case. Every responder is
+    // checked, because only a majority is certain to know that the member has started. The member
+    // is looked up by name, because its ID depends on the backup.
     for (_, hello) in mismatches.filter(|(_, hello)| hello.seen.cluster_id.is_some()) {
         let name = &ids.members[&ids.node_id].name;
         let former = hello

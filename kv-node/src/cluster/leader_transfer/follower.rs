@@ -43,9 +43,10 @@ impl LeaderTransfer {
             *self.0.unreachable_followers.lock() =
                 &voters - &[self.local_id(), leader.voted_for].into();
 
-            // The probes end early if the `suspect` is completely silent. But pauses on a busy
-            // machine look like silence too. They also cause false alarms, in which all probes
-            // succeed, so for a while after one the leader gets the full time.
+            // The probes end early if the `suspect`, here the leader, is completely silent. But a
+            // process that is paused on a busy machine is silent too. Such pauses also cause false
+            // alarms, in which all probes succeed. So for a while after a false alarm there is no
+            // suspect, and the leader gets the full time to respond.
             request.suspect = (Instant::now() >= false_alarm_until).then_some(leader.voted_for);
             let report = self.clone().probe_voters(request.clone()).await;
             let reaches_all_voters = report.probes.len() + 1 == voters.len();

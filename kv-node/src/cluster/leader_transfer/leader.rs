@@ -300,11 +300,12 @@ fn choose_successor(
     // A voter in cooldown was the leader recently, so it takes more to return the leadership to it.
     let better = better.filter(|id| match check {
         _ if !health(id).in_cooldown => true,
-        // The leader's own traffic may be what fills a link, which would be the same for the
-        // previous leader.
+        // Large probes may fail only because the leader's own traffic fills a link. The previous
+        // leader would have the same problem if it took over again.
         CheckKind::Large => false,
-        // A slow check may have chosen this leader for the sake of a member with a slow link. Going
-        // back would repeat that.
+        // A slow check may have chosen this leader for the sake of a member with a slow link, and
+        // would do so again if the previous leader took over. So return the leadership only if that
+        // benefits members with quick links.
         CheckKind::Small | CheckKind::Slow | CheckKind::Priority => {
             result.serves_more_healthy_voters(*id)
         }

@@ -208,8 +208,9 @@ impl LeaderTransfer {
 
     /// How long this node lets other voters campaign first.
     pub(crate) fn campaign_delay(&self) -> Duration {
-        // On a link with a low bandwidth, the others learn of a transfer late. This node has the
-        // longest log, and would win again meanwhile.
+        // This node has just given up the leadership because of a fault. Over a link with a low
+        // bandwidth, the other voters learn of the transfer late. This node has the longest log, so
+        // it would be elected again if it campaigned in the meantime.
         let delivery_timeout = self.0.network.timeouts().call();
         if self
             .0

@@ -123,8 +123,8 @@ async fn renew_batch(
     if !deferred_ids.is_empty() {
         match renew_in_log(proposer, deferred_ids, deadline).await {
             Ok(logged_ttls_s) => ttls_s.extend(logged_ttls_s),
-            // The others were renewed, so the batch must not be reported as not executed.
-            // `LeaderLost` tells the callers that the outcome is unknown.
+            // The leases that were not deferred have been renewed, so the batch must not be
+            // reported as not executed. `LeaderLost` tells the callers that the outcome is unknown.
             Err(error) if !error.is_unknown() && !ttls_s.is_empty() => {
                 return Err(ProposeError::LeaderLost);
             }

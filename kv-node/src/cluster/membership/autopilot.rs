@@ -288,7 +288,9 @@ impl Roster {
         let mut successors = self.ready_learners(MemberRole::Joined);
         successors.extend(promoted.map(|(other, _)| other));
         if peer.may_be_last_copy {
-            // A new container can get the address of a member whose directory still exists.
+            // This member may hold writes that no other member has, so require the same name. A
+            // shared URL is not enough: a new container can get the address of a member whose data
+            // directory still exists.
             successors.retain(|other| self.peers[other].member.name == peer.member.name);
         }
 

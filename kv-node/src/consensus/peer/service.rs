@@ -194,8 +194,8 @@ impl PeerService {
                 .history()
                 .summary()
                 .and_then(|local| local.last_term_and_index());
-        // In that case, and if this node may elect the candidate, only the usual check for a live
-        // leader remains.
+        // If the candidate's log is behind, or if this node may elect the candidate, only the usual
+        // check for a live leader remains.
         if is_behind || self.peer_logs.may_elect(&log.unwrap_or_default()) {
             return elections::vote_rejection(&self.raft, &self.leader_contact, request);
         }

@@ -309,8 +309,9 @@ pub(crate) async fn run(
         let was_paused = ticks.tick().await.elapsed() > heartbeat_interval;
         if metrics.borrow_watched().state == ServerState::Leader {
             if was_paused {
-                // openraft suspends heartbeats if its lease has expired, which it seems to have
-                // until the waiting responses are read.
+                // openraft suspends heartbeats while the leader lease is expired. After a pause of
+                // the process, the lease appears expired until the followers' waiting responses
+                // have been read, so allow one tick for that.
                 tokio::time::sleep(timer.tick_interval()).await;
             }
             // Heartbeats follow the clock, because a process that is short of CPU time misses most

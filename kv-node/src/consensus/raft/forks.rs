@@ -444,7 +444,8 @@ fn should_stay_outvoted(
         }
     }
 
-    // The node's side has one member more than `allies`, and a tie does not release it.
+    // The node's own side consists of `allies` and the node itself. The node stays outvoted unless
+    // that side is strictly larger than `rivals`.
     rivals.len() > allies.len()
 }
 

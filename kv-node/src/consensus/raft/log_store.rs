@@ -311,8 +311,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.history.record_appended(&mut entries);
 
         if let Some(committed) = self.unsaved_commit.take() {
-            // A mark that is refused leaves an older one, which is still true. If the log has
-            // failed, the append reports it.
+            // If the log refuses to save this commit position, it keeps an older one, whose entries
+            // are still committed. If the log has failed, the append below reports the error.
             let _ = self
                 .wal
                 .save_committed(to_commit_mark(position(&committed)));

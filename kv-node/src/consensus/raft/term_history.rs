@@ -160,7 +160,9 @@ impl HistoryState {
     /// else with one that knows only that entry.
     fn advance_to(&mut self, applied: Position) {
         let Position { term, index } = applied;
-        // After a crash, the store can be more terms behind the log than the summary remembers.
+        // After a crash, the store can be so far behind the log that its last applied entry
+        // precedes the oldest term in the summary. Such an entry is no reason to replace the
+        // summary.
         if !self.log.contains_entry(term, index) && !self.log.may_have_forgotten(term, index) {
             let source = self
                 .source_log

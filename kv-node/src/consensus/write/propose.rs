@@ -418,7 +418,8 @@ impl Proposer {
                 LogCommand::Plain(command) | LogCommand::Write { command, .. } => {
                     (Some(command), sent_at_ms)
                 }
-                // These keep their time, because `correct_timestamp` cannot encode them again.
+                // The timestamps of these commands are not corrected, because `correct_timestamp`
+                // cannot encode such commands again.
                 LogCommand::Amend(_) | LogCommand::RevokeLeases { .. } => (None, None),
                 // Only the leader proposes data that is replicated from another cluster.
                 // Likewise, only the leader decides whether quotas apply.

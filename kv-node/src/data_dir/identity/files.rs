@@ -127,8 +127,9 @@ fn is_outdated(primary: &IdentityFile, copy: &IdentityFile, log_owner_id: Option
         return primary.serial < copy.serial;
     }
 
-    // An earlier release wrote the first file, before or after the copy. A member with a log never
-    // resets the fields compared below.
+    // The primary file has no serial, so an earlier release wrote it, either before or after the
+    // copy was written. A member with a log never resets the fields compared below, so the primary
+    // file is the older one if only the copy has them set.
     let primary = &primary.identity;
     let copy = &copy.identity;
     log_owner_id.is_some()

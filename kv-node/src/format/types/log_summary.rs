@@ -299,7 +299,8 @@ impl LogSummary {
             };
 
             local.id = local.id.or(remote.id);
-            // `revision` precedes the entry at `first`, so it applies only if that is the same.
+            // `revision` is the store's revision before the entry at index `first`, so it can be
+            // copied only if both records have the same `first`.
             if local.first == remote.first {
                 local.revision = local.revision.or(remote.revision);
             }

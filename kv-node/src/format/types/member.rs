@@ -107,8 +107,8 @@ impl Member {
             .iter()
             .filter(|url| !self.former_peer_urls.contains(url));
         former.extend(replaced_urls.cloned());
-        // Evict from the middle: the node is at the first URL, unless it has just moved to one of
-        // the last.
+        // Evict from the middle of the list: the node most likely still runs at the oldest URL, or
+        // else has just moved to one of the newest.
         while former.len() > FORMER_URLS_MAX {
             former.remove(FORMER_URLS_MAX / 2);
         }

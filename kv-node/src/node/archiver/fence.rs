@@ -42,7 +42,8 @@ fn is_fence_applicable(
                     lineage.map(Lineage::primary_term) == Some(primary_term)
                 })
         }
-        // For a forced takeover, `Successor::fence` decides by the revision.
+        // A forced takeover needs no check here: `Successor::fence` ignores it unless this cluster
+        // is a primary whose revision precedes the takeover.
         _ => true,
     }
 }

@@ -223,7 +223,8 @@ impl RevisionRetainer {
                 .await
             {
                 Ok(revision) => return revision,
-                // A leader of an earlier release skips what is compacted.
+                // A leader of an earlier release does not archive compacted revisions, so this node
+                // need not retain any.
                 Err(ControlError::Unsupported { .. }) => return Some(NOTHING_NEEDED),
                 Err(error) => {
                     tracing::debug!(%error, "cannot ask the leader for the archived revision")
@@ -251,7 +252,7 @@ fn write_checkpoint(store: &Store, checkpoint_path: &Path) -> io::Result<()> {
         first_author,
     } = retained::checkpoint(store).map_err(io::Error::other)?;
 
-    // After a crash, the store must have all records that were counted.
+    // Sync the store first, so that after a crash it has all records that the checkpoint counts.
     store.sync().map_err(io::Error::other)?;
     // Replaces the file atomically, with access only for this user.
     private::replace(

@@ -103,8 +103,9 @@ async fn sync_with_leader(
 async fn compute_as_leader(node: &Node) -> Option<Allowance> {
     let space = &node.inner.space;
     if space.allowance() != Allowance::NONE {
-        // A store that is still catching up with its log seems to need less, and an allowance never
-        // grows again. One that has ended cannot fall further, and needs no barrier.
+        // Catch up first: a store that is behind its log may seem to need a smaller allowance, and
+        // a lowered allowance never grows again. An allowance of `NONE` cannot fall further, so it
+        // needs no barrier.
         let deadline = Instant::now() + node.limits().request_timeout;
         node.read_barrier(deadline).await.ok()?;
     }

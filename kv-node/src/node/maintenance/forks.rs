@@ -119,7 +119,8 @@ fn has_live_leader(node: &Node) -> bool {
 /// Saves the terms of the log in the identity, so that they outlive their entries.
 pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<LocalNode>>) {
     loop {
-        // The end of the log changes with each write, and is read from the log at a start.
+        // Leave out the last index and the commit index: they change with each write, and are
+        // recovered from the log when the node starts.
         let terms = history.full_summary().map(|log| LogSummary {
             last: 0,
             committed: None,
@@ -165,7 +166,7 @@ impl Node {
             voters: members.filter(|id| self.is_voter(*id)).collect(),
             has_quorum: self.inner.leadership.has_quorum(),
             is_outvoted: history.is_outvoted(),
-            // Whether it stays outvoted when the other side stops.
+            // Whether this node stays outvoted even if the members with the winning history stop.
             has_yielded: !peers.outvoted_by().is_empty(),
         }
     }

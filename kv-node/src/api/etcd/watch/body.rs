@@ -136,8 +136,9 @@ impl WatchBody {
 
     /// The next data, or the status that ends the stream.
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
-        // `batches` is never left pending while a frame is returned. It may be in the queue for a
-        // lock, and would keep that from other streams if this client stopped reading.
+        // `batches` is never left pending while a frame is returned. A pending `batches` may be
+        // waiting for a lock, and would block other streams that need the lock if this client
+        // stopped reading.
         while self.batch.responses.is_empty() {
             ready!(self.unwritten.poll_below(REFILL_THRESHOLD_FRAMES, context));
             let next = match &mut self.batches {

@@ -141,8 +141,8 @@ impl EncodedRun {
             end = event_end.1;
         }
 
-        // The end of a long run is taken however short it is, because the next run is likely to
-        // begin there.
+        // If the match reaches the end of a long run, use it even if it covers only a few of
+        // `events`: the remaining events are likely to be at the start of another cached run.
         let ends_long_run = count == rest.len() && self.bytes.len() >= SLICE_BYTES_MIN;
         (count == events.len() || ends_long_run).then(|| (self.bytes.slice(start..end), count))
     }
@@ -191,7 +191,8 @@ impl RunCache {
     }
 
     fn insert(&mut self, key: RunKey, run: Arc<EncodedRun>) {
-        // Shorter runs, from watches that took their events one by one, would hide this one.
+        // Remove the runs that begin inside the new one, such as those of watches that took their
+        // events one by one. `last_at_or_before` would find them instead of the new run.
         for (revision, _) in &run.event_ends[1..] {
             self.by_start.remove(&(key.0, *revision));
         }

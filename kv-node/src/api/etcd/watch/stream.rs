@@ -293,8 +293,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             && let Some(revision) = self.feed.progress(all_watches)
         {
             self.is_progress_requested = false;
-            // As in etcd, the request is dropped otherwise: clients apply the response to all
-            // watches of the stream.
+            // Clients apply the response to all watches of the stream. So, as in etcd, the request
+            // gets no response unless every watch accepts this revision as progress.
             if self
                 .watches
                 .values()
