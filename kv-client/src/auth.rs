@@ -154,8 +154,9 @@ impl Auth {
             Ok(password) if password != current.password => {
                 tracing::info!(file = %file.path.display(), "using the new password");
                 current.password = password;
-                // Stored before it is tried: nodes delay a login after a failed one, so this call
-                // may time out, and the next must not begin with another failure.
+                // Store the new password before trying it. Nodes delay a login that follows a
+                // failed one, so this call may time out, and the next call must not fail with the
+                // old password again.
                 *credentials.lock().unwrap_or_else(PoisonError::into_inner) = current.clone();
                 response = authenticate(&current, channel).await;
             }

@@ -374,8 +374,8 @@ impl RetryState {
     /// Stores the last failure of the endpoint `index`, whose attempt began at `started_at`.
     fn record_failure(&mut self, index: usize, started_at: Instant, failure: Failure) {
         if failure.code == Code::DeadlineExceeded {
-            // This attempt began too late to be refused before the deadline, so report the reason
-            // of the earlier ones.
+            // This attempt began too late to receive a "no leader" response before the deadline.
+            // Keep the failures of the earlier attempts, which explain more than this timeout.
             if self.has_failure(FailureKind::NoLeader) && !self.has_time_at(started_at) {
                 return;
             }

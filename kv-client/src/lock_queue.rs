@@ -127,8 +127,8 @@ async fn enqueue(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Resu
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            // Returning these errors would tell the caller that it has no entry. The attempts end
-            // when its lease is lost.
+            // These errors mean that nothing was written, but an earlier attempt may have created
+            // the entry, so keep trying. The attempts end when the caller's lease is lost.
             Err(Error::NoQuorum { .. } | Error::Timeout { .. }) if may_have_entered => {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;

@@ -190,7 +190,8 @@ pub(crate) fn stored_authors(
     limit: usize,
 ) -> Result<Vec<Authorship>, StoreFault> {
     let from = *revisions.start();
-    // The queue first: an author leaves it only once the engine has it.
+    // Read the write queue before the engine. An author is removed from the queue only after it has
+    // been written to the engine, so this order misses none.
     let queued = live.queue.authors(&(from..=*revisions.end()), limit);
     let last_stored = queued
         .first()

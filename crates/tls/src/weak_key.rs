@@ -31,7 +31,7 @@ pub(crate) fn private_key_weakness(key: &PrivateKeyDer<'_>) -> Option<String> {
         other => other.secret_der(),
     };
 
-    // Keys of other kinds have no number in this place.
+    // Only an RSA key has an integer, its modulus, in this field.
     let modulus = *der::parse_sequence(pkcs1)?.get(PKCS1_MODULUS_FIELD)?;
     if modulus.tag != der::INTEGER {
         return None;

@@ -285,7 +285,8 @@ impl FieldLines {
                     &time::utc(seconds.unsigned_abs().saturating_mul(1000)),
                 );
             }
-            // An entry of a map, or a name with what belongs to it.
+            // A map entry, or another message that consists of a name and a value. The name is
+            // shown as a part of the path.
             [(1, FieldValue::Bytes(name)), (2, FieldValue::Bytes(value))]
                 if !name.is_empty() && name.iter().all(u8::is_ascii_graphic) =>
             {

@@ -209,7 +209,8 @@ impl RealFile {
                 Ok(stat) if stat.stx_mask & StatxFlags::NLINK.bits() != 0 => {
                     return Ok(stat.stx_nlink.into());
                 }
-                // An old kernel, or a sandbox.
+                // An old kernel or a sandbox may not support `statx`, so fall back to a full
+                // `stat`.
                 Ok(_) | Err(Errno::NOSYS | Errno::PERM) => {}
                 Err(error) => return record_if_failed(&self.path, "examine", Err(error.into())),
             }

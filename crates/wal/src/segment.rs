@@ -112,7 +112,8 @@ impl SparePool {
             Err(WriteError::Full(_)) => return remove_segment(disk, segment.number),
             Err(WriteError::Fatal(error)) => return Err(error),
         }
-        // Otherwise a crash could bring back the old name with the new header.
+        // The rename must be durable before the file is reused. Otherwise, after a crash, the file
+        // could have its old segment name but the header of a new segment.
         disk.sync_dir()?;
 
         // Drops the whole file from the page cache before it is overwritten.

@@ -36,7 +36,7 @@ impl Search {
 /// keyboards type `'`.
 fn normalize(text: &str) -> String {
     let letters = text.nfkd().filter(|c| !is_combining_mark(*c));
-    // By way of capitals, `ß` becomes `ss`, and both forms of sigma become one.
+    // Converting to upper case first turns `ß` into `ss`, and both `σ` and `ς` into `σ`.
     let letters = letters
         .flat_map(char::to_uppercase)
         .flat_map(char::to_lowercase);

@@ -319,7 +319,8 @@ impl Orders {
 
         let sales = match sales {
             Ok(sales) => sales,
-            // Perhaps this very order has taken the last piece since it was looked for.
+            // Another attempt to place the same order may have taken the last piece in stock after
+            // the lookup above, so look for the order again.
             Err(problem) => {
                 let existing = self.orders.get(name).await?.ok_or(problem)?;
                 return ensure_same_products(existing.value, items).map(Some);

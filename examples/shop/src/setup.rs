@@ -231,7 +231,8 @@ async fn reserve_paths(store: &Client) -> Result<(), DocumentError> {
     let puts = PATHS
         .into_iter()
         .map(|(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths })));
-    // All at once, or else `/` would take the paths of the others for a moment.
+    // Write all reservations in one transaction. Otherwise the storefront's path `/` would briefly
+    // cover the paths of the other services too.
     let changes = puts.collect::<Result<_, _>>()?;
     let no_conditions = Vec::new();
     store.change_if(no_conditions, changes).await?;

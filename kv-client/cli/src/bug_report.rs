@@ -172,8 +172,9 @@ fn replace_file(file: &Path, text: &str) -> io::Result<()> {
     let _ = fs::remove_file(&temp_path);
     written?;
 
-    // A rename would lose the file's owner or its other links, or the file is a mount point. The
-    // copy has shown that there is space.
+    // Overwrite the file in place: a rename would lose its owner or its other hard links, or has
+    // failed, as it does for a mount point. Writing the temporary file has shown that the disk has
+    // enough space.
     fs::write(file, text)
 }
 

@@ -140,7 +140,8 @@ impl Session {
         current: Option<KeyValue>,
     ) -> Failure {
         let (change, advice) = if let Some(other) = &current {
-            // With its revision, the other version stays readable after the draft has replaced it.
+            // The command names the revision, so that it still reads the other version after the
+            // user has stored the draft.
             let get_command = format!("get --raw --rev {}", other.mod_revision);
             errln!(
                 "to read the other version: {}",

@@ -27,7 +27,8 @@ impl MemberRef {
             Some(id) if format_id(id) == text || text.len() >= ID_DIGITS => {
                 Ok(MemberRef::Number(id))
             }
-            // An unset variable must not select a member that has no name yet.
+            // An empty argument, such as an unset shell variable, must not select a member that has
+            // no name yet.
             _ if text.trim().is_empty() => Err("expected a member's name or ID"),
             _ => Ok(MemberRef::Text(text.to_owned())),
         }

@@ -287,7 +287,7 @@ impl Migration {
                 _ = poll_timer.tick(), if target_revision.is_none() => match self.poll_clusters().await {
                     Ok(true) => return Ok(()),
                     Ok(false) => {}
-                    // The next comparison may succeed.
+                    // Only report the failure, because the next poll may succeed.
                     Err(failure) => errln!("{}", failure.message),
                 },
             }
@@ -333,7 +333,8 @@ impl Migration {
             physical: false,
         };
         match self.client.compact(request).await {
-            // An earlier run may have copied it.
+            // The error "compacted" is harmless: an earlier run of the migration may already have
+            // compacted the new cluster at this revision.
             Err(error) if !is_compacted(&error) => return Err(new_cluster_failure(error)),
             _ => self.compacted_revision = revision,
         }

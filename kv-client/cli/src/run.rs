@@ -56,7 +56,8 @@ impl Cli {
 
 /// Prints the completion script of any command line.
 pub fn print_completion(shell: clap_complete::Shell, command: clap::Command) {
-    // The released signature has no result.
+    // The error is ignored, because this function is in the published API and cannot start to
+    // return a `Result`.
     let _ = output::print(completion(shell, command));
 }
 
@@ -120,7 +121,8 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
             RequiredPermissions::for_keys(Type::Readwrite, args.key.clone(), Default::default())
         }
         Action::Put { args, extra } if extra.expected_revision().is_some() => {
-            // The condition reads the key, as --prev-kv does.
+            // A conditional put also needs permission to read the key. So does a put with
+            // `prev_kv`, which is set here to get the same permissions.
             let mut request = args.request(Default::default());
             request.prev_kv = true;
             RequiredPermissions::for_request(&Request::RequestPut(request))

@@ -83,8 +83,8 @@ impl Session {
             client.usage().await.ok()
         };
 
-        // A node knows the load from its second report on. Behind a balancer, the next request may
-        // reach another one.
+        // A node needs two reports to compute the load, so ask again. This can take several
+        // attempts, because behind a balancer each request may reach a different node.
         for _ in 0..LOAD_RETRIES {
             if cluster.members.iter().any(|member| member.load.is_some()) {
                 break;

@@ -36,7 +36,8 @@ pub(crate) async fn offer_undo(
     let is_range = !range_end.is_empty();
     let mut words = format!("undo {revision}");
     if is_range {
-        // Running programs write some of their keys again at once, which must not block the rest.
+        // Running programs may write some of the keys again at once. That must not prevent the undo
+        // for the other keys.
         words += " --keep-later";
     }
     words += unattended_flag();

@@ -141,7 +141,8 @@ impl Session {
         loop {
             let item = tokio::select! {
                 item = watch.next() => item,
-                // A command has effects even if nobody reads the output.
+                // Stop when the output is closed, unless the watch runs a program for its events:
+                // the program has effects even if nobody reads the output.
                 () = kv_process::output::closed(), if program.is_none() => return Ok(Exit::Ok),
                 Ok(()) = progress_requests.changed() => {
                     watch.request_progress();

@@ -317,8 +317,8 @@ impl ApiError {
                 "verify_only",
                 "quorate: this node cannot issue tokens: its --auth-token has no priv-key",
             ),
-            // In etcd, these services are clients of the KV service, and the client library drops
-            // the gRPC code.
+            // In etcd, the lock and election services are clients of the KV service, and the client
+            // library drops the gRPC code.
             ApiError::RefusedInLockService(error) => Row {
                 code: Code::Unknown,
                 ..core_error_row(*error)

@@ -313,7 +313,8 @@ fn read_metadata(
         metadata.entry(settings).or_insert_with(|| {
             report.lacks_auth_settings = true;
             MetadataEntry::Auth(AuthMetadata::Settings(Settings {
-                // At the initial auth revision, 1, the state would not list the settings.
+                // At the initial auth revision, 1, `Auth::metadata` assumes that nothing was ever
+                // changed and leaves the settings out, so the placeholder needs a later revision.
                 revision: 2,
                 secret: None,
                 valid_from: 0,

@@ -119,7 +119,8 @@ impl Salvage {
                 if self.report.is_unreadable(write.at) {
                     from = from.max(write.at.main + 1);
                 }
-                // Until this write, reads would miss a key that is not reported as lost.
+                // The key's previous write is unreadable, so a read at a revision before this write
+                // would miss the key, although the key is not reported as lost.
                 if write
                     .previous
                     .is_some_and(|previous| self.report.is_unreadable(previous))

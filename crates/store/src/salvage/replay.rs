@@ -153,8 +153,8 @@ impl Salvage {
         let mut dependencies =
             CommandDependencies::from_command(command, self.state.auth().is_enabled());
         if let LogCommand::WithQuotas { .. } | LogCommand::RevokeLeases { .. } = log_command {
-            // Whether a write fits depends on all other keys with its prefix, and whether a lease
-            // is spared depends on its keys.
+            // Whether a write stays within a prefix quota depends on all other keys with that
+            // prefix. Whether `RevokeLeases` revokes a lease depends on the keys attached to it.
             dependencies.require(RequiredState::Keys);
         }
 

@@ -70,7 +70,7 @@ impl BlockKind {
             (INTEGER, INTEGER) | (SEQUENCE, BIT_STRING) => BlockKind::PublicKey,
             // An encryption algorithm and the ciphertext.
             (SEQUENCE, OCTET_STRING) => BlockKind::EncryptedKey,
-            // A content type.
+            // PKCS #7 begins with the OID of its content type.
             (OBJECT_IDENTIFIER, _) => BlockKind::Pkcs7,
             _ if X509Certificate::from_der(bytes).is_ok() => BlockKind::Certificate,
             _ if CertificateRevocationList::from_der(bytes).is_ok() => BlockKind::RevocationList,
@@ -193,7 +193,8 @@ impl PemReader {
             return;
         }
 
-        // JSON and variables have escapes in the place of line ends.
+        // PEM text from a JSON string or an environment variable may have the escapes `\r` and `\n`
+        // instead of line ends.
         let line = line.replace("\\r", " ").replace("\\n", " ");
         let mut parts = line.split(DASHES).peekable();
         let mut follows_dashes = false;

@@ -152,7 +152,7 @@ impl ExportPipeline {
             match transport::OtlpExporter::new(&settings.collector, tls, runtime.handle()) {
                 Ok(exporter) => exporter,
                 Err(error) => {
-                    // Dropping it would block, which panics in a task.
+                    // Dropping the runtime would block, which panics inside an async task.
                     runtime.shutdown_background();
                     return Err(error.into());
                 }

@@ -97,8 +97,8 @@ impl ExportSettings {
 
         Ok(Some(ExportSettings {
             attributes_max: read_limit("ATTRIBUTE_COUNT", "attributes").unwrap_or(128),
-            // The specification has no limit, but clients choose paths and headers, and thousands
-            // of spans may wait.
+            // The specification sets no default limit. One is needed to bound memory: values
+            // include paths and headers that clients choose, and thousands of spans may be queued.
             value_chars_max: read_limit("ATTRIBUTE_VALUE_LENGTH", "characters").unwrap_or(1024)
                 as usize,
             collector: CollectorSettings::read(variables)?,

@@ -161,8 +161,9 @@ impl PartialLog {
 
         self.uncertain_end = self.uncertain_end.min(kept_end);
         let kept = self.slots.back().map(|(kept, _)| *kept);
-        // Two or more lost records may have replaced the kept entries, unless the last of those has
-        // the term of the anchor.
+        // Replacing an entry takes two records: a truncation and the new entry. So two or more lost
+        // records may have replaced the kept entries, unless the last kept entry has the same term
+        // as `last`: a leader never replaces its own entries.
         if self.lost_records > 1 && kept.map(|kept| kept.term) != last.map(|last| last.term) {
             self.uncertain_end = index_after(kept);
         }

@@ -124,7 +124,10 @@ impl SalvagedLog {
     /// Checks that all entries after `purged` are intact, and that they continue the applied ones.
     fn check_entries_after(&self, purged: Option<Position>) -> Result<(), RewriteError> {
         let log = &self.inventory.log;
-        // Two lost records can be a purge that leads anywhere, and an entry there.
+        // `lost_records` counts the unreadable records since the last intact entry, truncation or
+        // segment header, each of which shows where the log ended. If two are lost, the first may
+        // be a purge that moved the end of the log forward to any index, and the second an
+        // acknowledged entry after that index.
         if log.is_contradictory || self.inventory.tail == TailState::Lost || log.lost_records > 1 {
             return Err(RewriteError::UnknownEnd);
         }
@@ -145,8 +148,9 @@ impl SalvagedLog {
         let Some(purged) = purged.filter(|purged| Some(*purged) != self.purged) else {
             return Ok(());
         };
-        // An entry of the same term, at that index or the next, shows that the log contained the
-        // applied one.
+        // `purged` is now the position of the last applied entry. If the log has an entry of the
+        // same term at that index or the next, it contained the applied entry. Entries below the
+        // index `uncertain_end` prove nothing, because lost records may have replaced them.
         let mut entries = self.entry_locations(purged.index.max(log.uncertain_end));
         match entries.next() {
             Some((position, _)) if position.term != purged.term => {

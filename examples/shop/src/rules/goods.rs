@@ -199,7 +199,7 @@ fn is_image_url(text: &str) -> bool {
     // `Uri` takes only ASCII. Browsers encode the rest themselves.
     let ascii = text.replace(|c: char| !c.is_ascii(), "x");
     ascii.parse::<Uri>().is_ok_and(|url| {
-        // Everybody would see a password in front of the host.
+        // Reject `user:password@host`, because every visitor could read the password in the URL.
         let has_user = url
             .authority()
             .is_some_and(|authority| authority.as_str().contains('@'));

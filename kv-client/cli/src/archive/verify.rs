@@ -103,7 +103,7 @@ pub(super) fn first_backup_index(
     timeline: &mut Timeline,
     check_all: bool,
 ) -> Result<usize, Failure> {
-    // Damage before a later full backup only costs earlier points.
+    // Damage that precedes a full backup only prevents restores to points before that backup.
     let first_intact = timeline.first_intact_backup_index();
     let has_backup_after_damage = !check_all && timeline.has_backup_after_damage();
     if !has_backup_after_damage && !timeline.problems.is_empty() {

@@ -136,7 +136,8 @@ impl SourceCluster {
             Ok(_) => return Ok(None),
         }
 
-        // Only the error of a watch contains the revision.
+        // The error of the read does not say at which revision etcd has compacted. The error of a
+        // watch does.
         let watch = WatchCreateRequest {
             key: "\0".into(),
             start_revision: known_revision.max(1),

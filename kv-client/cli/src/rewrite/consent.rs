@@ -49,8 +49,9 @@ impl Session {
         let can_prompt = !consent.yes && !consent.dry_run && std::io::stdin().is_terminal();
 
         let preview = loop {
-            // Two failures change the job, which is then tried again. If keys have changed since
-            // the revision to undo and the user will be asked anyway, the undo keeps those changes.
+            // After either of the two failures below, the job is adjusted and tried again. The
+            // first is that keys have changed since the revision to undo. If the user will be asked
+            // for confirmation anyway, the undo is adjusted to keep those changes.
             let result = self.preview_or_write(&job, consent, needs_preview).await;
             match (result, &mut job) {
                 (
@@ -254,7 +255,8 @@ fn check_job_result(
         }
     }
 
-    // After an interruption, an earlier run may have done the rest.
+    // With `--in-parts`, changing nothing is not an error: an earlier run that was interrupted may
+    // already have made all possible changes.
     let has_no_effect = report.changed() == 0 && !consent.in_parts;
     if has_no_effect && report.kept > 0 {
         return Err(Failure::new(

@@ -129,7 +129,8 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
     let checked = match populate_data_dir(args, data_dir, &unfinished).await {
         Ok(checked) => checked,
         Err(RestoreError::NoBackup(mut failure)) if !args.must_exist => {
-            // `abort` returns whether the mark is gone. That of an earlier attempt stays.
+            // `abort` returns whether it has removed the mark that keeps a node from starting on
+            // the directory. It does not remove a mark that an earlier attempt has left.
             if unfinished.abort() {
                 failure.hint +=
                     "; a node would now start without data, which --must-exist prevents";
@@ -258,7 +259,8 @@ async fn restore_from_archive(
     unfinished: &PendingRestore,
 ) -> Result<CheckedBackup, RestoreError> {
     let restored = args.read.restore(archive, args.to, data_dir).await;
-    // Any URL without an object was taken for an archive.
+    // `remote::open` assumes that a URL is an archive if no backup is stored at it. If the archive
+    // has no timelines either, there is nothing at that URL.
     if restored.is_err()
         && archive
             .timelines()

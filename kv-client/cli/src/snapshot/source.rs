@@ -279,7 +279,8 @@ impl BackupTransfer<'_> {
                     .saturating_add(AHEAD_BYTES_MAX)
                     .min(self.free_bytes())
             }
-            // A node needs as much space again to start from it.
+            // Use at most half of the free space, because a node needs as much space again to start
+            // from the restored backup.
             Some(_) => self.free_bytes() / 2,
             // The first file of a piped zip archive is not a backup, so no length is known.
             None => AHEAD_BYTES_MAX,
@@ -423,7 +424,8 @@ fn copy_file(mut from: &File, length: u64, mut to: &File) -> io::Result<()> {
     from.rewind()?;
 
     loop {
-        // Between two files, the system may share the blocks.
+        // When `io::copy` gets two files, the file system may share their blocks instead of copying
+        // the data.
         match io::copy(&mut from.take(PROGRESS_STEP_BYTES), &mut to)? {
             0 => return Ok(()),
             bytes => progress.inc(bytes),

@@ -184,7 +184,7 @@ pub(super) fn print_status(global: &Global, checked: &CheckedBackup) -> CommandR
                 format_size(*bytes),
             ]);
             print(format!("{table}\n"))?;
-            // Standard output stays that of etcdutl.
+            // The lineage goes to standard error, so that standard output is the same as etcdutl's.
             if let Some(lineage) = lineage {
                 errln!("Lineage ID: {lineage}");
             }

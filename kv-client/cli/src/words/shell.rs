@@ -85,7 +85,7 @@ fn scan_word(text: &str) -> Result<(usize, bool), WordError> {
                 let inside = &text[index + 1..skip_to_closing_quote(c, &mut chars)?];
                 let are_quotes_needed =
                     inside.contains(|c| is_space(c) || matches!(c, '"' | '\'' | '\\'));
-                // As in 'it'\''s'.
+                // A word that begins with a quote may have further quoted parts, as in `'it'\''s'`.
                 let continues_quoted_word = text.starts_with(['"', '\'']);
                 is_ambiguous |= !are_quotes_needed && !continues_quoted_word;
             }

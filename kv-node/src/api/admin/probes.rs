@@ -256,7 +256,8 @@ async fn readiness_checks(api: &Api) -> Vec<Check> {
     let deadline = api.deadline().min(Instant::now() + timeout);
     let failure = match node.read_barrier(deadline).await {
         Err(error) => Some(error.to_string()),
-        // A client's read may have to wait for the ReadIndex round before its own.
+        // A client's read can take two ReadIndex rounds: it may have to wait for the round in
+        // progress before its own round begins.
         Ok(()) if 2 * node.inner.read_index.round_time() >= node.limits().request_timeout => {
             Some("the leader takes so long to respond that reads time out".to_owned())
         }

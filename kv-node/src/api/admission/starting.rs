@@ -85,7 +85,8 @@ pub(super) fn rejection_response(
         _ if !policy.is_grpc => Problem::from(error).into_response(),
         // For some methods, this is the only error after which etcd's Go client tries again.
         _ if policy.needs_no_connection_error() => Status::from(ApiError::NoConnection).into_http(),
-        // Earlier releases would not know that a write with another error was not executed.
+        // Respond with "no leader": after any other error, earlier releases of Quorate's client
+        // would not know that their write was not executed.
         Client::Quorate if reason == NotReadyReason::CatchingUp => {
             reject_with_reason(no_leader_error(path), error.row().message)
         }

@@ -120,8 +120,9 @@ impl LockQueue {
         let mut joined = match self.add_entry(session, lease, value).await {
             Ok(joined) => joined,
             Err(error @ ApiError::PrefixQuotaExceeded(_)) => {
-                // Once its lease is revoked, the call has had no effect. Otherwise the lease
-                // remains, and `after_write` keeps the error from saying that nothing was executed.
+                // If the lease granted above can be revoked, the call has had no effect. Otherwise
+                // the lease remains, and `after_write` keeps the error from saying that nothing was
+                // executed.
                 let revoke = Command::LeaseRevoke(LeaseRevoke { id: lease });
                 return Err(match Box::pin(session.propose(revoke)).await {
                     Ok(_) => error,
@@ -203,7 +204,7 @@ impl LockQueue {
         let stop = session.node().shutdown_token();
         let result = tokio::select! {
             result = self.wait_for_predecessors(session, entry) => result,
-            // The participant will return through another node.
+            // This node is shutting down. The client can repeat its call on another node.
             () = stop.cancelled() => Err(ProposeError::Stopped.into()),
             // Another cluster has taken over from this one, which no longer accepts writes.
             () = session.node().wait_until_superseded() => Err(ApiError::not_promoted()),

@@ -150,8 +150,8 @@ impl MaintenanceService {
         let _in_flight = self.0.metrics().start_defragmentation();
         self.0.node().inner.space.make_room().await;
 
-        // A follower may not have applied the compaction that its caller has just made. Without a
-        // quorum, it erases what it knows of.
+        // A follower may not have applied the compaction that the client has just requested, so
+        // catch up first. Without a quorum, the node only erases what it has already compacted.
         if self.0.node().status().leader.is_some() {
             let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.read_barrier()).await;
         }
@@ -189,7 +189,8 @@ impl MaintenanceService {
             tokio::time::sleep(ERASE_RETRY_INTERVAL).await;
         }
 
-        // A snapshot is still in the way, so only free the space that is already unused.
+        // A snapshot in progress still prevents the erasure, so only free the space that is already
+        // unused.
         self.run_blocking_on_store(internals::reclaim_disk_space)
             .await?;
         Err(MaintenanceError::SnapshotInProgress.into())

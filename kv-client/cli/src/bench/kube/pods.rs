@@ -190,7 +190,7 @@ impl SplitMix64 {
     }
 
     fn fill_from_alphabet<const BASE: usize>(mut self, digits: &[u8; BASE], text: &mut [u8]) {
-        // 64 bits have 13 digits of the largest base.
+        // One random `u64` is enough for 13 characters: the largest base is 27, and 27^13 < 2^64.
         for chunk in text.chunks_mut(13) {
             write_digits(self.next(), digits, chunk);
         }
