@@ -275,6 +275,7 @@ async fn without_a_majority_writes_and_reads_are_refused_and_nothing_is_lost() {
     assert_eq!(failing.len(), 1, "{failing:?}");
     assert_eq!(failing[0].name, "leader");
 
+    // With a majority again, the first write is still there, and the refused one had no effect.
     nodes.push(launcher.start(1).await);
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
     stop_all(nodes).await;

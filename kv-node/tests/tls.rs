@@ -381,6 +381,7 @@ async fn certificate_common_name_identifies_the_user() {
                 client_files(ca.cert(), Some(&ca.issue(name, options))),
             )
         };
+        // Until authentication is enabled, any certificate of the CA may write.
         put(&mut client_for("somebody"), "app").await.unwrap();
 
         for command in auth_setup_commands() {
@@ -397,6 +398,8 @@ async fn certificate_common_name_identifies_the_user() {
             Ok(()) => Code::Ok,
             Err(status) => status.code(),
         };
+        // Alice may write only the key `app`, and `somebody` is not a user. Without
+        // `client_certificates`, the common name is ignored, so no request names a user.
         let codes = [
             put_as("alice", "app").await,
             put_as("alice", "other").await,

@@ -140,6 +140,7 @@ async fn subscription_waits_for_events_and_reports_compaction() {
         range_end: Bytes::new(),
     };
 
+    // This put has revision 2, so a subscription from revision 3 does not get it.
     apply(put_command("lock", "held"));
     let mut waiting = hub.subscribe(interest.clone(), 3).unwrap();
     assert!(waiting.next().now_or_never().is_none());

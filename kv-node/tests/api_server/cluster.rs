@@ -250,6 +250,7 @@ async fn maintenance_requests_match_etcd() {
     };
     let invalid = |text: &str| (Code::InvalidArgument, text.to_owned());
 
+    // There is no release to downgrade to, so every well-formed version is rejected.
     for action in [DowngradeAction::Validate, DowngradeAction::Enable] {
         for version in ["3.4", "3.4.0", "9.9.9"] {
             let error = grpc_error(
@@ -305,6 +306,7 @@ async fn defragment_reports_space_held_by_a_backup() {
         .unwrap()
         .revision;
 
+    // An open snapshot, as during a backup, keeps compacted data on disk.
     let snapshot = server.node.store().snapshot().unwrap();
     let compact = pb::CompactionRequest {
         revision,
@@ -362,6 +364,7 @@ async fn alarms_reject_the_same_requests_as_in_etcd() {
         [],
         "clearing an alarm that is not raised is no error"
     );
+    // Raising an alarm twice is no error. NOSPACE rejects puts, but allows deletions.
     assert_eq!(alarm(Activate, Nospace).await, [member(Nospace)]);
     assert_eq!(alarm(Activate, Nospace).await, [member(Nospace)]);
     let no_space = (
@@ -398,6 +401,7 @@ async fn alarms_reject_the_same_requests_as_in_etcd() {
         metrics.text()
     );
 
+    // CORRUPT rejects deletions too, but allows reads.
     assert_eq!(alarm(Activate, Corrupt).await, [member(Corrupt)]);
     assert_eq!(alarm(Get, None).await, [member(Nospace), member(Corrupt)]);
     assert_eq!(alarm(Get, Corrupt).await, [member(Corrupt)]);

@@ -57,6 +57,7 @@ async fn cluster_api_serves_report_events_trace_and_revisions() {
         }
     }
 
+    // A trace follows a test write through its stages, and removes its key afterwards.
     let trace = server.request("POST", "/v1/cluster/trace", &[], "").await;
     let trace: Trace = serde_json::from_value(trace.json()).unwrap();
     for stage in [

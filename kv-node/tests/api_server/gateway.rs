@@ -59,6 +59,8 @@ impl TestServer {
 #[tokio::test]
 async fn kv_responses_match_etcd() {
     let server = TestServer::start().await;
+    // Keys and values are in base64: `Zm9v` is "foo", `YmFy` is "bar", and `YQ==` is "a". The
+    // requests mix both spellings of field names, and give enums by name and by number.
     let put = server
         .post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#)
         .await;
@@ -98,6 +100,7 @@ async fn kv_responses_match_etcd() {
     let expected = json!({"header": header("4"), "succeeded": true, "responses": responses});
     assert_eq!(masked_response(&txn), (200, expected));
 
+    // `AA==` is a zero byte, so the range covers all keys: "foo" and the harness's "started".
     let delete = server
         .post(
             "/v3/kv/deleterange",
@@ -133,6 +136,7 @@ async fn invalid_requests_return_gateway_errors() {
         Code::InvalidArgument,
         "etcdserver: key is not provided",
     );
+    // An empty body and `null` count as empty requests, and the unknown field `keyy` is ignored.
     for without_key in ["", "{}", "null", r#"{"keyy":"Zm9v"}"#] {
         assert_eq!(
             masked_response(&server.post("/v3/kv/range", without_key).await),
@@ -173,6 +177,7 @@ async fn invalid_requests_return_gateway_errors() {
         assert_eq!(response["error"], response["message"]);
     }
 
+    // `AAAA` is three zero bytes in base64.
     let put_with_size =
         |bytes: usize| format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(bytes / 3));
     let large = server
@@ -356,6 +361,7 @@ fn expected_response(response: Result<Value, tonic::Status>) -> (bool, Value) {
 #[tokio::test]
 async fn json_and_grpc_return_the_same_responses() {
     let server = TestServer::start().await;
+    // The keys are sent in base64. `a` is written twice, so that the keys differ in their versions.
     for key in ["a", "b", "a", "c"] {
         let request =
             json!({"key": key.replace('a', "YQ==").replace('b', "Yg==").replace('c', "Yw==")});

@@ -290,6 +290,7 @@ async fn invalid_requests_return_etcd_errors() {
         invalid("etcdserver: too many operations in txn request")
     );
 
+    // There is no compare result with the number 9.
     let invalid_compare = Compare {
         result: 9,
         key: "k".into(),
@@ -359,6 +360,7 @@ async fn invalid_requests_return_etcd_errors() {
 async fn compaction_makes_older_revisions_unreadable() {
     let server = TestServer::start().await;
     let mut kv = server.kv();
+    // The harness has written revision 2, so these are the revisions 3 to 5.
     for value in ["1", "2", "3"] {
         kv.put(put("a", value)).await.unwrap();
     }
@@ -397,6 +399,7 @@ async fn compaction_makes_older_revisions_unreadable() {
         Code::OutOfRange
     );
 
+    // Hashes are subject to compaction too. Revision 0 stands for the latest one.
     let hash = |revision| pb::HashKvRequest { revision };
     let mut maintenance = server.maintenance();
     assert_eq!(grpc_error(maintenance.hash_kv(hash(3)).await), compacted);

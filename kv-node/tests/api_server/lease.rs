@@ -59,6 +59,7 @@ async fn lease_grant_matches_etcd() {
         grant(&mut lease, 10, 9_000_000_000).await.unwrap(),
         (10, 9_000_000_000)
     );
+    // With the ID 0, the server chooses one.
     let (generated_id, ttl) = grant(&mut lease, 0, 100).await.unwrap();
     assert!(generated_id > 0 && ttl == 100);
 
@@ -69,6 +70,7 @@ async fn lease_grant_matches_etcd() {
             "etcdserver: lease already exists".to_owned()
         )
     );
+    // The TTL is checked first, so the existing lease 7 gets the same error as a new one.
     for id in [11, 7] {
         assert_eq!(
             grpc_error(grant(&mut lease, id, 9_000_000_001).await),
@@ -124,6 +126,7 @@ async fn revoking_a_lease_deletes_its_keys() {
         revision_before + 1
     );
 
+    // The revoked lease is reported like one that never existed.
     for id in [7, 0] {
         let missing = time_to_live(&mut lease, id).await;
         assert_eq!((missing.id, missing.ttl, missing.granted_ttl), (id, -1, 0));

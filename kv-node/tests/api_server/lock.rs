@@ -223,6 +223,7 @@ async fn election_service_matches_etcd() {
         (&first.name[..], &first.key[..], first.lease),
         (&b"e"[..], &b"e/1"[..], 1)
     );
+    // A second campaign with the same lease keeps the leadership, and only changes the value.
     let repeated = join_task(server.spawn_campaign(1, "uno")).await.unwrap();
     assert_eq!(repeated, first);
 
@@ -252,6 +253,8 @@ async fn election_service_matches_etcd() {
         missing,
     );
 
+    // A key with another create revision is not the leader's. Proclaiming with it fails, and
+    // resigning with it succeeds without effect.
     let stale_key = epb::LeaderKey {
         rev: first.rev - 1,
         ..first.clone()

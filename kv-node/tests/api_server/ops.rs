@@ -141,6 +141,7 @@ async fn metrics_count_requests() {
     let page = page.text();
 
     let service = r#"grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+    // The put, the key and revision 2 come from the write that `TestServer::start` makes.
     for line in [
         "etcd_server_has_leader 1".to_owned(),
         "etcd_server_is_leader 1".to_owned(),

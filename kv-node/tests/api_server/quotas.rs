@@ -27,6 +27,7 @@ async fn send_ok(server: &TestServer, method: &str, path: &str, body: &str) -> H
 #[tokio::test]
 async fn exceeded_quota_is_a_definite_rejection_on_every_route() {
     let server = TestServer::start().await;
+    // Prepare a deletion whose undo would exceed the quota, once the key `a/1` has used it up.
     send_ok(&server, "PUT", "/v1/kv/a/old", "").await;
     send_ok(&server, "DELETE", "/v1/kv/a/old", "").await;
     let undo = format!("/v1/undo?revision={}", server.node.store().revision());
@@ -75,9 +76,11 @@ async fn exceeded_quota_is_a_definite_rejection_on_every_route() {
         assert_eq!((response.status, response.header("retry-after")), (409, ""));
     }
 
+    // `YS8y` is "a/2" in base64.
     let gateway = send(&server, "POST", "/v3/kv/put", r#"{"key": "YS8y"}"#).await;
     assert_eq!(gateway.status_and_error(), (400, message));
 
+    // Nothing was written, not even the import's `b`, although that key is outside the quota.
     assert_eq!(store.revision(), revision);
     send_ok(&server, "PUT", "/v1/kv/b", "").await;
     server.stop().await;

@@ -55,6 +55,7 @@ async fn merged_stream_equals_range_response() {
             .unwrap();
     }
 
+    // Two keys are overwritten, so that the requests with `old_revision` get other results.
     let old_revision = server
         .kv()
         .put(put("k00".to_owned(), 1))

@@ -144,6 +144,7 @@ async fn get_supports_revisions_consistency_and_etags() {
 #[tokio::test]
 async fn writes_honor_etag_preconditions() {
     let server = TestServer::start().await;
+    // The ETag of a key is its mod revision. `If-Match: *` requires that the key exists.
     let path = "/v1/kv/k";
     let if_absent = [("if-none-match", "*")];
 
@@ -375,8 +376,10 @@ async fn bad_input_gets_a_clear_error() {
         ("PUT", "/v1/kv/", 400, "empty_key"),
         ("DELETE", "/v1/kv/", 400, "empty_key"),
         ("PUT", "/v1/kv", 400, "empty_key"),
+        // The percent escapes are incomplete.
         ("GET", "/v1/kv/a%", 400, "bad_key"),
         ("GET", "/v1/kv/a%4", 400, "bad_key"),
+        // A parameter is invalid, unknown, repeated, or does not apply to the request.
         ("GET", "/v1/kv/a?rev=x", 400, "bad_query"),
         ("GET", "/v1/kv/a?rev=0", 400, "bad_query"),
         ("GET", "/v1/kv/a?revision=3", 400, "bad_query"),
@@ -416,6 +419,7 @@ async fn bad_input_gets_a_clear_error() {
 
     let empty = server.request("PUT", "/v1/kv/", &[], "").await.json();
     assert_eq!(empty["message"], "etcdserver: key is not provided");
+    // An ETag needs quotes, and a write accepts only `*` in `If-None-Match`.
     for condition in [("if-match", "3"), ("if-none-match", "\"3\"")] {
         let response = server.request("PUT", "/v1/kv/a", &[condition], "").await;
         assert_eq!(

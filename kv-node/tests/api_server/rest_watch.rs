@@ -87,6 +87,7 @@ async fn watch_resumes_after_any_event_id() {
         assert_eq!(events.next_change().await, expected);
     }
 
+    // A client that resumes gets exactly the changes after its last ID, which overrides `rev=1`.
     for (seen_count, last_id) in ["1", "2.0", "2.1", "2"].into_iter().enumerate() {
         let mut events =
             EventStream::open(&server, "/v1/kv/?prefix=app/&watch&rev=1", last_id).await;

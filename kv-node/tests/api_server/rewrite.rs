@@ -129,6 +129,7 @@ async fn later_changes_conflict_with_undo_and_previewed_revert() {
         format!(r#"409 key "app/b" has changed since the revision to undo, at revision {later}"#)
     );
 
+    // With `force`, the undo would overwrite the later change, which the dry run points out.
     let preview = post_without_body(&server, format!("undo?revision={deleted}&force&dry_run"))
         .await
         .json();
@@ -141,6 +142,8 @@ async fn later_changes_conflict_with_undo_and_previewed_revert() {
         (&changes, &json!(false))
     );
 
+    // `previewed` rejects a request if a key that it would write has changed since that revision.
+    // The revert would delete the new key.
     let newest = put(&server, "app/c", "4").await;
     let rejected = post_without_body(
         &server,
@@ -153,6 +156,7 @@ async fn later_changes_conflict_with_undo_and_previewed_revert() {
     );
     assert_eq!(list_app_keys(&server).await, ["app/b=3", "app/c=4"]);
 
+    // The undo does not write `app/c`, so its preview is still valid.
     expect_revision(
         &post_without_body(
             &server,
@@ -182,6 +186,7 @@ async fn undo_of_compacted_history_reports_the_oldest_revision() {
         .await
         .unwrap();
 
+    // Undoing a revision needs the state before it, so even `oldest` cannot be undone.
     for target in [
         format!("undo?revision={old}"),
         format!("undo?revision={oldest}"),
@@ -197,6 +202,7 @@ async fn undo_of_compacted_history_reports_the_oldest_revision() {
         );
     }
 
+    // These requests name a future revision, or lack the key or the revision.
     for target in [
         "undo?revision=99",
         "revert?key=app/a&to=99",
@@ -211,6 +217,7 @@ async fn undo_of_compacted_history_reports_the_oldest_revision() {
         );
     }
 
+    // The revision after `oldest` can be undone, but only once.
     expect_revision(&post_without_body(&server, format!("undo?revision={newest}")).await);
     assert!(
         rejection(&post_without_body(&server, format!("undo?revision={newest}")).await)
@@ -225,6 +232,7 @@ async fn leased_keys_are_not_pruned_or_restored_after_revocation() {
     let server = TestServer::start().await;
     let mut leases = LeaseClient::new(server.channel());
     put(&server, "app/old", "1").await;
+    // A put with `ttl` creates a lease for its key. The 60.5 seconds are rounded up.
     let written = server
         .request("PUT", "/v1/kv/app/lock?ttl=1m0.5s", &[], "me")
         .await;
@@ -236,6 +244,7 @@ async fn leased_keys_are_not_pruned_or_restored_after_revocation() {
         .into_inner();
     assert_eq!((lease.granted_ttl, lease.keys.len()), (61, 1));
 
+    // A rejected put leaves no lease behind.
     let conflict = server
         .request(
             "PUT",
@@ -256,6 +265,7 @@ async fn leased_keys_are_not_pruned_or_restored_after_revocation() {
         1
     );
 
+    // `prune` deletes the keys that the import lacks, except for those with a lease.
     let dump = json!({"prefix": "app/", "keys": [{"key": "app/new", "value": "2"}]});
     expect_revision(&post(&server, "import?prune", dump).await);
     assert_eq!(list_app_keys(&server).await, ["app/lock=me", "app/new=2"]);
@@ -347,8 +357,11 @@ async fn writes_reject_unsupported_conditions_and_dry_runs() {
     let server = TestServer::start().await;
     let written = put(&server, "app/a", "whole").await;
     let undo = format!("/v1/undo?revision={written}");
+    // `YXBwL2E=` is "app/a" in base64.
     let deletion = r#"{"key": "YXBwL2E="}"#;
 
+    // Each request asks for a dry run, a condition or a partial write in a way that its route does
+    // not support. Ignoring that part would make a write that the client did not intend.
     for (method, target, headers, body) in [
         ("POST", undo.as_str(), &[][..], r#"{"dry_run": true}"#),
         ("POST", &undo, &[("if-match", "\"1\"")], ""),

@@ -75,6 +75,7 @@ async fn a_cluster_is_copied_and_promoted() {
         success()
     );
     assert_eq!(server.change_standby(copy_put(7, "a")).await, success());
+    // A copied record with an empty key is invalid.
     assert_eq!(
         server.change_standby(copy_put(8, "")).await,
         (400, "quorate: the copied data is invalid".to_owned())
@@ -100,6 +101,7 @@ async fn a_cluster_is_copied_and_promoted() {
     );
     assert_eq!(server.get("/readyz").await.status, 503);
 
+    // A promotion must name the latest cutover (5) and the revision that the standby has (7).
     assert_eq!(
         server
             .change_standby(StandbyChange::Cutover { id: 5 })

@@ -102,6 +102,8 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
     }
     stopping.await.unwrap();
 
+    // A late watcher starts at the oldest revision that the compaction leaves, and must get the
+    // same events from there on. The write of `LAST_KEY` ends the watchers.
     let revision = *acknowledged.keys().last().unwrap() - 20;
     kv.compact(CompactionRequest {
         revision,
@@ -143,6 +145,7 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
         "all acknowledged writes were seen"
     );
 
+    // The watch on the stopped leader ended early, but has no gaps up to there.
     let (leader_events, error) = leader_watcher.await.unwrap();
     assert_eq!(error.unwrap().message(), "etcdserver: server stopped");
     assert_eq!(leader_events, first[..leader_events.len()]);

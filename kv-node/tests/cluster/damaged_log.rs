@@ -173,15 +173,19 @@ async fn a_member_that_may_have_lost_its_vote_is_replaced_once_the_others_have_a
     let mut nodes = launcher.start_cluster().await;
     write_keys(&nodes[2]).await;
     let id = nodes[2].node.identity().member_id;
+    // Node 1 stops too, so that node 0 has no quorum with which to replace node 2.
     nodes.pop().unwrap().stop().await;
     nodes.pop().unwrap().stop().await;
 
+    // The emptied last segment may have held a vote. Node 2 refuses to start, and leaves its log as
+    // it is.
     fs::write(segment_path(&launcher.machines[2], 3), "").unwrap();
     let before = read_log_files(&launcher.machines[2]);
     let error = run_until_failure(&launcher, 2).await;
     assert!(error.contains("remove the member"), "{error}");
     assert!(read_log_files(&launcher.machines[2]) == before);
 
+    // With a quorum, node 2 sets its old data aside and joins as a new member.
     nodes.push(launcher.start(1).await);
     nodes[0].put("with", "a quorum").await;
     let replaced = wait_until("a new member has replaced the old one", || {

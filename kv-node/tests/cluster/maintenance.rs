@@ -33,6 +33,7 @@ async fn oversized_log_is_purged_except_for_its_tail() {
 
     let test_node = start().await;
     let value = "v".repeat(VALUE_BYTES);
+    // These 20 MB exceed `LOG_BYTES_MAX`, with far fewer entries than `snapshot_count`.
     for i in 0..200 {
         test_node.put(&format!("k{i}"), &value).await;
     }
@@ -47,6 +48,7 @@ async fn oversized_log_is_purged_except_for_its_tail() {
         "only {kept_entries} entries are left for followers"
     );
 
+    // A restart loses neither the first key, whose entry was purged, nor the last one.
     test_node.stop().await;
     let test_node = start().await;
     for i in [0, 199] {

@@ -37,6 +37,8 @@ async fn interrupted_snapshot_transfer_resumes() {
     })
     .await;
 
+    // The logs are purged, so the fourth node needs a snapshot. Its transfer stalls partway, and
+    // then loses its connection.
     let newcomer_port = peer_port(&launcher.machines[3]);
     network.stall_after(newcomer_port, CUT_OFF_AFTER_BYTES);
     let newcomer = launcher.start(3).await;
@@ -59,6 +61,7 @@ async fn interrupted_snapshot_transfer_resumes() {
         "an incomplete snapshot was installed"
     );
 
+    // The transfer must resume even though the store has changed in the meantime.
     nodes[0].put("meanwhile", "1").await;
     network.heal();
     nodes.push(newcomer);

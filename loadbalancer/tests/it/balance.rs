@@ -294,6 +294,7 @@ async fn head_and_no_content_responses_keep_the_connection() {
         assert_eq!(response.status(), 204);
     }
 
+    // The ten requests have reused their connections to the backend.
     assert!(fixture.backend(Kind::Web, app.addr).unwrap().connections <= 2);
 }
 
@@ -370,11 +371,14 @@ async fn watch_ends_when_its_node_freezes_and_the_browser_is_told_to_retry() {
     tokio::spawn(connection);
     let mut events = sender.send_request(watch_request()).await.unwrap();
 
+    // The node freezes: its connections stay open, but it no longer answers health checks.
     node.readyz_status
         .store(NO_RESPONSE, std::sync::atomic::Ordering::SeqCst);
     let end = tokio::time::timeout(TIMEOUT, events.frame()).await;
     assert!(end.expect("the watch ends").unwrap().is_err());
 
+    // The browser reconnects while no node is left. An `EventSource` gives up at any status other
+    // than 200, so it gets a delay for its next attempt, and the error as a comment.
     node.kill();
     let (head, event) = fixture.send_http1(Kind::Node, watch_request()).await;
     assert_eq!(head.status(), 200);
@@ -440,6 +444,8 @@ async fn form_reaches_every_instance_regardless_of_following_requests() {
                 .1
         };
 
+        // If all requests shared one round-robin counter, a sequence whose length is a multiple of
+        // the number of instances would always send the form to the same one.
         let following = [("GET", "/cart"), ("POST", "/orders"), ("GET", "/thanks")];
         for count in 1..=following.len() {
             let mut reached = std::collections::BTreeSet::new();

@@ -337,6 +337,7 @@ async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
     ];
     let fixture = Fixture::with_nodes(&[&old]).await;
 
+    // Cluster 0xb now has two of the three seeds, but the balancer stays with cluster 0xa.
     fixture
         .resolver
         .set("nodes", [old.addr, restored[0].addr, restored[1].addr]);
@@ -350,6 +351,7 @@ async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
         })
         .await;
 
+    // It also stays while the old node is unready, and switches only once that is unreachable.
     old.readyz_status
         .store(503, std::sync::atomic::Ordering::SeqCst);
     fixture
@@ -371,6 +373,7 @@ async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
 
 #[tokio::test]
 async fn a_cluster_with_the_same_id_and_other_members_is_another_cluster() {
+    // Both clusters have the ID 0xa, but one consists of member 4 and the other of member 1.
     let single_member = |id| MemberList::new(Mutex::new(vec![(id, Vec::new())]));
     let served = start_cluster_member(0xa, 4, &single_member(4)).await;
     let other = start_cluster_member(0xa, 1, &single_member(1)).await;

@@ -57,6 +57,7 @@ async fn draining_lets_a_long_stream_finish() {
         (503, true)
     );
 
+    // The open stream still works in both directions, and the shutdown waits for its end.
     for i in 0..10u8 {
         sender
             .try_send(Ok(Frame::data(Bytes::from(vec![i; 10]))))

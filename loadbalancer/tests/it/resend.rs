@@ -151,6 +151,7 @@ async fn error_page_resends_only_resendable_same_site_forms() {
         .set("apps", [start_closing_server().await.0]);
     fixture.wait_until_usable(Kind::Web, 1).await;
 
+    // The field's value is `"><b> ö+&`, which the page must decode and then escape for HTML.
     let (_, page) = fixture
         .send_http1(
             Kind::Web,
@@ -170,6 +171,8 @@ async fn error_page_resends_only_resendable_same_site_forms() {
     cross_site
         .headers_mut()
         .insert("sec-fetch-site", "cross-site".parse().unwrap());
+    // A form is not resent if it comes from another site, if its target does not declare it safe to
+    // resend, or if it is not valid UTF-8.
     for request in [
         cross_site,
         form_request("/names", "a=b"),

@@ -326,6 +326,8 @@ async fn without_backends_requests_are_reported_as_not_executed() {
         );
     };
 
+    // First the pool is empty, and then it has only backends that refuse connections. Both cases
+    // get the same error, with the gRPC status 14 (UNAVAILABLE).
     let text = "no storage node could take the request: it was not executed";
     assert_not_executed(text).await;
 
@@ -597,6 +599,8 @@ async fn reads_on_a_frozen_node_are_retried_on_another() {
     fixture.wait_until_usable(Kind::Node, 2).await;
 
     let client = fixture.connect_http2().await;
+    // Round-robin sends two of the four calls to the node that never answers. A write that is stuck
+    // there may have been executed, so it fails with status 14 (UNAVAILABLE).
     let calls = [RANGE, RANGE, PUT, PUT].map(|path| {
         let client = client.clone();
         tokio::spawn(async move { client.call(path, "key").await })
@@ -702,6 +706,8 @@ async fn a_connection_that_takes_no_more_requests_is_replaced() {
 
     let client = fixture.connect_http2().await;
     let mut open_streams = Vec::new();
+    // The responses stay open, so that the old connections do too. A `grpc-status` among the
+    // headers would be an error from the balancer.
     for _ in 0..10 {
         let response = client
             .send(grpc_request(PUT, full_body("x")))

@@ -146,6 +146,7 @@ async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
     let fixture = Fixture::with_apps(&[&app]).await;
 
     let mut client = TcpStream::connect(fixture.addr(Kind::Web)).await.unwrap();
+    // Only three of the six bytes of the body are sent before the response arrives.
     let part = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 6\r\n\r\nabc";
     client.write_all(part).await.unwrap();
     let mut response = Vec::new();

@@ -136,6 +136,8 @@ async fn watches_survive_token_expiry_and_a_new_password_but_not_deletion() {
         .await
         .unwrap();
 
+    // Alice opens each kind of watch: gRPC, REST, and an observer of the election `a`, whose leader
+    // is the key `a/1`.
     let mut grpc = watch(&server, &alice, &["a/1"]).await;
     let request = server.http.get(server.url("/v1/kv/a/1?watch"));
     let mut rest = request.bearer_auth(&alice).send().await.unwrap();

@@ -19,9 +19,11 @@ async fn watch_receives_events_until_canceled() {
             session.delete("a").await;
             session.record_response().await;
 
+            // There is no watch 7, so only the second request gets a response.
             session.cancel(7).await;
             session.cancel(0).await;
             session.record_response().await;
+            // The next response is that of the new watch, which shows that the put sent no event.
             session.put("a", "3").await;
             session.create(watch_key("a")).await;
             session.transcript
@@ -53,11 +55,14 @@ async fn watch_receives_events_until_canceled() {
 async fn watch_ids_are_assigned_and_invalid_watches_rejected() {
     assert_transcript(
         async |mut session| {
+            // The first two ranges are empty. An empty key is valid, and the last range has all
+            // keys.
             session.create(watch_range("b", "a")).await;
             session.create(watch_range("b", "b")).await;
             session.create(watch_range("", "")).await;
             session.create(watch_range("", "\0")).await;
 
+            // A client can choose any ID that is not in use, and assigned IDs skip the chosen ones.
             for watch_id in [9, 9, -4, 3] {
                 session
                     .create(WatchCreateRequest {
@@ -69,6 +74,7 @@ async fn watch_ids_are_assigned_and_invalid_watches_rejected() {
             session.create(watch_key("a")).await;
             session.create(watch_key("a")).await;
 
+            // The ID of a canceled watch can be used again.
             session.cancel(9).await;
             session.record_response().await;
             session
@@ -78,6 +84,7 @@ async fn watch_ids_are_assigned_and_invalid_watches_rejected() {
                 })
                 .await;
 
+            // Watches 1 and 9 both get the event, in either order.
             session.put("x", "1").await;
             let mut responses = [session.next_response().await, session.next_response().await];
             responses.sort_by_key(|response| response.watch_id);
@@ -139,6 +146,7 @@ async fn watch_starts_at_past_or_future_revision_unless_compacted() {
             session.create(watch_from(1)).await;
             session.record_response().await;
 
+            // Revision 6 is in the future: the new watch gets only the second put, watch 0 both.
             session.create(watch_from(6)).await;
             for value in ["3", "4"] {
                 session.put("a", value).await;
@@ -146,6 +154,8 @@ async fn watch_starts_at_past_or_future_revision_unless_compacted() {
             }
             session.record_response().await;
 
+            // A watch can start at the revision of the compaction, but not before it. A negative
+            // start revision is rejected without creating a watch.
             session.compact(2).await;
             session.create(watch_from(1)).await;
             session.record_response().await;
@@ -196,6 +206,7 @@ async fn watch_starts_at_past_or_future_revision_unless_compacted() {
 async fn watch_honors_prev_kv_and_filters() {
     assert_transcript(
         async |mut session| {
+            // The compaction removes the previous value, so the first event lacks it.
             session.put("a", "1").await;
             session.put("a", "2").await;
             session.compact(2).await;
@@ -232,6 +243,8 @@ async fn watch_honors_prev_kv_and_filters() {
             session.put("a", "4").await;
             session.record_response().await;
 
+            // A watch with both filters gets no events: the progress response follows directly
+            // after the event for watch 2.
             let filters = vec![FilterType::Noput.into(), FilterType::Nodelete.into()];
             session
                 .create(WatchCreateRequest {
@@ -349,6 +362,7 @@ async fn watch_requires_read_permission() {
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 
     let mut responses = Vec::new();
+    // A token is accepted with or without `Bearer `. The user `somebody` has no role.
     for (name, prefix) in [("root", ""), ("root", "Bearer "), ("somebody", "")] {
         let credentials = pb::AuthenticateRequest {
             name: name.into(),

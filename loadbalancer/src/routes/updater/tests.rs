@@ -128,6 +128,8 @@ fn a_reservation_covers_the_paths_below_it() {
         "a claim covers nothing else"
     );
 
+    // Revision 0 makes these reservations. `stock` keeps its path below `/admin`, because it has a
+    // reservation of its own.
     let reserved = [("admin", "/admin", 0), ("stock", "/admin/stock", 0)];
     fixture.announce(&[&announcements[..], &reserved].concat());
     assert_eq!(
