@@ -150,12 +150,13 @@ impl Auditor {
             return Ok(());
         }
 
-        // If the newest segments were lost, a later leader has written others under their names.
+        // Check that the log still has the segment that the backup follows. If the newest segments
+        // were lost, a later leader may have written different ones under the same names.
         let base_segment = archive.log(head.timeline, backup.after).next().await;
         let is_linked = match base_segment {
             Ok(segment) => segment.is_some_and(|segment| segment.hash == backup.after_hash),
-            // A restore does not read that segment, so it is enough if the next one continues the
-            // backup.
+            // A restore does not read the damaged segment, because the backup contains it. So it is
+            // enough if the next segment continues the backup.
             Err(ArchiveError::Damaged { .. }) => archive
                 .log_after(head.timeline, backup)
                 .next()

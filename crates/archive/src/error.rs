@@ -110,7 +110,8 @@ impl From<object_store::Error> for ArchiveError {
             return ArchiveError::Store(format!("the object store answers {response}"));
         }
 
-        // `object_store` repeats its causes, except for the last one, such as a refused connection.
+        // The text of an `object_store` error already includes its causes, but may lack the root
+        // cause, such as a refused connection.
         let text = match cause_chain.rsplit(": ").next() {
             Some(root_cause) if !error_text.contains(root_cause) => {
                 format!("{error_text}: {root_cause}")

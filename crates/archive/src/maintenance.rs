@@ -289,7 +289,8 @@ impl Archive {
             return Ok(());
         }
 
-        // A clock that is far ahead would take all but the newest backup for old.
+        // If the local clock were far ahead, all backups but the newest would seem to have expired.
+        // So the object store's clock limits the time that is used.
         let store_ms = self
             .fetch_store_time_ms(&format!("{:04}/clock", head.timeline))
             .await?;

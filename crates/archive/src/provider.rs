@@ -31,7 +31,8 @@ pub(crate) fn build_store(
     url: &Url,
     retries: RetryPolicy,
 ) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
-    // This timeout would cover a whole request of any size. `crate::deadline` watches its progress.
+    // The client's own timeout would limit the duration of a whole request, whatever its size.
+    // Instead, `crate::deadline` watches the progress of requests.
     let client = ClientOptions::new().with_timeout_disabled();
 
     match url.scheme() {

@@ -230,8 +230,9 @@ impl Archive {
         };
 
         let failure = match self.replay(timeline, &mut restored, point, progress).await {
-            // The segments that this backup refers to were lost, and written again. An earlier
-            // backup leads to them.
+            // The first segment after the backup does not continue it: the segment that the backup
+            // follows was lost, and written again with another hash. Report the backup as damaged,
+            // because the log can still be replayed from an earlier backup.
             Err(ArchiveError::Damaged { why: reason, .. })
                 if reason == BROKEN_CHAIN && restored.reached == backup.reached() =>
             {

@@ -565,7 +565,9 @@ async fn compare_with_segment(
 fn compare_logs(cluster: &impl Cluster, header: &Header) -> Option<Evidence> {
     let local = cluster.writer()?;
     let writer = header.writer.as_ref()?;
-    // A cluster that was rolled back as a standby has copied everything again before its promotion.
+    // Log indexes mean nothing in another cluster. The comparison is also skipped if this cluster
+    // was promoted after the segment: its log may have been rolled back while it was a standby, but
+    // it has then copied all data again before its promotion.
     if local.incarnation != writer.incarnation
         || local.lineage.promotions > writer.lineage.promotions
     {

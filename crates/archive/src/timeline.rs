@@ -260,8 +260,9 @@ impl Archive {
             };
             let last = self.find_span_end(timeline, newest, end).await?;
 
-            // A backup can be taken after a compaction has passed the archive, and before the
-            // leader notices. No segment leads to it.
+            // A compaction can remove revisions before they are archived, which ends the span. A
+            // backup that is taken before the leader notices this lies beyond the last segment of
+            // its span, so it is listed as a span of its own.
             let has_ended = timeline
                 .head
                 .as_ref()

@@ -63,9 +63,10 @@ impl Archive {
         lineage: Option<&Lineage>,
         epoch: Epoch,
     ) -> Result<(), ArchiveError> {
-        // Only a forced promotion replaces timelines. None has happened in the first epoch, and a
-        // restored cluster has only inherited its epoch. A lineage that may have another ID does
-        // not show how it began.
+        // Only a forced promotion replaces timelines, and none has happened in the first epoch. A
+        // lineage that did not begin with a forced fork is that of a restored cluster, which has
+        // only inherited its epoch. The exception is a lineage that got its ID when it already had
+        // data (`may_have_another_id`), because its ancestors do not show how it began.
         let is_restored = lineage.is_some_and(|lineage| {
             !lineage.may_have_another_id()
                 && !lineage.ancestors.first().is_some_and(|fork| fork.is_forced)

@@ -75,7 +75,8 @@ impl Minio {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
 
-        // On a single drive, a bucket is a directory. The API for that would need a signature.
+        // With a single drive, MinIO treats a directory as a bucket. Creating the bucket through
+        // the S3 API would need a signed request.
         std::fs::create_dir(dir.join("objects").join(BUCKET)).context("cannot create a bucket")?;
         Ok(Minio {
             process,

@@ -78,10 +78,10 @@ impl RestorePlan {
         tokio::time::sleep(step_timer.duration()).await;
         self.kill_all_but_intact(cluster, step_timer).await?;
 
-        // A running member remembers the entries and votes that the others have confirmed to it as
-        // a leader or in an election. They would learn from it that their disks were rolled back,
-        // exit, and leave no quorum. The intact node may have such knowledge if it has led, in
-        // which case its term is `None`, or if its term has changed.
+        // A running member remembers the entries and votes that the other members have confirmed to
+        // it while it was the leader, or in an election. If the intact node remembered any, the
+        // others would learn from it that their disks were rolled back, exit, and leave no quorum.
+        // So it is restarted if it was the leader (`term` is `None`), or if its term has changed.
         let may_detect_rollback =
             term.is_none() || cluster.term_as_follower(&self.intact).await? != term;
         if self.restarts || may_detect_rollback {

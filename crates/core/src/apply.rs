@@ -120,7 +120,8 @@ impl State {
         keys_until: Option<i64>,
         effects: &mut Effects,
     ) -> Outcome {
-        // Alarms and standbys forbid it whenever they forbid a single revocation.
+        // An alarm, or being a standby, forbids revoking these leases whenever it forbids revoking
+        // a single lease, so the checks use a placeholder `LeaseRevoke`.
         let single = Command::LeaseRevoke(LeaseRevoke::default());
         let result = self
             .authorize(caller, Request::Admin)

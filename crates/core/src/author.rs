@@ -160,8 +160,8 @@ impl Command {
             Command::LeaseGrant(_) | Command::LeaseRevoke(_) => true,
             // Without IDs, it only advances the cluster clock.
             Command::LeaseExpire(expire) => !expire.ids.is_empty(),
-            // The caller and the origin add a level each. Neither gRPC nor JSON can carry a
-            // transaction that is too deep for that.
+            // The caller and the origin each add a level of nesting. A transaction that arrives
+            // over gRPC or JSON is never so deep that these two levels exceed the limit.
             Command::Txn(txn) => nesting_depth(txn) + 2 <= NESTING_MAX,
             _ => false,
         };

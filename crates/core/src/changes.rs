@@ -214,7 +214,8 @@ impl Changes {
     /// Removes what came after a revision, or after a time in milliseconds since 1970. Returns
     /// whether there was anything.
     pub fn end_at(&mut self, revision: i64, unix_ms: u64) -> bool {
-        // A revision without a time may be as late as the changes themselves.
+        // A revision without a recorded time may have been written as late as `read_ms`, the time
+        // at which the changes were read.
         let first_late_revision = self
             .records
             .iter()

@@ -87,8 +87,9 @@ impl Restorer {
             };
 
             self.last_revision = self.last_revision.max(history.latest().revision());
-            // The saved lease can come from a later write than the saved history. So a deleted key
-            // can have one. It is attached when the record of that write follows.
+            // The saved lease can come from a later write than the saved history, so a key can have
+            // a lease although its history ends with a deletion. Such a key is attached to the
+            // lease only when the record of the later write is restored.
             if saved.lease != 0 && history.current_put().is_some() {
                 self.attached.insert(saved.key.into(), saved.lease);
             }

@@ -241,7 +241,7 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
-            // Fails only if all of them have ended.
+            // Fails only if all processes of the group have ended.
             let _ = kill_process_group(leader, Signal::KILL);
         }
     }

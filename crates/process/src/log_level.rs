@@ -137,8 +137,8 @@ fn moved_module_paths(target: &str) -> impl Iterator<Item = String> {
                 .is_some_and(|rest| rest.starts_with("::"))
         };
 
-        // A move within the module needs no directive, and one could override a more specific
-        // directive of the user.
+        // If a module has only moved within `target`, the user's filter still matches it. An added
+        // directive for it could override a more specific directive of the user.
         let has_moved_out = is_in_module(former) && !is_in_module(current);
         let rest = match module.strip_prefix(former) {
             Some(rest) => rest,

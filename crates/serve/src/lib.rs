@@ -453,8 +453,8 @@ impl Port {
         let http1::Parts { io, read_buf, .. } = http.into_parts();
         let (stream, stream_receiver) = lend_until_dropped(io.into_inner().put_back(read_buf));
         // `linger` discards input until the client closes its side, because the client may still be
-        // sending a request that has been rejected. Idle clients must not delay a port that stops,
-        // so then it only applies after an upgrade, for which `run_handler` returns true.
+        // sending a request that has been rejected. While the port is stopping, idle clients must
+        // not delay it, so only upgraded connections linger. `run_handler` returns true for those.
         if upgrade.run_handler(Box::new(stream)).await || !self.stop.is_cancelled() {
             linger(stream_receiver).await;
         }

@@ -64,7 +64,7 @@ impl LocalListener {
 
 /// Whether a process that was killed has left its socket behind.
 async fn is_stale_socket(path: &Path) -> bool {
-    // Connecting to any other file is refused as well.
+    // Check the file type, because connecting to a file that is not a socket is refused as well.
     let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     is_socket
         && UnixStream::connect(path)
@@ -112,8 +112,8 @@ impl Listener {
             }
             Listener::Unix(LocalListener { listener, .. }) => {
                 let (stream, _) = listener.accept().await?;
-                // The operating system has the same operations for both. So TLS and HTTP need to
-                // know only one type.
+                // The Unix socket is wrapped in a `TcpStream`, so that TLS and HTTP need to know
+                // only one type. This works because both kinds of socket use the same system calls.
                 let stream = StdTcpStream::from(OwnedFd::from(stream.into_std()?));
                 Ok((TcpStream::from_std(stream)?, UNIX_CLIENT_ADDRESS))
             }

@@ -71,7 +71,8 @@ pub(crate) async fn admit_or_refuse(
             return Ok(Some((Box::new(SniffedStream::new_http2(received.into(), stream)), connection)));
         }
         () = sleep(CONNECTION_WAIT_MAX) => {
-            // One write, so that the library does not consider the connection ready in between.
+            // SETTINGS and GOAWAY are sent in one write, so that the client's gRPC library does not
+            // consider the connection ready between the two frames.
             let go_away = frames::encode_goaway(messages::TOO_MANY_CONNECTIONS);
             respond_and_close(stream, &[&frames::DEFAULT_SETTINGS[..], &go_away].concat()).await?;
         }

@@ -227,7 +227,8 @@ impl CallWindow {
         window_closed.cancel();
         sleep(GRACE_PERIOD).await;
 
-        // Whole periods from now, so that the wait does not end during a call window.
+        // The wait below lasts a whole number of periods from now. A call window has just ended, so
+        // the wait cannot end during a later one.
         let mut periods = interval(WINDOW_PERIOD);
         periods.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let started_at = periods.tick().await;

@@ -79,7 +79,8 @@ impl YieldState {
         loop {
             ready!(self.poll_resumed(context));
             let polled = connection.as_mut().poll(context);
-            // h2 flushes whenever it is polled, so another poll sends what a flush has left.
+            // If `poll_flush` has kept data in the buffer, poll again to send it: h2 flushes
+            // whenever it is polled.
             if polled.is_ready() || !self.needs_flush.swap(false, SeqCst) {
                 return polled;
             }
@@ -88,7 +89,8 @@ impl YieldState {
 
     fn poll_resumed(&self, context: &mut Context<'_>) -> Poll<()> {
         if self.is_yielding.load(SeqCst) {
-            // Register before the next check, so that an end after it wakes the connection.
+            // Register the waker before checking again, so that the connection is woken if the
+            // yield ends just after that check.
             self.connection_waker.register(context.waker());
         }
         if self.is_yielding.load(SeqCst) {

@@ -238,7 +238,8 @@ fn open_and_exercise(pairs: &[(Bytes, Bytes)]) {
     engine.sync().expect("nothing fails in memory");
 
     match Store::open_simulated(&dir, options()) {
-        // A store opens with a damaged block if it misses no key, and then says so.
+        // A store can open despite a damaged block, as long as no key is missing. It then reports
+        // the damage.
         Ok(store) if store.damage().is_some() => {}
         Ok(store) => {
             exercise(&store);
@@ -298,7 +299,8 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
         *value = MetaRecord {
             record_tally,
             metadata_tally,
-            // Only its checksums tie a saved index to the keys in the blocks.
+            // Drop the saved index: only its checksums tie it to the keys in the blocks, so with
+            // corrected checksums it could contradict the blocks unnoticed.
             saved_index: None,
             ..decoded
         }

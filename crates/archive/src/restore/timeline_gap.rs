@@ -93,8 +93,9 @@ impl<'a> TimelineGap<'a> {
             Err(ArchiveError::Damaged { .. }) => return Err(too_early_error()),
             restored => restored?,
         };
-        // If revisions after the backup precede the target time, a fast clock has stamped the
-        // backup, and the restored state is the right one.
+        // If the restore has replayed revisions after the backup, they precede the target time, and
+        // so does the backup. Its later timestamp came from a fast clock, and the restored state is
+        // the right one.
         if restored.reached.revision > revision {
             restored.reached.unix_ms = self.target_ms;
             return Ok(Some(restored));

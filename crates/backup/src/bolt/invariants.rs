@@ -213,7 +213,8 @@ impl<'a> PageWalker<'a> {
         let (is_leaf, page_elements) =
             parse_elements(self.visit_page(id)?).map_err(|error| format!("page {id}: {error}"))?;
         if is_leaf {
-            // A page finds itself in its branch by its first key.
+            // bbolt uses the first key of a page to find the page's element in its parent branch,
+            // so only the root may be empty.
             require!(
                 is_root || !page_elements.is_empty(),
                 "page {id} is an empty leaf"
@@ -224,7 +225,7 @@ impl<'a> PageWalker<'a> {
             });
         }
 
-        // A page that becomes small is merged with a sibling.
+        // bbolt merges a page that becomes small with a sibling, so each child needs one.
         require!(
             page_elements.len() >= 2,
             "branch {id} has fewer than two children"
@@ -233,8 +234,8 @@ impl<'a> PageWalker<'a> {
         let mut depths = BTreeSet::new();
         for element in page_elements {
             let child = self.visit_tree(element.child, false)?;
-            // With a smaller key, lookups would work, but a rewritten child would be added to its
-            // branch a second time.
+            // If the branch had a smaller key than the child's first one, lookups would work, but
+            // bbolt would add the child to the branch a second time when it rewrites the child.
             let is_first = child.entries[0].key == element.key;
             require!(
                 is_first,

@@ -86,7 +86,8 @@ impl MetaPage {
     fn find_latest(file: &impl ReadAt) -> Result<MetaPage, BackupError> {
         let mut page = [0; PAGE_HEADER_BYTES + META_BYTES + 8];
         let mut metas = Vec::new();
-        // The second page is at an unknown place if the first one is damaged.
+        // The offset of the second meta page is the page size, which is unknown if the first meta
+        // page is damaged. So every possible page size is tried.
         for offset in std::iter::once(0).chain(PAGE_SIZES) {
             if file.read_at(&mut page, offset).is_ok()
                 && let Some(meta) = MetaPage::parse(&page)

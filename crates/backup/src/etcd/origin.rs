@@ -68,8 +68,8 @@ impl BackupOrigin {
     /// [`BackupError`].
     pub fn from_database<F: ReadAt>(database: &Database<F>) -> Result<BackupOrigin, BackupError> {
         let mut origin = BackupOrigin::default();
-        // Only etcd lists members. In its database, the bucket describes the backup from which that
-        // etcd was once restored.
+        // Only a database that etcd has written lists members. If it has `BUCKET`, that bucket
+        // describes the backup from which etcd was once restored, and not this database.
         if database.entries("members").next().transpose()?.is_some() {
             return Ok(origin);
         }

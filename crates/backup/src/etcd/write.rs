@@ -273,8 +273,8 @@ impl State {
                         stored_role(name, permissions).encode_to_vec(),
                     ));
                 }
-                // The clock only matters for the remaining time of leases. The others belong to a
-                // cluster.
+                // The clock only matters for the remaining time of leases. Alarms and the source of
+                // a standby describe one particular cluster, and not its data.
                 MetadataEntry::Clock { .. }
                 | MetadataEntry::Alarm(_)
                 | MetadataEntry::Source(_) => {}

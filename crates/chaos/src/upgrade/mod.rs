@@ -48,7 +48,8 @@ pub(crate) async fn run(
     }
 
     if let Some(feature_checks) = feature_checks {
-        // All nodes now run the same build, so one leader of the standby is enough.
+        // All nodes now run the same build, so the standby is checked with only one of its nodes as
+        // the leader.
         let standby_leaders = [&order[0]];
         feature_checks
             .check(cluster, order, &standby_leaders)

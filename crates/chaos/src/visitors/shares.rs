@@ -69,8 +69,8 @@ pub(super) async fn measure(
     // request to recover.
     let expected = healthy.max(hosts.len());
 
-    // Nobody else requests this path, so it has its own rotation. Its "Page not found" does not
-    // depend on the store.
+    // The balancer has a round-robin rotation for each path, and no other client requests this one.
+    // The response, "Page not found", does not depend on the store.
     let unused_path = home_url.join(&format!("/chaos-{:016x}", rand::random::<u64>()))?;
     let action = home_url.join(&format!("/names?ticket={:032x}", rand::random::<u128>()))?;
     let mut pages: BTreeMap<String, u64> = hosts.iter().map(|host| (host.clone(), 0)).collect();
@@ -96,9 +96,9 @@ pub(super) async fn measure(
         "the health of a web app changed"
     );
 
-    // The series itself sent a page request and a form per round and web app. Every request of
-    // another client may have taken a turn of the forms, whose path they share. The rotation of the
-    // pages is disturbed only by restarts.
+    // The series itself sent a page request and a form per round and web app. Other clients also
+    // use the path of the forms, so each of their requests may have advanced its rotation. The
+    // rotation of the pages shifts only when the balancer restarts all rotations.
     let other_requests = after
         .requests
         .saturating_sub(before.requests + (2 * ROUNDS * healthy) as u64);

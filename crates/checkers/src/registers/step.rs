@@ -220,7 +220,8 @@ fn resolve_unknown_writes(steps: &mut Vec<Step>, interner: &mut ValueInterner<'_
     let has_inequality = steps
         .iter()
         .any(|step| matches!(step.precondition, Precondition::IsNot(_)));
-    // Deletions always stay: a client that saw a missing key does not show which one took effect.
+    // Uncertain deletions are always kept, because a read of a missing key does not show which
+    // deletion took effect.
     steps.retain(|step| step.is_certain || has_inequality || step.new_value == Some(ABSENT));
 
     merge_unseen_values(steps, interner);

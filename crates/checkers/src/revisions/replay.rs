@@ -257,7 +257,8 @@ fn unacknowledged_revisions_max(
             record.is_unknown() && revision_times.latest_known_before(record.start_ns) < base
         })
         .map(|record| match &record.request {
-            // The end of the attempt or of the lease deletes the key again.
+            // These can create two revisions: one writes the key, and another deletes it when the
+            // attempt to lock is given up or the lease ends.
             Request::LockAcquire { .. } | Request::Put { lease: Some(_), .. } => 2_u64,
             request if KvCall::from_request(request).is_some_and(|call| call.may_write()) => 1,
             _ => 0,

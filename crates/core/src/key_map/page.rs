@@ -104,7 +104,8 @@ impl<V> Page<V> {
     /// The index of a key; if it does not exist, the index where it belongs.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(suffix) = key.strip_prefix(self.prefix()) else {
-            // All keys of the page are on the same side of it as their prefix.
+            // `key` lacks the prefix that all keys of the page share, so it sorts either before or
+            // after all of them.
             return Err(if key < self.prefix() {
                 0
             } else {

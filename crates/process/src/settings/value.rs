@@ -175,8 +175,8 @@ pub(super) fn normalize(
             "{source} has more than {ITEMS_MAX} items"
         )));
     }
-    // A template that has lost all items leaves only commas. They are passed on, because an empty
-    // value would silently select the default.
+    // A value such as `$A,$B` consists only of commas if its variables are empty. The commas are
+    // passed on, because an empty value would silently select the default.
     if items.is_empty() {
         return Ok(clean(raw).to_owned());
     }

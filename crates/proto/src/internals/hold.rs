@@ -155,9 +155,10 @@ impl HoldPolicy {
             // This is the only attempt, so it is held until shortly before its deadline, if any.
             (GoRetry::Never, None) => DEFAULT_HOLD,
             (GoRetry::Never, Some(remaining)) => remaining - REFUSAL_MARGIN.min(remaining / 4),
-            // The client reopens a stream without a limit, so its attempts need not be stretched.
+            // The client reopens a stream any number of times, so a brief hold is enough.
             (GoRetry::Reconnect, _) => self.brief_hold_duration(),
-            // The client gives up after 100 attempts, so they are stretched to last.
+            // The client gives up after 100 attempts, so each is held longer, to keep the client
+            // from using them up before its deadline.
             (_, None) => GO_HOLD_MAX,
             (_, Some(remaining)) => {
                 (remaining / GO_HOLD_DIVISOR).clamp(self.brief_hold_duration(), GO_HOLD_MAX)

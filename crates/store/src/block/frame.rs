@@ -215,7 +215,8 @@ pub(crate) fn take_revision(base: Revision, input: &mut &[u8]) -> Result<Revisio
         sub: take_i64(input)?,
     };
 
-    // A search for it would look in the previous block or frame.
+    // A record before `base` could never be found, because a search for its revision would look in
+    // the previous block or frame.
     if revision < base {
         return Err(Damage("a record that precedes its block"));
     }

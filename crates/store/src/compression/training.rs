@@ -139,9 +139,9 @@ impl TrainingSample {
             validation_set,
         } = self;
 
-        // Much cheaper than training: if compressing the inputs together does not save a quarter,
-        // they share too little for a dictionary to help. This holds only for a baseline without
-        // one.
+        // This test is much cheaper than training: if compressing the inputs together saves less
+        // than a quarter over compressing them separately, they share too little for a dictionary
+        // to help. The test is valid only if the baseline was compressed without a dictionary.
         let baseline_bytes = validation_set.total_compressed_bytes(context, newest);
         let concatenated_bytes = compressed_bytes(context, &validation_set.bytes, None);
         if newest.is_none() && concatenated_bytes > baseline_bytes - baseline_bytes / 4 {

@@ -167,8 +167,9 @@ impl StoreDir {
             Err(_) => None,
         };
 
-        // Without `CURRENT`, the format is unknown. The newest one includes format 3, so it is
-        // right for both. Recovery replaces the generation with the one that it finds.
+        // Without `CURRENT`, the format is unknown. The newest format is assumed, which also covers
+        // a store in format 3. `FIRST_GENERATION` is a placeholder, which recovery replaces with
+        // the generation that it finds.
         let (format, current) = stored.unwrap_or((FORMAT, FIRST_GENERATION));
         Ok(StoreDir::Disk(DiskDir {
             dir: dir.to_owned(),
@@ -339,7 +340,8 @@ impl StoreDir {
             durable_index,
         };
 
-        // Before the write, which may replace `CURRENT` even if it fails.
+        // Protect the generation from deletion first, because even a write that fails may have made
+        // `CURRENT` point to it.
         generation.clear_abandoned();
         match self {
             StoreDir::Memory => {}

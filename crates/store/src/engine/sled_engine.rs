@@ -247,8 +247,9 @@ fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
 /// sled frees a bounded amount now and then, in proportion to the number of calls, and a batch is
 /// only one. An index that is hardly read would grow in memory without end.
 fn free_replaced_pages(writes: usize) {
-    // Each round frees up to 512 objects that were replaced at least two rounds before. So it takes
-    // three rounds to free anything, and one more per 32 writes allows 16 objects for each.
+    // Each round frees up to 512 objects that were replaced at least two rounds before, so it takes
+    // three rounds to free anything. One more round per 32 writes is enough to free 16 objects per
+    // write.
     for _ in 0..3 + writes / 32 {
         sled::crossbeam_pin().flush();
     }

@@ -41,7 +41,8 @@ impl SledWaker {
                         // Unlike a flush, it takes no lock that they could hold. It returns the
                         // same error.
                         let _ = context.pagecache.log.make_stable(i64::MAX);
-                        // In an index that is idle or about to be removed, no call meets the error.
+                        // Report the error here, because if the index is idle or about to be
+                        // removed, no other call to sled would return it.
                         if let Some(dir) = unreported_dir.take() {
                             let _ = report_io_error(&dir, Err::<(), _>(error.into()));
                         }

@@ -187,8 +187,9 @@ pub(super) fn retire_dictionaries(edit: BatchEdit<'_>) -> Result<Option<EraseSta
         return Ok(None);
     }
 
-    // `finish_retiring` writes this batch itself, unlike that of the job. The dictionaries' numbers
-    // thus become free in memory only once it is written.
+    // Use a separate batch, because the job's batch is written only after this function returns.
+    // `finish_retiring` writes this one itself, and so can free the dictionaries' numbers in memory
+    // after the write has succeeded.
     let mut batch = Batch::default();
     EraseLedger::update(engine, &mut batch, |ledger| {
         if let Some(retirement) = &mut ledger.retirement {

@@ -110,7 +110,8 @@ impl EraseWorker<'_> {
 
     fn train_dictionary(&self, pass: &mut ErasePass) -> Result<EraseStage, StoreFault> {
         let retirement = dictionary_rotation::choose_retirement(self.live, pass.compacted)?;
-        // The retirement of an unfinished pass covers only that pass's compaction.
+        // The retirement may have been stored by an earlier, unfinished pass. This pass then erases
+        // only up to the compacted revision of that earlier pass.
         pass.compacted = retirement.compacted;
         if retirement.dictionaries.is_empty() {
             return Ok(EraseStage::BeginIndexSave);

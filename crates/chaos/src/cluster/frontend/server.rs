@@ -78,8 +78,8 @@ impl Server {
             return self.start();
         };
 
-        // With separate commands to stop and to start it, their own startup would count as
-        // downtime.
+        // A single command restarts the container. With separate commands to stop and start it, the
+        // time to launch the second command would count as the server's downtime.
         self.state = RunState::Down;
         container.restart(STOP_TIMEOUT.as_secs())?;
         self.state = RunState::Up;

@@ -199,7 +199,9 @@ impl Engine for ValueLog {
         }
 
         let size = self.files.size();
-        // The size on disk is the live bytes plus the garbage, so the live bytes count twice.
+        // Cleaning is behind if the garbage exceeds the live bytes by more than
+        // `GARBAGE_BYTES_MAX`. The factor is 2 because the size on disk includes the live bytes as
+        // well as the garbage.
         let is_behind = size.disk_bytes > 2 * size.used_bytes + GARBAGE_BYTES_MAX;
         Ok(Some(if is_behind {
             Duration::ZERO

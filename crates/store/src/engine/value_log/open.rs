@@ -101,7 +101,8 @@ impl ValueLog {
 
         writer.is_active = true;
         match self.finish_recovery(writer) {
-            // Reads need none of it, and the background work continues once there is space.
+            // Reads work even if the recovery is unfinished, and the background work completes it
+            // once there is space.
             Err(EngineError::NoSpace { .. }) => Ok(()),
             result => result,
         }
@@ -227,8 +228,9 @@ impl ValueLogStorage {
         candidates.sort_by_cached_key(|(log, source)| {
             // A number that grows with each batch that was written; 0 if it is unknown.
             let progress = (self.options.schema.progress)(log);
-            // The manifest's state wins a tie, because only it is verified by a digest. But a
-            // manifest that ends early may be the older one, unless its progress is known.
+            // The manifest's state (`ImageSource::Memory`) wins a tie, because only it is verified
+            // by a digest. But if the manifest is incomplete (`manifest` is `None`) and its
+            // progress is unknown, its state may be older than sled's, and is not preferred.
             let is_preferred =
                 *source == ImageSource::Memory && (manifest.is_some() || progress > 0);
             (

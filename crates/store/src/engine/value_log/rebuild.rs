@@ -42,7 +42,8 @@ impl ValueLog {
         index: Arc<dyn Engine>,
     ) -> Result<(), EngineError> {
         index.sync()?;
-        // Before the switch: nothing may fail between it and the use of the new index.
+        // Read the size now, because nothing may fail between the switch below and the use of the
+        // new index.
         let disk_bytes = index.size()?.disk_bytes;
 
         // After an error, the next start may open either index, so neither may change any
