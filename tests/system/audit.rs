@@ -229,6 +229,7 @@ async fn every_returned_value_has_an_audit_line() {
         }
     }
 
+    // A snapshot contains the value, so this shows that the responses were really searched.
     assert!(
         routes_with_value.contains("POST /v3/maintenance/snapshot"),
         "{routes_with_value:?}"

@@ -149,6 +149,7 @@ async fn etcd_clients_work_and_survive_leader_loss() {
         calls.log()
     );
 
+    // Run the Python example from the documentation against this cluster.
     let code = page_text_between("```python\n", "```");
     assert!(code.contains(DEMO_ADDRESS));
     let program = python("colors", &code.replace(DEMO_ADDRESS, &system.kv_address()));
@@ -164,6 +165,7 @@ async fn etcd_clients_work_and_survive_leader_loss() {
     .await;
     wait_for_line(&program, "color: red").await;
 
+    // The key that the example has attached to a lease has survived the change of leader.
     let worker = RangeRequest {
         key: "workers/python".into(),
         ..RangeRequest::default()

@@ -113,11 +113,13 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
     )
     .await;
 
+    // Nothing listens on the second endpoint.
     let with_typo = format!("{url},127.0.0.1:{}", free_ports(1));
     wait_for_text(&["connection refused [endpoint-fails]"], async || {
         run_client(cluster.dir(), &with_typo, "status").await
     })
     .await;
+    // Neither this key nor its value may appear in the report below.
     wait_for_text(&["OK"], async || {
         run_client(cluster.dir(), &url, "put hidden/key hidden-value").await
     })
@@ -155,6 +157,7 @@ async fn findings_appear_and_clear_and_reports_contain_no_user_data() {
         "{rejected}"
     );
 
+    // A report that reaches no member must not overwrite the earlier one.
     let dead_url = &cluster.members[2].client_url;
     let failed = run_client(
         cluster.dir(),

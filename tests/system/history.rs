@@ -76,6 +76,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     let anonymous = Cli::new(&balancer, "");
     anonymous.run(&format!("import {} --yes", file.display()));
 
+    // A deletion by an expired lease has the lease as its author.
     anonymous.run("put app/lock held --ttl 2s");
     eventually("the expiry", || async {
         let author = anonymous.history("app/lock")[0]["author"].clone();
@@ -124,6 +125,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
             .contains("in the future")
     );
 
+    // `undo` brings all keys back. `revert` then resets only the key that has changed since.
     bob.run(&format!("undo {} --yes", revisions[0]["revision"]));
     assert_eq!(bob.history("app/ --prefix")[0]["created"], 1_000);
     bob.run("put app/007 3");
@@ -132,6 +134,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
             .contains("1 key updated")
     );
 
+    // The history, with its authors and times, is the same on every node and after a restore.
     let full_history = root.history("app/ --prefix");
     for node in &nodes {
         assert_eq!(
@@ -223,6 +226,7 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     let ada = Cli::new(&url, "ada");
     Cli::new(&url, "").add_users();
 
+    // The put is revision 2 and the deletion revision 3. The successful read is not logged.
     ada.run("put app/a secret");
     ada.run("get app/a");
     ada.run("del app/ --prefix");
@@ -231,6 +235,7 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     ada.run_expecting_error("put other secret");
     ada.run_expecting_error("get other");
     ada.run_expecting_error("defrag");
+    // Both logins fail. An unknown user name is not logged, because it may be a password.
     Cli::new(&url, "").run_expecting_error("get app/a --user ada:secret");
     Cli::new(&url, "").run_expecting_error("get app/a --user secret:x");
     ada.run_expecting_error("compact 2");
@@ -261,6 +266,7 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
         "{lines:?}"
     );
 
+    // After the log is rotated, the node creates a new file.
     fs::rename(&file, dir.path().join("audit.log.1")).unwrap();
     eventually("a new file", || async {
         root.run("put rotated secret");
@@ -388,6 +394,8 @@ async fn accidental_range_and_parsed_time_are_reported_on_stderr() {
     }
 
     assert_eq!(stdout_and_stderr("del x1 x9 --range"), ["2\n", ""]);
+    // The unquoted key `names/by-name/alan turing` becomes a range with `grace` and `radia`. The
+    // pause for Ctrl-C is offered only on a terminal.
     let [deleted, warning] = stdout_and_stderr("del names/by-name/alan turing");
     assert_eq!(deleted, "2\n");
     let range = r#"a range: 2 keys from "names/by-name/alan" up to "turing""#;

@@ -356,6 +356,7 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
         format!("curl -sS --cacert ca.pem --cert {name}.pem --key {name}-key.pem https://127.0.0.1:{port}/v1/balancer/health")
     });
 
+    // The revocation list is still empty, so only the certificate for another host is rejected.
     run_script(dir, &curl_revoked).unwrap();
     run_script(dir, &curl_wrong_host).unwrap_err();
     balancer.until_logged("none of the allowed names").await;
@@ -364,6 +365,7 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
     run_until_success(dir, &format!("! {curl_revoked}"), &mut []).await;
     balancer.until_logged("has been revoked").await;
 
+    // A damaged list is reported, and the previous one stays in effect.
     std::fs::write(crl_path, "damaged").unwrap();
     let check_metric = format!(
         r#"curl -sS 127.0.0.1:{stats_port}/metrics | grep -F '"certificate-unusable"}} 1'"#

@@ -151,6 +151,7 @@ async fn watches_have_metrics() {
 #[tokio::test]
 async fn get_filters_streams_and_prints_hex() {
     let node = TestNode::start(&[]).await;
+    // These are the revisions 2 to 5, so `a` is created first and modified last.
     for line in ["put a 1", "put b 2", "put c 3", "put a 4"] {
         node.run(line);
     }

@@ -397,6 +397,8 @@ async fn the_span_of_a_request_follows_the_conventions() {
 #[tokio::test]
 async fn balancer_forwards_the_context_of_unrecorded_traces_unchanged() {
     let collector = Collector::start(Security::Plain).await;
+    // Four ways to record nothing: no collector, a disabled SDK, no exporter, and a sampling ratio
+    // of zero.
     for variables in [
         &[][..],
         &[
@@ -417,6 +419,7 @@ async fn balancer_forwards_the_context_of_unrecorded_traces_unchanged() {
         let forwarded = balancer.forwarded_headers("/", &[]).await;
         assert!(forwarded.contains_key("x-request-id") && !forwarded.contains_key("traceparent"));
 
+        // A parent that is not sampled, one that is, one of a future version, and an invalid one.
         for parent in [
             traceparent("00"),
             traceparent("01"),
@@ -452,6 +455,8 @@ async fn a_node_records_the_calls_of_a_trace() {
         ..RangeRequest::default()
     };
 
+    // The first call belongs to no trace, and must not be recorded. The third asks for a future
+    // revision. That is the client's error, so it does not mark the span as failed.
     client.range(range_request(0)).await.unwrap();
     let context = quorate_trace::Context::new();
     quorate_trace::within(context, client.range(range_request(0)))
@@ -533,6 +538,7 @@ async fn a_collector_that_fails_causes_one_warning() {
 
         let mut balancer = Server::start_balancer(&backend, &variables).await;
         balancer.process.until_logged("cannot export traces").await;
+        // More requests produce more spans that cannot be exported, but no further warning.
         for _ in 0..20 {
             balancer.forwarded_headers("/", &[]).await;
         }

@@ -105,12 +105,14 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
     let mut cluster = Launcher::new(3).start().await;
     put_large_values(&cluster).await;
     let delete_revision = run_json(&cluster, "del app/ --prefix")["header"]["revision"].clone();
+    // The deleted values do not fit into one revision, so a plain undo restores nothing.
     assert!(
         run_expecting_error(&cluster, &format!("undo {delete_revision} --yes"))
             .contains("--in-parts")
     );
     assert_eq!(count_keys(&cluster).await, Ok(0));
 
+    // A later write to one of the keys stops the undo, unless `--keep-later` is passed.
     run(&cluster, "put app/0300 newer");
     let undo = format!("undo {delete_revision} --yes --in-parts");
     let error = run_expecting_error(&cluster, &undo);
@@ -155,6 +157,8 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
             .contains("a part of the same undo")
     );
 
+    // Reverse the undo itself, interrupt that once it has begun, and run it again to finish. Only
+    // the later write remains.
     let undo_all_parts = format!("undo {} --all-parts --yes", report["revision"]);
     let child = client_command(&cluster, &undo_all_parts).spawn().unwrap();
     wait_for_key_count(&cluster, |keys| keys < KEY_COUNT).await;
@@ -171,6 +175,7 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_too_large_to_undo_within_the_quota_is_exported_and_imported() {
+    // The quota has room for the 32 MB of values once, but not for a second copy from the undo.
     let source = Launcher::new(1)
         .flags(["--quota-backend-bytes=50000000"])
         .start()
@@ -199,6 +204,7 @@ async fn deletion_too_large_to_undo_within_the_quota_is_exported_and_imported() 
     let import = format!("import {} --prune --yes --in-parts", file.display());
 
     let target = Launcher::new(1).start().await;
+    // `--prune` must delete keys that sort before, between and after the imported ones.
     for extra_key in ["app/", "app/0100x", "app/z"] {
         run(&target, &format!("put {extra_key} 1"));
     }
@@ -252,6 +258,7 @@ async fn keys_are_reverted_from_a_quorate_or_etcd_backup() {
             run_json(&cluster, "get app/a")["kvs"][0]["lease"],
             Value::Null
         );
+        // `--to` selects a revision of the backup, in which revision 2 is the first put.
         assert!(
             run(&cluster, &revert("*/a --glob --to 2", &file))
                 .starts_with("~ app/a: \"good\" -> \"old\"")

@@ -440,6 +440,7 @@ async fn pagination_reaches_the_oldest_name_and_returns() {
         [20, 20, 10]
     );
 
+    // Discard the reads so far. On the way back, each may return a page of 20 keys and one more.
     store.take_range_sizes();
     let mut page = pages.pop().unwrap();
     for expected in [&names_by_page[1], &names_by_page[0]] {

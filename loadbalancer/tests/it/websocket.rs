@@ -221,8 +221,11 @@ async fn a_socket_ends_when_its_node_freezes() {
             .unwrap(),
     );
     client.send(HANDSHAKE).await;
+    // `read_until` turns each line break into `|`, so this reads the head of the response.
     assert!(client.read_until("||").await.starts_with("HTTP/1.1 101 "));
 
+    // The node stops answering health checks, but keeps the socket open. Reading until `""` waits
+    // for the balancer to close the connection.
     node.readyz_status
         .store(NO_RESPONSE, std::sync::atomic::Ordering::SeqCst);
     assert_eq!(client.read_until("").await, "");

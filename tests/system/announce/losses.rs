@@ -145,10 +145,12 @@ async fn rejected_announcement_fails_without_logging_the_password() {
         assert!(!is_listening(port).await);
     }
 
+    // The command inherits the environment, which `env` prints, but not the password.
     let (mut app, _) = start("app", "ETCDCTL_USER=app ETCDCTL_PASSWORD=hunter2");
     app.until_logged("announced key=").await;
     assert!(app.log().contains("ETCDCTL_ENDPOINTS=") && !app.log().contains("hunter"));
 
+    // Unlike a rejection at startup, a later one does not stop the service.
     fixture
         .run_script("quorate user revoke-role app app --user root:secret")
         .await;

@@ -153,6 +153,7 @@ async fn nospace_alarm_keeps_routes_of_expired_but_not_of_withdrawn_instances() 
     };
     client.alarm(alarm).await.unwrap();
     withdraw(&client, "deleted").await;
+    // This ends the renewals. The lease expires, and the alarm would reject a new announcement.
     drop(expiring);
     running
         .process
@@ -160,6 +161,7 @@ async fn nospace_alarm_keeps_routes_of_expired_but_not_of_withdrawn_instances() 
         .await;
     client.lease_revoke(revoked).await.unwrap();
 
+    // Only the balancer that was already running has ever had routes for the withdrawn instances.
     let started_later = Balancer::start(cluster.dir(), &flags);
     for (balancer, withdrawn_status) in [(running, 503), (started_later, 404)] {
         balancer.wait_for_status("/expired", 200).await;
@@ -194,10 +196,13 @@ async fn a_balancer_follows_a_restore_and_retains_what_the_backup_lacks() {
     restore.run_async().await.assert_success();
     cluster.start_all();
 
+    // The route to `after` shows that the balancer has read the restored store, which lacks
+    // `before`.
     announce(&client, "after", NO_LEASE).await;
     balancer.wait_for_status("/after", 200).await;
     assert_eq!(get(balancer.port, "/before").await.unwrap(), "before");
 
+    // Once the key has been written again, deleting it removes the route as usual.
     announce(&client, "before", NO_LEASE).await;
     withdraw(&client, "before").await;
     balancer.wait_for_status("/before", 503).await;
@@ -262,6 +267,7 @@ async fn announcements_are_followed_over_tls_after_the_only_seed_has_died() {
 
     announce(&client, "site", NO_LEASE).await;
     balancer.wait_for_status("/site", 200).await;
+    // The balancer must learn of the other members while its seed is still alive.
     for member in &cluster.members {
         balancer
             .process

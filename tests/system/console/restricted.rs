@@ -79,6 +79,8 @@ async fn pages_show_what_a_restricted_user_may_read() {
     write_keys(&root).await;
     grant_permissions(&root).await;
 
+    // Bob does not see `inbox`, which he may only write. `z` appears once, although two of his
+    // permissions cover it.
     browser.go(&console.url("keys")).await;
     console.log_in("bob", "secret").await;
     console
@@ -92,6 +94,7 @@ async fn pages_show_what_a_restricted_user_may_read() {
     browser.press("lock/7ffffffffffffff1").await;
     browser.wait_for_text("lease 7ffffffffffffff1: ").await;
 
+    // Lease 2 is not listed, because its only key is `inbox`.
     browser.press("Leases & locks").await;
     console
         .wait_for_value(ROW_NAMES, json!(["7ffffffffffffff1"]))

@@ -38,12 +38,15 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     site.run("put held 1 --ttl 1h");
     site.restart_leader().await;
 
+    // This is the state to restore. It includes a role, a lease, and writes from both before and
+    // after the leader's restart.
     let target_revision = site.write_keys("app/b", 5).await;
     let expected_keys = site.keys_at(target_revision).await;
     let history = site.run("history app/ --prefix -w json");
     let time = serde_json::from_str::<Value>(&history).unwrap()["revisions"][0]["time"].clone();
     let time = time.as_str().unwrap();
 
+    // After the compaction, only the archive has the deleted keys.
     site.run("del app/ --prefix");
     site.run("role delete reader");
     let last_revision = site.write_keys("other", 1).await;
@@ -56,6 +59,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     assert_eq!(site.keys_at(CURRENT_REVISION).await.len(), 5 + 2);
     site.wait_until_archived(last_revision + 1).await;
 
+    // A single backup must not be saved to the URL of an archive.
     for url in [url.clone(), format!("{url}/")] {
         env.assert_fails(
             &site.with_endpoints(&format!("snapshot save {url}")),
@@ -84,6 +88,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     }
     other.destroy();
 
+    // A cluster that starts empty after the loss of its disks must not continue the archive.
     site.destroy();
     site.start(NO_NEW_FLAGS).await;
     site.wait_for_status("a refusal of the empty cluster", |copies| {
@@ -95,6 +100,7 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     })
     .await;
 
+    // Restore every member to the time before the deletion.
     site.destroy();
     let restore = format!("snapshot restore {url} --to {time} --data-dir");
     env.assert_fails(
@@ -115,6 +121,8 @@ async fn destroyed_cluster_is_restored_to_a_point_in_time() {
     assert_eq!(site.run("role list"), "reader\n");
     assert!(site.run("lease list").starts_with("found 1 leases"));
 
+    // The restored cluster archives to a second timeline, which becomes the default. The first
+    // still ends with the revision of the `revert`.
     site.wait_until_archived(site.write_keys("later", 1).await)
         .await;
     let listed = list_timelines(&env, &url);
@@ -179,6 +187,8 @@ async fn hung_archive_blocks_no_write_and_reports_its_gap() {
             .is_some_and(|archive| archive.lag_ms > 2_000)
     })
     .await;
+    // These revisions cannot be uploaded, and a physical compaction waits only briefly for the
+    // archive before it deletes them. This causes the gap.
     let lost_revision = site.write_keys("c", 3).await;
     let last_revision = site.write_keys("d", 3).await;
     site.run(&format!("compact --physical {last_revision}"));
@@ -210,6 +220,7 @@ async fn hung_archive_blocks_no_write_and_reports_its_gap() {
         "the archive has a gap",
     );
 
+    // A revision in the gap cannot be restored, but the latest one can.
     let restore = format!("snapshot restore {url} --data-dir {}", env.path("n1"));
     env.assert_fails(
         &format!("{restore} --to {lost_revision}"),

@@ -145,6 +145,8 @@ async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
         &["compacted"],
     );
 
+    // Clients can no longer read the compacted revisions, but the node keeps them for the archive.
+    // This file lets it recognize them after the restart.
     let checkpoint = site.cluster.members[0]
         .data_dir
         .join("revisions.unarchived");
@@ -162,6 +164,7 @@ async fn compacted_revisions_are_archived_after_an_outage_and_a_restart() {
         env.url("archive")
     ));
 
+    // The archive has even the revision that was compacted during the outage.
     site.destroy();
     env.run(&format!("{} --to {overwritten}", site.restore_command()));
 }

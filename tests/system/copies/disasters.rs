@@ -121,11 +121,18 @@ async fn clean_stop_completes_the_archive_and_wiped_cluster_cannot_overwrite_it(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_keeps_its_data_when_the_primary_continues_from_an_older_disk() {
     // Whether the standby sees the primary before the compaction, and the keys that the primary
-    // writes until then.
+    // writes until then. Each letter is one put, from revision 3 on. The compaction keeps only the
+    // last put of each key, so the cases differ in what a full backup reveals about the conflict.
     for (connects_before_compaction, keys) in [
+        // No record of the revisions 3 and 4 remains, and the compacted revision 5 could have
+        // deleted `lost/`. The keys prove nothing, but the standby saw the conflict earlier.
         (true, "xxxx"),
+        // `x` and `y` remain at the revisions 3 and 4, where the standby has other keys.
         (false, "xyz"),
+        // No record of the revisions 3 and 4 remains, but `lost/` is missing, and no deletion after
+        // revision 4 can have been compacted away.
         (false, "xxx"),
+        // Compacted deletions could explain that `lost/` is missing, but `x` and `y` conflict.
         (false, "xyzzz"),
     ] {
         let env = TestEnvironment::without_s3();
@@ -137,6 +144,7 @@ async fn a_standby_keeps_its_data_when_the_primary_continues_from_an_older_disk(
         west.wait_for_standby_state("following", east.write_keys("shared/", 1).await)
             .await;
 
+        // The standby copies the revisions 3 and 4, which the primary then loses and reuses.
         east.copy_disk(&env.path("copy")).await;
         let last_revision = east.write_keys("lost/", 2).await;
         west.wait_for_standby_state("following", last_revision)
@@ -207,6 +215,7 @@ async fn practice_restore_timeline_is_used_only_when_selected() {
     east.run("put db production");
     east.wait_until_archived(2).await;
 
+    // The practice cluster writes timeline 2 to the archive in which `east` writes timeline 1.
     env.run(&format!(
         "snapshot restore {url} --data-dir {}",
         practice.cluster.members[0].data_dir.display()
@@ -227,6 +236,7 @@ async fn practice_restore_timeline_is_used_only_when_selected() {
             .contains("restored from revision 2 of timeline 1")
     );
 
+    // Both timelines now get a revision 3. By default, `revert` reads the cluster's own timeline.
     east.run("put db mistake");
     east.run("put other thing");
     east.wait_until_archived(4).await;
@@ -236,6 +246,8 @@ async fn practice_restore_timeline_is_used_only_when_selected() {
     east.run(&format!("revert db --to 3 --from {url} --timeline 2 --yes"));
     assert_eq!(east.run("get db --print-value-only"), "practice\n");
 
+    // Without the directory of timeline 2, a restore no longer needs `--timeline`. The deletion and
+    // the two reverts were the revisions 5 to 7.
     practice.kill();
     std::fs::remove_dir_all(env.path("archive/0002")).unwrap();
     east.wait_until_archived(7).await;
@@ -475,6 +487,8 @@ async fn standby_keeps_its_data_when_the_primary_is_wiped() {
     west.wait_for_standby_state("following", last_revision)
         .await;
 
+    // While the standby is down, the emptied primary passes its revision and compacts. By revisions
+    // alone, the standby would seem merely to have fallen behind.
     west.kill();
     east.destroy();
     east.start("").await;
@@ -492,6 +506,7 @@ async fn standby_keeps_its_data_when_the_primary_is_wiped() {
     );
     let current_revision = 0;
     assert_eq!(west.keys_at(current_revision).await, expected_keys);
+    // The forced promotion replaces the emptied primary, which must not remain a second primary.
     let min_revision = 0;
     east.wait_for_standby_state("diverged", min_revision).await;
 }

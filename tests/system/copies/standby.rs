@@ -126,6 +126,7 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
     let mut east = env.prepare_site("east", THREE_NODES);
     let mut west = env.prepare_site("west", THREE_NODES);
     east.start(NO_NEW_FLAGS).await;
+    // The compaction makes the standby start from a full backup.
     east.run(&format!("compact {}", east.write_keys("before", 5).await));
     west.start(&format!("--standby-of={}", east.endpoints()))
         .await;
@@ -136,12 +137,14 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
     let leases = east.run("lease list");
     assert_caught_up(&west, &east, east.write_keys("a", 5).await).await;
 
+    // Replication continues after the leader of either cluster has restarted.
     east.restart_leader().await;
     east.write_keys("b", 5).await;
     west.restart_leader().await;
     assert_caught_up(&west, &east, east.write_keys("c", 5).await).await;
     assert!(west.run("status").contains("Standby: following"));
 
+    // The new primary also has the role, the lease, and the authors of the five writes to `c`.
     switch_over_during_puts(&east, &west, "first").await;
     assert_eq!(west.run("role list"), "reader\n");
     assert_eq!(west.run("lease list"), leases);
@@ -152,6 +155,8 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
         5
     );
 
+    // The former primary becomes the standby, catches up on what it has missed, and takes over
+    // again.
     east.wait_for_standby_state("fenced", ANY_REVISION).await;
     west.write_keys("d", 5).await;
     east.kill();
@@ -397,12 +402,15 @@ async fn archive_standby_supports_switchover_and_forced_promotion() {
     assert_caught_up(&west, &east, east.write_keys("a", 3).await).await;
     switch_over_during_puts(&east, &west, "first").await;
 
+    // The roles are now reversed: `east` follows `west` through the archive.
     east.kill();
     east.start(&format!("--standby-of={url}")).await;
     let last_revision = west.write_keys("b", 3).await;
     assert_caught_up(&east, &west, last_revision).await;
     let expected_keys = west.keys_at(last_revision).await;
 
+    // The primary is lost, so the standby can only be promoted by force. That needs a confirmation,
+    // and compacts the history.
     west.kill();
     east.wait_for_standby_state("following", last_revision)
         .await;
@@ -424,6 +432,8 @@ async fn archive_standby_supports_switchover_and_forced_promotion() {
         &["compacted"],
     );
 
+    // Each of the two promotions has started a timeline. The state before the forced promotion can
+    // still be restored.
     east.wait_until_archived(east.write_keys("c", 1).await)
         .await;
     let listed = env.run(&format!("archive list {url}"));
@@ -441,6 +451,7 @@ async fn archive_standby_supports_switchover_and_forced_promotion() {
         "{printed}"
     );
 
+    // The replaced primary returns. It rejects writes, and follows only after its data is removed.
     west.start(NO_NEW_FLAGS).await;
     west.wait_for_standby_state("diverged", ANY_REVISION).await;
     env.assert_fails(&west.with_endpoints("put a 1"), &["is a standby"]);
@@ -525,6 +536,7 @@ async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader(
     };
     let mut open_watch = watches.watch(request()).await.unwrap().into_inner();
 
+    // The promotion swaps the roles, so `east` now rejects lease requests, and ends the open watch.
     west.run("standby promote");
     west.run(&renew);
     env.assert_fails(&east.with_endpoints(&renew), &["is a standby"]);

@@ -197,6 +197,7 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     let created = watch.chunk().await.unwrap().unwrap();
     assert!(String::from_utf8_lossy(&created).contains("created"));
 
+    // When the member resumes, it must end the watch without sending the other side's writes.
     fork.fixture.pause(intact).await;
     fork.diverge().await;
     fork.fixture.cluster.nodes[intact].signal(Signal::CONT);
@@ -208,10 +209,12 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     let status = fork.wait_for_fork_status(intact).await;
     fork.wait_for_fork_status(fork.restored[0]).await;
     fork.assert_only_majority_serves().await;
+    // Although the member rejects reads, its data can still be backed up.
     fork.fixture
         .run(intact, "quorate snapshot save forked.db")
         .await;
 
+    // Stop all members. `recover` refuses data directories from both sides of the fork.
     let fixture = &mut fork.fixture;
     let kept_dir = fixture.move_data_dir_aside(intact).await;
     let old_dir = fixture.move_data_dir_aside(fork.restored[0]).await;
@@ -228,6 +231,7 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
         "{stderr}"
     );
 
+    // Rebuild the cluster from the intact member alone, and add the other two without their data.
     let recover =
         find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());
     let recover = recover.replace("NEW_DIR", fixture.data_dir(intact).to_str().unwrap());
@@ -243,6 +247,7 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     }
     fixture.assert_healthy_with(INTACT_PAIRS).await;
 
+    // Finally, import the writes of the side that was given up.
     fork.copy_back(&status, &old_dir, MAJORITY_PAIRS).await;
     fork.fixture
         .assert_all_serve("a=restored b=restored lost=1 new=1")
@@ -279,17 +284,21 @@ async fn grow_to_three_voters() -> ForkFixture {
 #[tokio::test]
 async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
     let mut fixture = grow_to_three_voters().await;
+    // Without its data, the first member creates the cluster again, and is its only voter.
     fixture.cluster.kill_all();
     fixture.cluster.wipe(0);
     fixture.cluster.nodes[0].start_again();
     fixture.cluster.ready().await;
     fixture.put(0, "a=new").await;
 
+    // The other two return with the original log. They are its majority, and outvote the first.
     fixture.cluster.nodes[1].start_again();
     fixture.cluster.nodes[2].start_again();
     fixture
         .wait_for_output(0, STATUS_WITHOUT_LEADER, "quorate recover")
         .await;
+    // Remove the other two for good, and restart the first. It must remember that it was outvoted,
+    // and report the same status: it cannot tell whether they still serve behind a partition.
     fixture.cluster.nodes[0].terminate(DEADLINE).await;
     fixture.move_data_dir_aside(1).await;
     fixture.move_data_dir_aside(2).await;
@@ -300,6 +309,7 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
         .await;
     fixture.assert_rejects_reads(0).await;
 
+    // Only the command that `status` prints makes it serve its data again.
     let kept_dir = fixture.move_data_dir_aside(0).await;
     let recover =
         find_command(&status, "quorate recover").replace("DATA_DIR", kept_dir.to_str().unwrap());

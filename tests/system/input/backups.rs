@@ -119,6 +119,7 @@ fn invalid_backup_is_rejected_with_its_cause_and_leaves_only_a_marker() {
     let mut corrupt = plain.clone();
     *corrupt.last_mut().unwrap() ^= 1;
 
+    // The byte strings for zstd, xz and bzip2 begin with the magic numbers of those formats.
     for (bytes, cause) in [
         (Vec::new(), "it is empty"),
         (

@@ -86,6 +86,8 @@ impl Read for RepeatingReader {
 #[tokio::test]
 async fn scripts_have_the_same_effect_in_every_encoding() {
     let node = TestNode::start().await;
+    // U+3000 is a wide space that does not separate words. If it did, `del` would delete the range
+    // from `a` to `z`, and with it the key `b`.
     let transaction = "create(`é`) = `0`\n\nput é {\"x\":\"y\"}\nput k O'Brien\ndel a\u{3000}z\n\nput wrong branch\n\n";
     let commands = format!("put a [\"b c\", 1]\n# a comment\ntxn\n{transaction}put z 'the end'\n");
 
@@ -135,6 +137,8 @@ async fn value_from_stdin_is_stored_unchanged() {
 #[tokio::test]
 async fn a_script_that_could_be_misread_stores_nothing() {
     let node = TestNode::start().await;
+    // `\xe9` is `é` in Latin-1. Empty lines separate the three parts of a transaction, so in the
+    // "three parts" cases an extra one at the start pushes `put b 2` into a fourth.
     for (command, script, cause) in [
         (
             &["txn"][..],

@@ -182,6 +182,8 @@ async fn existing_data_dir_with_stray_characters_is_not_abandoned() {
 #[tokio::test]
 async fn env_file_from_windows_is_accepted_and_typos_are_reported() {
     let host = TestHost::new();
+    // The values keep the carriage returns and quotes of the file. `CUONT`, `inof` and `ZOEN` are
+    // deliberate typos. `QUORATE_WEB_LISTEN` belongs to another command, so it is not reported.
     let cluster = format!("ETCD_INITIAL_CLUSTER=\" n1={}, \"\r", host.peer_url);
     let mut node = host.start_node(&[
         &cluster,
@@ -238,6 +240,7 @@ async fn env_file_from_windows_is_accepted_and_typos_are_reported() {
         "warning: ETCDCTL_WRITEOUT has no effect (did you mean ETCDCTL_WRITE_OUT?)\n"
     );
 
+    // Unlike the variables, an argument keeps its quotes and its trailing space.
     let value = host.run_client(
         &[],
         &["get", "a", "--print-value-only=true", "--prefix=false"],

@@ -109,6 +109,7 @@ async fn only_root_sees_the_prefix_at_its_quota() {
     set_quota(&url, "payroll/ --keys 1").await;
     enable_auth(&cluster).await;
 
+    // A report omits the prefix even for root, because reports contain no user data.
     for (line, shows_name) in [
         ("status --user root:secret", true),
         ("status -w json --user bob:secret", false),
@@ -126,6 +127,7 @@ async fn only_root_sees_the_prefix_at_its_quota() {
         assert!(top.contains(text), "{top}");
     }
 
+    // A prefix at its quota does not make `status --check` fail.
     eventually("a healthy cluster", || async {
         run_client(&url, "status --check --user root:secret")
             .await

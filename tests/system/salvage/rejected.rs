@@ -13,6 +13,8 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
     fixture.run("snapshot save out.db");
     node.kill();
 
+    // Each case has a command, a data directory, and whether the command leaves a marker there. The
+    // marker keeps a node from starting empty after the failed restore.
     for (line, dir, is_marked) in [
         (
             "snapshot restore out.db --bump-revision x --data-dir a",
@@ -48,6 +50,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
             "i",
             false,
         ),
+        // In this case and the next, the default directory is not the one that was meant.
         (
             "snapshot restore out.db --datadir j",
             "default.quorate",
@@ -58,6 +61,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
             "default.quorate",
             false,
         ),
+        // This directory already contains a node's data.
         (
             "snapshot restore out.db --to x --data-dir data",
             "data",
@@ -74,6 +78,7 @@ async fn invalid_restore_arguments_mark_only_an_unambiguous_empty_data_dir() {
         );
     }
 
+    // A node refuses a marked directory, but a valid restore into it succeeds.
     let urls = format!(
         "--listen-client-urls {} --listen-peer-urls {}",
         fixture.client_url, fixture.peer_url

@@ -109,14 +109,18 @@ async fn a_restored_cluster_replaces_its_key_once_all_members_are_upgraded() {
         )
         .await
     };
+    // While `b` runs the earlier release, `a` accepts the derived token, and `b` accepts new tokens
+    // of `a`.
     wait_for_status(200).await;
     assert_eq!(b.read_status(&a.log_in().await).await, 200);
 
+    // Once both are upgraded, the derived token is rejected.
     earlier_node.kill();
     let mut upgraded = b.start("data", &flags[1]).await;
     wait_for_status(401).await;
     assert_eq!(b.read_status(&a.log_in().await).await, 200);
 
+    // After a rollback, `b` signs with the derived key again, so `a` must accept it again.
     upgraded.kill();
     let _rolled_back = b.start("data", &earlier_release_flags).await;
     wait_for_status(200).await;

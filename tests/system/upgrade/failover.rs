@@ -171,6 +171,8 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
             );
         }
 
+        // This build starts on the earlier build's data of `west`, and continues its timeline
+        // without a gap.
         let mut west = prepare_cluster("west", dir, &peer_urls[1]);
         let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
         west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
@@ -199,6 +201,7 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         let error = west.run_on(NODE, &["archive", "verify", &url]).unwrap_err();
         assert!(error.contains("encrypted"), "{error}");
 
+        // A restore of the continued timeline has the writes of both builds.
         let history = ["history", "", "--prefix"];
         let nodes = restore_timeline(&url, &identity, "2").await;
         assert_eq!(

@@ -107,6 +107,7 @@ fn marks_that_belong_to_the_spelling_stay() {
 #[test]
 fn errors_explain_the_reason() {
     assert_eq!(error_message(""), "a name needs at least one character");
+    // An em space and the braille pattern without dots count as blank too.
     assert_eq!(
         error_message(" \t\u{2003}\u{2800}\n"),
         "a name needs at least one character"
@@ -153,6 +154,7 @@ fn errors_explain_the_reason() {
         "a name cannot contain a code point that is not a character (U+1FFFF, character 1)"
     );
 
+    // U+200D is the zero-width joiner, and U+0301 is a combining acute accent.
     assert_eq!(
         error_message("\u{200D}\u{200D}"),
         "a name needs at least one visible character"
@@ -174,6 +176,7 @@ fn errors_explain_the_reason() {
         error_message(" .. "),
         "\".\" and \"..\" cannot be names, because no web address can contain them"
     );
+    // U+FDFA is an Arabic ligature that expands to 18 characters.
     assert_eq!(
         error_message(&"\u{FDFA}".repeat(64)),
         "this name is too long once its compatibility characters are expanded"

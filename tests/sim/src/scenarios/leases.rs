@@ -113,6 +113,7 @@ fn new_leader_resets_lease_ttls_and_expires_leases_afterwards() {
     simulate(async |world| {
         let mut fixture = Fixture::start(world).await;
         let server = &fixture.nodes[0];
+        // Lease 7 lasts for `TTL`. Lease 8 lasts a second longer, to show that none expires early.
         server.grant_lease(7, 60).await;
         server.grant_lease(8, 61).await;
         server

@@ -112,6 +112,7 @@ fn added_member_starts_with_its_reserved_id_and_leader_can_be_removed() {
         })
         .await;
 
+        // The removed member cannot return with its old data, even if it asks to join.
         nodes.remove(leader).stop().await;
         cluster.add_flags(leader, JOIN_EXISTING_FLAG);
         let rejection = cluster.run_until_error(leader).await;

@@ -20,6 +20,7 @@ async fn revisions_can_be_copied_from_the_console() {
         }
     }
     writes.join_all().await;
+    // An empty store has revision 1, so these are the revisions 1,002 and 1,003.
     node.put(b"k", "old", NO_LEASE).await;
     node.put(b"k", "new", NO_LEASE).await;
 
@@ -33,6 +34,7 @@ async fn revisions_can_be_copied_from_the_console() {
         (200, "old".to_owned())
     );
 
+    // Flags other than revisions accept the comma too.
     node.output(&[
         "bench",
         "put",
@@ -46,6 +48,7 @@ async fn revisions_can_be_copied_from_the_console() {
         "1,000",
     ]);
 
+    // A period is not accepted as a separator. Exit code 2 reports a usage error.
     assert_eq!(node.run(&["compact", "1.002"]).status.code(), Some(2));
     assert_eq!(
         node.output(&["compact", "1,002"]),

@@ -29,6 +29,7 @@ async fn names_are_escaped_in_terminal_output() {
         assert!(printed.contains(ESCAPED_NAME), "{line}: {printed}");
     };
 
+    // The key U+202E is the right-to-left override, which would reverse the text after it.
     let setup_commands = [
         "user add NAME --no-password",
         "role add NAME",

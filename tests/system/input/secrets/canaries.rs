@@ -222,6 +222,7 @@ fn a_secret_in_the_place_of_a_path_is_not_shown() {
 #[test]
 fn a_password_is_not_shown() {
     let (shell, detector) = setup_with_key();
+    // One password is not UTF-8, and the other is too long. The errors must not quote them.
     shell.write("latin1", [PASSWORD.as_bytes(), b"\xe9"].concat());
     shell.write("long", PASSWORD.repeat(200_000));
     let port = free_ports(3);

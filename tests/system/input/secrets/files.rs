@@ -80,6 +80,8 @@ fn no_layout_loses_a_certificate_or_a_key() {
     shell.write("file", expected.concat());
     assert_eq!(load_certificates(), expected, "DER");
 
+    // A certificate that is commented out is ignored, whether line by line or as a single line with
+    // `\n` escapes.
     for comment in ["#", "  # ", "// ", "; "] {
         let commented_out: String = leaf_pem
             .lines()

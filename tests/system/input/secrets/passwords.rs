@@ -226,6 +226,7 @@ async fn running_programs_read_their_password_file_again() {
     shell.write("file", "old\n");
     fixture.add_admin("app", "--interactive=false < file");
 
+    // A web app, a standby and `quorate lock` all log in with the file, and keep running.
     let login = "--user app --password-file file";
     let web = format!("127.0.0.1:{}", free_ports(1));
     let _web = shell.start(
@@ -251,6 +252,7 @@ async fn running_programs_read_their_password_file_again() {
         ))
         .await;
 
+    // After the password has changed, the web app still reads, and the standby still copies.
     shell.write("file", "new\n");
     fixture
         .run_as_root("user passwd app --interactive=false < file")
@@ -263,6 +265,7 @@ async fn running_programs_read_their_password_file_again() {
         ))
         .await;
 
+    // This ends the command that holds the lock. `quorate lock` must still be able to release it.
     shell.write("release", "");
     assert!(
         lock.wait_for_exit(DEADLINE).await.success(),
