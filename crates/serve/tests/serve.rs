@@ -187,6 +187,7 @@ async fn connections_without_a_request_are_closed_and_others_are_not() {
     );
     let http2 = connect_http2(address).await;
 
+    // The client sends nothing, part of the HTTP/2 preface, or part of an HTTP/1.1 header.
     for partial_request in [
         &b""[..],
         b"PRI * HTTP/2.0\r\n",

@@ -208,6 +208,7 @@ async fn invalid_server_certificates_are_rejected() {
         );
         accepted.await.unwrap().unwrap_err();
 
+        // The same certificate is accepted by a client that skips the verification.
         let (address, accepted) =
             spawn_server(ServerTls::load(server_files(pair, None)).unwrap()).await;
         let insecure = ClientFiles {
@@ -579,6 +580,7 @@ async fn plain_http_peer_is_rejected_with_a_reason() {
         ..
     } = fixture();
 
+    // A plain HTTP client connects to a TLS server.
     let (address, accepted) =
         spawn_server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
     let mut plain = TcpStream::connect(&address).await.unwrap();
@@ -592,6 +594,7 @@ async fn plain_http_peer_is_rejected_with_a_reason() {
     let error = accepted.await.unwrap().unwrap_err().to_string();
     assert_eq!(error, "the client does not speak TLS");
 
+    // A TLS client connects to a plain HTTP server.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let plain_server = tokio::spawn(async move {

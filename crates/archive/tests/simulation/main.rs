@@ -296,6 +296,8 @@ async fn retention_deletes_nothing_with_a_fast_clock_or_a_corrupt_backup() {
     let list_backups = async || fixture.archive.timeline(1).await.unwrap().backups;
     let all_backups = list_backups().await;
 
+    // By a local clock that is a year ahead, all backups are older than the retention period. By
+    // the object store's clock, which limits the local one, none is.
     let next_year_ms = now_ms + 9000 * HOUR.as_millis() as u64;
     fixture
         .archive
@@ -304,6 +306,8 @@ async fn retention_deletes_nothing_with_a_fast_clock_or_a_corrupt_backup() {
         .unwrap();
     assert_eq!(list_backups().await, all_backups);
 
+    // With a retention of one hour, the second backup replaces the first. The first must stay as
+    // long as the second is corrupt.
     let second_path = format!("archive/{}", all_backups[1].name).into();
     let intact_bytes = fixture
         .objects
@@ -326,6 +330,7 @@ async fn retention_deletes_nothing_with_a_fast_clock_or_a_corrupt_backup() {
     );
     assert_eq!(list_backups().await, all_backups);
 
+    // Once the second backup is intact again, the same call deletes the first.
     fixture
         .objects
         .put(&second_path, intact_bytes.into())

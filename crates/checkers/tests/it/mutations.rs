@@ -362,6 +362,7 @@ fn hash_mismatch_between_nodes_is_detected() {
         verdict(&[hash_record("n1", 5), hash_record("n2", 6)]),
         Some(Verdict::Violation { .. })
     ));
+    // Two hashes from the same node do not show whether the nodes agree.
     assert!(matches!(
         verdict(&[hash_record("n1", 5), hash_record("n1", 5)]),
         Some(Verdict::Undecided { .. })

@@ -282,6 +282,8 @@ fn only_administrators_change_users_and_roles() {
         rejected(AuthError::PermissionDenied)
     );
 
+    // Once authentication is disabled, anyone passes the permission check. Adding bob then fails
+    // only because root has already added him.
     assert_eq!(
         fixture.apply(root, Command::Auth(AuthCommand::Disable)),
         Ok(())
@@ -356,6 +358,8 @@ fn a_hash_is_replaced_only_if_the_password_is_the_same() {
         panic!("a user")
     };
 
+    // `rehash` replaces the given hash with "new". Alice's hash is "hash", so a rehash of another
+    // hash has no effect, like one for an unknown user.
     fixture.apply_auth(rehash("alice", "old")).unwrap();
     fixture.apply_auth(rehash("nobody", "hash")).unwrap();
     assert_eq!(stored_hash(&fixture), "hash");
@@ -367,6 +371,7 @@ fn a_hash_is_replaced_only_if_the_password_is_the_same() {
         "her token is still valid"
     );
 
+    // A rehash that arrives after a password change must not restore the previous password.
     fixture.apply_auth(change_password("alice")).unwrap();
     fixture.apply_auth(rehash("alice", "new")).unwrap();
     assert_eq!(stored_hash(&fixture), "other");

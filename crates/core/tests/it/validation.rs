@@ -160,6 +160,7 @@ fn ignore_value_and_ignore_lease_reject_a_given_value_or_lease() {
         Err(Error::LeaseProvided)
     );
 
+    // If a put has several errors, the key is reported first, then the value, then the lease.
     let both = Put {
         lease: 1,
         ignore_lease: true,
@@ -177,6 +178,7 @@ fn ignore_value_and_ignore_lease_reject_a_given_value_or_lease() {
         Err(Error::EmptyKey)
     );
 
+    // An empty value and lease 0 count as not given.
     assert_eq!(
         validate(Command::Put(Put {
             value: "".into(),
@@ -307,6 +309,8 @@ fn duplicate_writes_of_a_key_are_rejected() {
 
 #[test]
 fn duplicate_writes_are_rejected_across_nested_transactions() {
+    // The arguments of `nested_txn` are its two branches. Only one of them runs, so they may write
+    // the same key. Both branches are checked against the writes outside of that transaction.
     let duplicate = Err(Error::DuplicateKey);
     assert_eq!(
         validate_ops(vec![put("a"), nested_txn(vec![put("a")], vec![])]),

@@ -123,6 +123,7 @@ proptest! {
             }
         }
 
+        // The store's format may have been upgraded between writing the blocks and sweeping them.
         let mut builder = new_builder(was_current_format || is_upgraded);
         let mut rest = &dropped[..];
         let mut swept = Vec::new();

@@ -90,11 +90,14 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
     let view = store.snapshot().expect("a view");
     write_up_to(&store, 1_300);
 
+    // The snapshot has the authors from the compaction up to the revision at which it was taken,
+    // although the store has been written to since.
     let copy = Store::in_memory(options()).expect("opens");
     let chunk_bytes = 1_000;
     transfer_view(SnapshotEncoding::Packed, &view, &copy, chunk_bytes);
     assert_eq!(all_authors(&copy), expected_authors(600..=1_200));
 
+    // The sweep keeps the authors from the compaction on, so both stores end with the same ones.
     write_up_to(&copy, 1_300);
     drop(view);
     sweep(&store);
@@ -103,6 +106,7 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
         (expected_authors(600..=1_300), expected_authors(600..=1_300))
     );
 
+    // The plain encoding, which is for nodes of the previous release, omits the authors.
     let older = Store::in_memory(options()).expect("opens");
     let view = store.snapshot().expect("a view");
     let chunk_bytes = 10_000;

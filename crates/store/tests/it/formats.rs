@@ -59,6 +59,8 @@ fn format_3_has_no_compression_or_saved_index_until_upgraded() {
     let reference = Store::in_memory(options()).expect("opens");
     let store = empty_store_of_format_3(dir.path());
 
+    // The reference has the current format and compresses its records. The store of format 3 must
+    // not compress any, whether they come from a snapshot or from the log.
     apply_log(&reference, ENTRIES, BATCH_ENTRIES);
     transfer_snapshot(&reference, &store, CHUNK_BYTES);
     for store in [&store, &reference] {
@@ -73,12 +75,14 @@ fn format_3_has_no_compression_or_saved_index_until_upgraded() {
     drop(store);
     assert_eq!(read_format_line(dir.path()), "quorate store 3");
 
+    // Opening the store does not upgrade it. Only `upgrade_format` does.
     let store = Store::open(dir.path(), options()).expect("opens");
     assert!(!store.format_is_current());
     store.upgrade_format().expect("upgrades");
     assert_eq!(read_format_line(dir.path()), "quorate store 4");
     assert!(store.save_index().expect("saves"));
 
+    // Records from before and after the upgrade must both be readable after a restart.
     for store in [&store, &reference] {
         apply_log(store, 3 * ENTRIES, BATCH_ENTRIES);
         sweep(store);

@@ -212,6 +212,7 @@ proptest! {
         let mut chunks = sent.clone();
         let position = position.index(chunks.len());
         let other = other.index(chunks.len());
+        // Flip a bit, end the stream early, or swap, omit or repeat a chunk.
         match tamper {
             0 => {
                 let mut bytes = chunks[position].to_vec();
@@ -231,6 +232,7 @@ proptest! {
             chunks.iter().try_for_each(|chunk| install.push(chunk))?;
             install.finish()
         });
+        // Swapping a chunk with itself changes nothing, so that stream is accepted.
         prop_assert_eq!(prepared.is_err(), chunks != sent);
         drop(prepared);
         prop_assert_eq!(target.applied(), None);

@@ -84,6 +84,7 @@ fn new_store_is_empty() {
 fn applied_point_and_durable_index_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
+    // An entry without a command has no outcome, but it advances the applied index.
     let entries = vec![(0, None), (1, put("a", "1")), (2, put("a", "2"))];
     assert_eq!(
         store
@@ -101,6 +102,7 @@ fn applied_point_and_durable_index_survive_a_restart() {
         .expect("applies");
     drop(store);
 
+    // Entry 3 was written when the store closed, but only entries up to 2 were synced.
     let store = open(dir.path());
     assert_eq!(store.durable_index(), 2);
     assert_eq!(
@@ -160,6 +162,7 @@ fn store_rejects_another_cluster_id() {
         })
     ));
 
+    // Opened without a cluster ID, the store keeps ID 7, and its snapshots carry it.
     let store = open(dir.path());
     let foreign_store = Store::in_memory(cluster_options(8)).expect("opens");
     let install = foreign_store.begin_install(store.snapshot().expect("a view").header().clone());
@@ -171,6 +174,7 @@ fn store_rejects_another_cluster_id() {
         })
     ));
 
+    // A store without a cluster ID adopts that of the snapshot.
     let unassigned_store = Store::in_memory(options()).expect("opens");
     let chunk_bytes = 1000;
     transfer_snapshot(&store, &unassigned_store, chunk_bytes);
@@ -549,6 +553,8 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
         .apply(&[(3001, Some(compact))], Bytes::new())
         .expect("applies");
 
+    // The compaction takes effect for reads at once. The sweep only frees the space, so it must not
+    // change the hash.
     let hash = store.hash_kv(CURRENT_REVISION).expect("hashes");
     let live_bytes = store.live_bytes();
     let compacted_range = Range {
@@ -688,6 +694,8 @@ fn read_admission_receives_the_result_size() {
 
     // Besides its value, each pair takes one byte for its key, and the struct itself.
     let overhead_bytes = 1 + size_of::<KeyValue>();
+    // The cases read both current values, only the first key, the first value of `a` (at revision
+    // 2), and only the count.
     for (range, expected) in [
         (range_request(0, 0, false), 3000 + 2 * overhead_bytes),
         (range_request(1, 0, false), 1000 + overhead_bytes),

@@ -294,6 +294,7 @@ fn invalid_requests_are_rejected_and_change_nothing() {
         (Some(Position::new(1, 5)), None, None, None)
     );
 
+    // Nothing is written until `drive` is called, so a third large entry exceeds `queue_bytes`.
     wal.append(
         vec![entry(1, 6, &[0; 2000]), entry(1, 7, &[0; 2000])],
         |_| {},
@@ -462,6 +463,7 @@ fn purged_segments_are_deleted_and_the_vote_outlives_them() {
         after.segments
     );
 
+    // The vote and the committed mark were saved before the first entry, whose segment is gone.
     disk.crash(Crash::LoseAll);
     let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
     assert_eq!(

@@ -73,6 +73,7 @@ fn a_log_of_full_size_is_written_read_and_purged() {
     // 800 entries of 100 kB exceed one default segment of 64 MiB.
     assert_eq!(wal.stats().segments, 2);
     assert!(wal.stats().cached_bytes <= 1 << 20);
+    // Three entries fit into this limit. They are too old to be in the cache.
     let bytes_max = 350_000;
     let old = wal.read(3..9, bytes_max).unwrap();
     assert_eq!(

@@ -181,10 +181,13 @@ fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
     }
 }
 
+/// On a copy-on-write file system, even overwriting a recycled file needs free space. When the disk
+/// is full, the log therefore deletes its recycled spares.
 #[test]
 fn spares_are_deleted_if_overwriting_needs_space() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
+    // Purge some segments, and append until the log writes to a recycled one.
     append(&wal, 100);
     purge_all(&wal);
     append(&wal, 16);
@@ -206,11 +209,14 @@ fn spares_are_deleted_if_overwriting_needs_space() {
             .all(|byte| *byte == 0)
     );
 
+    // A crash while the disk is full leaves a log that can be recovered.
     let crashed = disk.fork();
     crashed.refuse_writes(false);
     crashed.crash(Crash::Random(1));
     workload.check_recovered(&open(&crashed).0);
 
+    // Without a crash, all waiting requests become durable once there is space. The history begins
+    // with the initial state, which is not a request.
     disk.refuse_writes(false);
     while workload.wal.drive() == Driven::Worked {}
     assert_eq!(

@@ -184,6 +184,8 @@ fn salvaged_entries_are_correct_or_marked_uncertain() {
         }
     }
 
+    // More than half of the 800 damaged logs must be repairable, and the random damage must also
+    // cause each of these three refusals.
     assert!(outcomes.iter().filter(|outcome| outcome.is_ok()).count() > 400);
     assert!(
         outcomes.contains(&Err(RewriteError::UnknownEnd))

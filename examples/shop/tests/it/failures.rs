@@ -224,6 +224,7 @@ async fn shop_keeps_serving_while_a_service_is_down() {
     let ada = shop.register_customer("ada").await;
     check_checkouts_survive_a_crash(&shop, &ada).await;
 
+    // While `payments` is paused, an order is accepted and waits. It ships when `payments` resumes.
     for name in ["payments-1", "payments-2"] {
         shop.signal(name, Signal::STOP);
     }
@@ -248,6 +249,7 @@ async fn shop_keeps_serving_while_a_service_is_down() {
     shop.poll_until(&path, Some(&ada), |order| order["status"] == "shipped")
         .await;
 
+    // While `orders` and `accounts` are paused, the list of orders fails, but products are shown.
     for name in ["orders-1", "orders-2", "accounts-1", "accounts-2"] {
         shop.signal(name, Signal::STOP);
     }

@@ -139,6 +139,8 @@ fn go_style_flags_are_accepted() {
 #[test]
 fn errors_name_the_line() {
     let mut out = String::new();
+    // A script has three parts, separated by empty lines: compares, success requests and failure
+    // requests. A leading `\n` therefore skips the compares.
     for text in [
         "mod key > 0\n",
         "mod(\"key\"\n",

@@ -56,6 +56,7 @@ async fn interrupted_renewals_are_reported_and_their_leases_revoked() {
         return;
     };
 
+    // There are so many renewals that only the signal ends the benchmark.
     let line = "-w json --command-timeout 60s bench lease --clients 2 --total 4 --keepalives 1000000000000";
     let mut command = client_command(&etcd, &line.split(' ').collect::<Vec<_>>());
     let child = command
@@ -77,6 +78,7 @@ async fn interrupted_renewals_are_reported_and_their_leases_revoked() {
     let output = child.wait_with_output().await.unwrap();
     assert!(output.status.success(), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    // The first row counts the grants.
     assert_eq!(
         json!([report["rows"][0]["ops"], report["errors"]]),
         json!([4, {}])

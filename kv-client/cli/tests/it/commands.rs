@@ -194,6 +194,7 @@ async fn watches_print_and_run_commands() {
         &etcd,
         &["watch", "w/", "--prefix", "--rev", "1", "-w", "json"],
     );
+    // The script fails on purpose: the watch must still run it for the later events.
     let script = "echo $ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE; exit 3";
     let mut exec_watch = RunningCommand::start(
         &etcd,
@@ -202,6 +203,7 @@ async fn watches_print_and_run_commands() {
         ],
     );
 
+    // These writes have the revisions 2 to 5. The key `x` is outside the watched prefix.
     for args in [
         &["put", "w/k", "one"][..],
         &["put", "x", "-"],
@@ -211,6 +213,7 @@ async fn watches_print_and_run_commands() {
         run_ok(&etcd, args).await;
     }
 
+    // Each event is printed as its type, the previous key and value if any, and the key and value.
     for line in [
         "PUT", "w/k", "one", "PUT", "w/k", "one", "w/k", "two", "DELETE", "w/k", "two", "w/k", "",
     ] {
@@ -231,6 +234,7 @@ async fn watches_print_and_run_commands() {
         "{first}"
     );
 
+    // An invalid line and an empty line must not end an interactive session.
     let mut interactive_watch =
         RunningCommand::start_with_stdin(&etcd, &["watch", "-i"], Stdio::piped());
     let mut stdin = interactive_watch.child.stdin.take().unwrap();
@@ -251,6 +255,7 @@ async fn watches_print_and_run_commands() {
     }
     drop(stdin);
 
+    // A watch that starts at a compacted revision fails.
     run_ok(&etcd, &["compact", "4"]).await;
     let output = run_with_input(&etcd, &["watch", "w/k", "--rev", "2"], "").await;
     let stderr = String::from_utf8(output.stderr).unwrap();
@@ -309,6 +314,7 @@ async fn lease_and_user_commands_return_the_expected_exit_codes() {
         return;
     };
 
+    // No lease or member has the ID 77.
     for args in [
         &["lease", "timetolive", "77"][..],
         &["lease", "keep-alive", "77"],
@@ -334,6 +340,8 @@ async fn lease_and_user_commands_return_the_expected_exit_codes() {
     assert!(changed.status.success(), "{changed:?}");
     run_ok(&etcd, &["auth", "enable"]).await;
 
+    // The key does not exist, so `EXIT_NOT_FOUND` shows that the login succeeded. Without a user or
+    // with the previous password, the command fails.
     assert_eq!(run(&etcd, &["get", "k"]).await.0, EXIT_ERROR);
     assert_eq!(
         run(&etcd, &["get", "k", "--user", "root:secret"]).await.0,
@@ -381,6 +389,7 @@ async fn interrupted_bench_prints_partial_results() {
         "simple",
     ];
     let mut load = RunningCommand::start(&etcd, &load);
+    // Wait for the benchmark's first write, so that it has something to report.
     let mut watch = RunningCommand::start(
         &etcd,
         &["watch", "quorate-bench/", "--prefix", "--rev", "1"],

@@ -208,6 +208,8 @@ async fn changes_of_accounts_are_shown_as_by_etcdctl() {
         ),
     ];
 
+    // Each comparison leaves its command applied, and later pairs depend on earlier ones. The undo
+    // commands are therefore compared in reverse order, which also restores the initial state.
     for format in FORMATS {
         for (apply, undo) in pairs {
             let apply = [apply, &["-w", format]].concat();
@@ -221,6 +223,7 @@ async fn changes_of_accounts_are_shown_as_by_etcdctl() {
         }
     }
 
+    // Authentication can be enabled only if the user `root` has the role `root`.
     for args in [
         &["user", "add", "root:r"][..],
         &["role", "add", "root"],
@@ -243,6 +246,8 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
     let Some(etcd) = start_populated_etcd().await else {
         return;
     };
+    // Scripts for `txn`: a compare, the success requests and the failure requests, separated by
+    // empty lines. `a/1` exists, so its modification revision is above 0.
     let failing = "mod(\"a/1\") = \"0\"\n\nget a/1\n\nget a/2\n\n";
     let succeeding = "mod(\"a/1\") > \"0\"\n\nput a/3 x --prev-kv\nget a/1\ndel nothing --prev-kv\n\nget a/1\n\n";
     let put = ["put", "a/1", "x", "--prev-kv", "-w"];
@@ -305,6 +310,7 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
 
     // etcdctl prints text in every format.
     for (revision, format) in [(2, "fields"), (4, "protobuf")] {
+        // A revision can be compacted only once, so etcdctl compacts the next one.
         let [first, second] = [revision, revision + 1].map(|revision| revision.to_string());
         let first = ["compaction", &first, "-w", format];
         assert_eq!(
@@ -515,6 +521,7 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
         return;
     };
     run_ok(&etcd, &["put", "a/1", "y"]).await;
+    // The deletion is the last event, so `has_deletion` tells when a watch has printed them all.
     run_ok(&etcd, &["del", "a/1"]).await;
 
     for format in FORMATS {
@@ -576,6 +583,7 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
         );
     }
 
+    // A key below the election's name acts as a candidate, so `elect -l` has a leader to print.
     run_ok(&etcd, &["put", "e/1", "leader"]).await;
     let args = ["elect", "-l", "e", "-w", "fields"];
     let client = client_command(&etcd, &args);
@@ -586,6 +594,7 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
         field_names(&read_initial_output(etcdctl, [NO_INPUT; 2], has_complete_range).await)
     );
 
+    // A watch that starts at a compacted revision prints its cancellation and exits.
     run_ok(&etcd, &["compact", "4"]).await;
     for format in FORMATS {
         assert_same_output(&etcd, &["watch", "a/1", "--rev", "2", "-w", format]).await;

@@ -65,6 +65,7 @@ async fn watch_reports_events_progress_and_compaction() {
     assert_eq!(values, [(None, "1".into()), (Some("1".into()), "2".into())]);
     assert_eq!(watch.next_revision(), 4);
 
+    // The put of `b` has revision 4. It is outside the prefix, so only a progress report shows it.
     watch.request_progress();
     let progress = watch.next().await.unwrap().unwrap();
     assert_eq!(progress, WatchItem::Progress { revision: 4 });
@@ -130,6 +131,8 @@ async fn locks_and_elections_pass_between_lease_holders() {
     assert_eq!(observer.next().await.unwrap().value, "two");
     candidate.unwrap().resign().await.unwrap();
 
+    // After a lease is revoked by its ID, its holder notices the loss and can no longer use it.
+    // etcd reports a TTL of -1 for a lease that does not exist.
     let id = short_lease.id();
     client.lease_revoke(id).await.unwrap();
     assert_eq!(short_lease.lost().await, LeaseLoss::Ended);

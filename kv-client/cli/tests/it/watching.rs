@@ -349,6 +349,7 @@ async fn progress_moves_the_resume_revision() {
         header: header(40),
         ..Default::default()
     };
+    // The first stream ends after two responses: the confirmation of the watch and the progress.
     let plan = StreamPlan {
         end: Some((2, StreamEnd::Stopped)),
         ..UNINTERRUPTED

@@ -135,6 +135,7 @@ fn member_health_comes_from_the_leader_report() {
 
 #[test]
 fn stalled_member_is_reported_and_leader_is_still_shown() {
+    // `stalled` holds indexes of members: 0 is n1, and 2 is n3. The leader is n2.
     for (stalled, summary, severity) in [
         (
             &[2][..],
@@ -520,6 +521,7 @@ fn the_summary_begins_with_rejected_writes() {
         results
     };
 
+    // In `three_voters`, the member at index 1 is the leader, and the one at index 2 is down.
     let full = "log: the disk has been full for 9 s";
     for (case, results, expected) in [
         ("no space", with_alarm("NOSPACE"), "Writes are rejected. "),

@@ -174,6 +174,9 @@ fn network_faults_are_attributed_to_their_culprits() {
     let three_voters = || TestCluster::new(3);
     let all_links = [LINKS_TO_N2, LINKS_FROM_N2, &[(0, 1), (1, 0)]].concat();
 
+    // A link is a pair of member IDs, `(from, to)`. In a diagnosis, each digit is a member: "2"
+    // blames n2, and "?02" suspects n0 and n2. "remove" means that the advice is to remove the
+    // member.
     for (fixture, expected) in [
         (three_voters(), ""),
         (
@@ -198,6 +201,8 @@ fn network_faults_are_attributed_to_their_culprits() {
             three_voters().with_faulty_links(LINKS_TO_N2, Unanswered),
             "link-slow 2",
         ),
+        // n2 is alive, so the link is at fault. With TLS, the large packet with the certificate is
+        // taken to be lost.
         (
             three_voters()
                 .with_faulty_links(LINKS_TO_N2, Unanswered)
@@ -396,6 +401,8 @@ fn disk_memory_and_cpu_faults_blame_the_reporting_member() {
         diagnose_after(|fixture| fixture.evidence_mut(1).log_disk.slow_ms = Some(1_200)),
         "disk-slow 1"
     );
+    // Each member uses 100 MiB. That is above `MEMORY_PERCENT_MAX` percent of a limit of 110 MiB,
+    // but below that share of 120 MiB.
     assert_eq!(
         diagnose_after(|fixture| fixture.evidence_mut(1).memory_limit_bytes = Some(110 << 20)),
         "memory-low 1"
@@ -413,6 +420,7 @@ fn disk_memory_and_cpu_faults_blame_the_reporting_member() {
         "disk-fills-up 1"
     );
 
+    // A stall on a full disk is reported only as the full disk.
     let full = diagnose_after(|fixture| {
         fixture.evidence_mut(1).log_disk = stalled;
         fixture.node_mut(1).free_bytes = Some(0);

@@ -159,6 +159,7 @@ async fn auth_changes_apply_to_the_next_request() {
         Code::InvalidArgument,
         "authentication failed, invalid user ID or password",
     );
+    // Her previous password, an empty password and unknown users all get the same error.
     for (name, password) in [
         ("alice", "alice's"),
         ("alice", ""),
@@ -199,6 +200,7 @@ async fn auth_changes_apply_to_the_next_request() {
     auth.auth_disable(with_token(&root, AuthDisableRequest {}))
         .await
         .unwrap();
+    // With authentication disabled, no token is needed, and one that is still sent is ignored.
     kv.put(put("anything")).await.unwrap();
     kv.put(with_token(&root, put("anything"))).await.unwrap();
     assert_eq!(
@@ -257,6 +259,7 @@ async fn user_without_password_cannot_log_in() {
     let server = TestServer::start().await;
     let (root, _) = enable_auth(&server).await;
 
+    // A user created with `no_password` ignores any password, whether given now or set later.
     let add = AuthUserAddRequest {
         options: Some(UserAddOptions { no_password: true }),
         ..add_user_request("machine", "ignored")
@@ -277,6 +280,7 @@ async fn user_without_password_cannot_log_in() {
         .await
         .unwrap();
 
+    // An empty password does not allow a login either.
     server
         .auth()
         .user_add(with_token(&root, add_user_request("empty", "")))

@@ -71,6 +71,7 @@ async fn transaction_operations_need_the_same_permissions_as_single_requests() {
     let (root, alice) = enable_auth(&server).await;
     let mut kv = server.kv();
 
+    // Alice may write `w`, but not read it. She has no permission for `z`.
     let role = AuthRoleAddRequest {
         name: "writer".into(),
     };
@@ -143,6 +144,7 @@ async fn transaction_operations_need_the_same_permissions_as_single_requests() {
         }
     }
 
+    // A compare reads its key.
     let compare = TxnRequest {
         compare: vec![pb::Compare {
             key: "w".into(),
@@ -163,6 +165,7 @@ async fn transaction_operations_need_the_same_permissions_as_single_requests() {
 #[tokio::test]
 async fn rest_and_gateway_check_permissions() {
     let server = TestServer::start().await;
+    // Alice may read and write `a`, but not `z`.
     let (_, alice) = enable_auth(&server).await;
 
     let error = server
@@ -195,6 +198,7 @@ async fn rest_and_gateway_check_permissions() {
         "1"
     );
 
+    // The gateway takes keys in base64: "YQ==" is `a`.
     let response = server
         .request("POST", "/v3/kv/range", &[], r#"{"key":"YQ=="}"#)
         .await;

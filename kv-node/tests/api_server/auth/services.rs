@@ -20,6 +20,7 @@ async fn cluster_administration_requires_root() {
     let mut maintenance = server.maintenance();
     let mut kv = server.kv();
 
+    // Any user who is logged in may read the state of the cluster.
     let list_request = pb::MemberListRequest::default;
     assert_eq!(
         grpc_error(cluster.member_list(list_request()).await),
@@ -69,6 +70,8 @@ async fn cluster_administration_requires_root() {
         permission_denied()
     );
 
+    // The administrative calls fail without a token, with an invalid one, and with that of a user
+    // other than root.
     for (token, expected) in [
         (None, empty_user_name()),
         (Some("x"), invalid_token()),
@@ -142,6 +145,8 @@ async fn lease_requests_require_permission_for_attached_keys() {
         .await
         .unwrap();
 
+    // Lease 1 gets a key that Alice may write. Lease 2 gets `r`, which she may only read, and `z`,
+    // which she may not access. It does not matter that she granted both leases.
     let put_with_lease = |key, lease| PutRequest { lease, ..put(key) };
     server
         .kv()
@@ -185,6 +190,7 @@ async fn lease_requests_require_permission_for_attached_keys() {
         permission_denied()
     );
 
+    // She may read the TTL of lease 2, but not the list of its keys.
     let ttl_request = |keys| pb::LeaseTimeToLiveRequest { id: 2, keys };
     assert_eq!(
         grpc_error(lease.lease_time_to_live(ttl_request(false)).await),
@@ -274,6 +280,8 @@ async fn watch_creation_checks_permissions() {
             ..Default::default()
         })),
     };
+    // Alice may read [a, b) and [r, s). The second range goes beyond that, as does the third, whose
+    // end `\0` means all keys from `r` on. The fourth is the single key `r`.
     let requests = || {
         tokio_stream::iter([
             create("a", "b"),
@@ -381,6 +389,7 @@ async fn open_stream_survives_token_expiry() {
 #[tokio::test]
 async fn locks_and_elections_require_permission_for_their_keys() {
     let server = TestServer::start().await;
+    // Alice may read and write the keys that begin with `a`, but not those that begin with `z`.
     let (root, alice) = enable_auth(&server).await;
     let mut lease = LeaseClient::new(server.channel());
     let grant = |id| pb::LeaseGrantRequest { id, ttl: 600 };

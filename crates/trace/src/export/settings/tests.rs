@@ -157,12 +157,15 @@ fn invalid_value_warns_and_keeps_the_default() {
         "*PROTOCOL=thrift",
         "*COMPRESSION=zstd",
         "*TIMEOUT=10s",
+        // The first header lacks its `=`, and the second has an encoded line feed in its value.
+        // Headers can hold credentials, so the warning must not contain "secret".
         "*HEADERS=Authorization:secret",
         "*HEADERS=a=secret%0A",
         "SDK_DISABLED=1",
         "TRACES_EXPORTER=zipkin",
         "TRACES_SAMPLER=xray",
         "PROPAGATORS=b3",
+        // The attribute has no name.
         "RESOURCE_ATTRIBUTES==a",
         "BSP_MAX_QUEUE_SIZE=0",
         "BSP_MAX_QUEUE_SIZE=4000000000",
@@ -175,6 +178,7 @@ fn invalid_value_warns_and_keeps_the_default() {
         assert!(names_variable, "{variable}: {warnings:?}");
     }
 
+    // A ratio must be a number from 0 to 1, not a percentage. The default is 1.
     for ratio in ["NaN", "25", "25%"] {
         let list = format!("*ENDPOINT=c TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG={ratio}");
         let (settings, warnings) = read_settings(&list, str::to_owned);

@@ -202,6 +202,7 @@ proptest! {
         words in prop::sample::subsequence(vec!["archive", "forced"], 0..=2),
         responses in prop::collection::vec((0..9_u8, 0..3_i64), 1..6),
     ) {
+        // A planned promotion, optionally from an archive. The word "forced" makes it a forced one.
         let mut leader = TestLeader::new();
         std::iter::once("planned").chain(words.iter().copied()).for_each(|word| leader.update_view(word).unwrap());
 
@@ -222,6 +223,8 @@ proptest! {
                 }
                 action => {
                     let event = simulate_response(&mut leader, &action, choice, new_revisions);
+                    // The source reports `choice` as its fence's token. Only `TOKEN` is this
+                    // attempt's.
                     has_seen_fence |= matches!(event, Event::Followed(_)) && u32::from(choice) == TOKEN;
                     leader.now += Duration::from_secs(1);
                     leader.observe(event);
