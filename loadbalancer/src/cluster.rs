@@ -76,7 +76,7 @@ impl ClusterChoice {
     fn excludes(&self, backend: &Backend) -> bool {
         self.has_other_id(backend)
             || self.has_other_members(backend)
-            || self.terms.is_copy(backend.addr)
+            || self.terms.is_in_other_cluster(backend.addr)
     }
 
     /// Lets a cluster with the same id take over if no node of the chosen one responds.
@@ -97,7 +97,7 @@ impl ClusterChoice {
 
         let successor = backends.find(|backend| {
             self.has_other_members(backend)
-                && !self.terms.is_copy(backend.addr)
+                && !self.terms.is_in_other_cluster(backend.addr)
                 && backend.last_check().is_some_and(|check| check.passed)
         });
         if let Some(successor) = successor {
@@ -247,7 +247,7 @@ fn update_exclusion(backend: &Backend, choice: &ClusterChoice, is_new_id: bool) 
             cluster_id = %format_args!("{:x}", backend.cluster_id().unwrap_or(0)),
             served = %format_args!("{:x}", choice.id.unwrap_or(0)),
             has_other_members = choice.has_other_members(backend),
-            has_other_history = choice.terms.is_copy(backend.addr),
+            has_other_history = choice.terms.is_in_other_cluster(backend.addr),
             "the node belongs to another cluster: sending it no requests. To serve that cluster instead, restart the \
              balancer with only its nodes as seeds"
         );

@@ -67,7 +67,7 @@ impl Files {
         if parts.method != Method::GET && parts.method != Method::HEAD {
             return Err(ProxyError::NotAllowed);
         }
-        if self.path.strip_from(parts.uri.path()) == Some("") {
+        if self.path.strip_route_prefix(parts.uri.path()) == Some("") {
             // The request is for the folder itself, without a slash at the end. Relative links in
             // its `index.html` need that slash.
             return Ok(redirect_with_trailing_slash(&parts.uri));
@@ -135,7 +135,7 @@ impl Files {
     async fn is_servable(&self, path: &str) -> bool {
         let relative = self
             .path
-            .strip_from(path)
+            .strip_route_prefix(path)
             .unwrap_or_default()
             .trim_start_matches('/');
         let Ok(relative) = percent_decode_str(relative).decode_utf8() else {
@@ -152,7 +152,7 @@ impl Files {
 
     /// The address of a file within the folder.
     fn relative_uri(&self, uri: &Uri) -> Option<Uri> {
-        let rest = self.path.strip_from(uri.path())?;
+        let rest = self.path.strip_route_prefix(uri.path())?;
         let path: PathAndQuery = rest.parse().ok()?;
         Some(Uri::from(path))
     }

@@ -71,7 +71,7 @@ pub(crate) async fn deliver(
 ) -> Result<Response<ProxyBody>, ProxyError> {
     let mut delivery = Delivery {
         pool,
-        picker: pool.picker_for(&attempt.parts, attempt.is_read_only),
+        picker: pool.picker_for_request(&attempt.parts, attempt.is_read_only),
         share: pool.admit(attempt.visitor.ip)?,
         attempt,
         last_attempt,

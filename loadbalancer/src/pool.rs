@@ -1,9 +1,9 @@
 //! A pool of backends, used round-robin.
 //!
 //! Discovery replaces the whole list ([`Pool::publish`]), and requests read it without a lock. Each
-//! request takes a snapshot of the list ([`Pool::picker_for`]) and tries each backend at most once.
-//! Requests are distributed evenly over the usable backends. If there are none, the unhealthy ones
-//! are tried as well: at worst, the client gets the error that it would get anyway.
+//! request takes a snapshot of the list ([`Pool::picker_for_request`]) and tries each backend at
+//! most once. Requests are distributed evenly over the usable backends. If there are none, the
+//! unhealthy ones are tried as well: at worst, the client gets the error that it would get anyway.
 //!
 //! [`RoundRobin`] decides which requests share a rotation.
 //!
@@ -249,7 +249,7 @@ impl Pool {
 
     /// Counts a new request, which adds to the retry budget, and starts to choose backends for it.
     #[must_use]
-    pub(crate) fn picker_for(
+    pub(crate) fn picker_for_request(
         &self,
         request: &http::request::Parts,
         is_read_only: bool,
@@ -268,7 +268,7 @@ impl Pool {
     #[cfg(test)]
     pub(crate) fn picker(&self) -> BackendPicker<'_> {
         let is_read_only = true;
-        self.picker_for(&http::Request::new(()).into_parts().0, is_read_only)
+        self.picker_for_request(&http::Request::new(()).into_parts().0, is_read_only)
     }
 }
 

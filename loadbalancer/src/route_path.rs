@@ -29,12 +29,12 @@ impl Path {
     /// `/administrator`.
     #[must_use]
     pub(crate) fn covers(&self, path: &str) -> bool {
-        self.strip_from(path).is_some()
+        self.strip_route_prefix(path).is_some()
     }
 
     /// What follows in the path of a request; `None` if the request is not for this path.
     #[must_use]
-    pub(crate) fn strip_from<'a>(&self, path: &'a str) -> Option<&'a str> {
+    pub(crate) fn strip_route_prefix<'a>(&self, path: &'a str) -> Option<&'a str> {
         let rest = path.strip_prefix(&*self.0)?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
     }

@@ -114,7 +114,9 @@ impl TermTracker {
             None if has_other_members => ClusterMembership::Undecided,
             None => ClusterMembership::Served,
         };
-        if membership == ClusterMembership::Served && self.is_copy(addr) && !self.has_served_node()
+        if membership == ClusterMembership::Served
+            && self.is_in_other_cluster(addr)
+            && !self.has_served_node()
         {
             tracing::warn!(backend = %addr, "switching to a cluster with the same id and another history");
         }
@@ -129,7 +131,7 @@ impl TermTracker {
     }
 
     /// Whether a node is proven to belong to another cluster.
-    pub(crate) fn is_copy(&self, addr: SocketAddr) -> bool {
+    pub(crate) fn is_in_other_cluster(&self, addr: SocketAddr) -> bool {
         self.nodes
             .get(&addr)
             .is_some_and(|node| node.membership == ClusterMembership::Copy)
@@ -219,7 +221,7 @@ mod tests {
         }
 
         (b'a'..=b'c')
-            .filter(|name| terms.is_copy(addr(*name)))
+            .filter(|name| terms.is_in_other_cluster(addr(*name)))
             .map(char::from)
             .collect()
     }

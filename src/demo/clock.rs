@@ -49,7 +49,7 @@ impl StoredTime {
 
 /// Writes the time, and waits until a node knows it. A follower learns later than the client that
 /// the write is committed.
-pub(super) async fn replicate_time_to(nodes: &NodeUrls, name: &str) {
+pub(super) async fn replicate_time_to_node(nodes: &NodeUrls, name: &str) {
     write_time(nodes).await;
     if let Some((_, url)) = nodes.iter().find(|(node, _)| node == name) {
         let _ = read_time(url, Consistency::Linearizable).await;

@@ -402,7 +402,7 @@ async fn apply_action(
         // The node should have a current time, which then becomes stale. Write it first: once the
         // condition is set, the partition can begin at any moment.
         let nodes = control.0.client_urls.borrow().clone();
-        clock::replicate_time_to(&nodes, &name).await;
+        clock::replicate_time_to_node(&nodes, &name).await;
     }
 
     let commands = {

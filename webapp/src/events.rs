@@ -79,9 +79,9 @@ impl EventSubscriber {
 
     async fn next_event(&mut self) -> Option<Event> {
         while !self.is_finished {
-            // Before `next_after`, so that a later change is not missed.
+            // Before `next_item_after`, so that a later change is not missed.
             self.changes.borrow_and_update();
-            match self.app.name_feed.next_after(self.last_revision) {
+            match self.app.name_feed.next_item_after(self.last_revision) {
                 FeedItem::Batch(batch) => {
                     self.last_revision = batch.revision;
                     return Some(self.names_event(&batch));

@@ -151,7 +151,7 @@ impl Names {
     }
 
     /// Returns the names that follow a revision.
-    pub(crate) fn next_after(&self, after: i64) -> FeedItem {
+    pub(crate) fn next_item_after(&self, after: i64) -> FeedItem {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         match state.start_revision {
             _ if state.is_closed => FeedItem::Closed,
@@ -169,8 +169,8 @@ impl Names {
         }
     }
 
-    /// Signals that the result of [`Names::next_after`] may have changed. Subscribe before calling
-    /// that.
+    /// Signals that the result of [`Names::next_item_after`] may have changed. Subscribe before
+    /// calling that.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
@@ -251,7 +251,7 @@ mod tests {
     fn read_all(names: &Names, mut after: i64) -> (Vec<(i64, String)>, FeedItem) {
         let mut delivered = Vec::new();
         loop {
-            match names.next_after(after) {
+            match names.next_item_after(after) {
                 FeedItem::Batch(batch) => {
                     after = batch.revision;
                     delivered.extend(
@@ -269,11 +269,11 @@ mod tests {
     #[test]
     fn listener_receives_the_names_after_its_revision() {
         let names = Names::default();
-        assert_eq!(names.next_after(7), FeedItem::Pending, "not known yet");
+        assert_eq!(names.next_item_after(7), FeedItem::Pending, "not known yet");
 
         names.start_after(10);
-        assert_eq!(names.next_after(9), FeedItem::Missed);
-        assert_eq!(names.next_after(10), FeedItem::Pending);
+        assert_eq!(names.next_item_after(9), FeedItem::Missed);
+        assert_eq!(names.next_item_after(10), FeedItem::Pending);
 
         names.apply_events(&[
             put_event(12, "Ada"),
@@ -286,13 +286,17 @@ mod tests {
         assert_eq!(read_all(&names, 12), (all[2..].to_vec(), FeedItem::Pending));
 
         // The listener has seen a later revision on another instance.
-        assert_eq!(names.next_after(99), FeedItem::Pending);
+        assert_eq!(names.next_item_after(99), FeedItem::Pending);
 
         names.start_after(20);
-        assert_eq!(names.next_after(15), FeedItem::Missed, "history was lost");
+        assert_eq!(
+            names.next_item_after(15),
+            FeedItem::Missed,
+            "history was lost"
+        );
 
         names.update_state(|state| state.is_closed = true);
-        assert_eq!(names.next_after(20), FeedItem::Closed);
+        assert_eq!(names.next_item_after(20), FeedItem::Closed);
     }
 
     #[test]
@@ -321,7 +325,7 @@ mod tests {
             names.apply_events(&events);
             names.apply_events(&[put_event(3, "Grace")]);
 
-            assert_eq!(names.next_after(1), FeedItem::Missed);
+            assert_eq!(names.next_item_after(1), FeedItem::Missed);
             assert_eq!(
                 read_all(&names, 2),
                 (vec![(3, "Grace".to_owned())], FeedItem::Pending)

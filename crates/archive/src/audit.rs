@@ -158,7 +158,7 @@ impl Auditor {
             // A restore does not read the damaged segment, because the backup contains it. So it is
             // enough if the next segment continues the backup.
             Err(ArchiveError::Damaged { .. }) => archive
-                .log_after(head.timeline, backup)
+                .log_after_backup(head.timeline, backup)
                 .next()
                 .await?
                 .is_some(),

@@ -156,7 +156,7 @@ impl Archive {
     }
 
     /// Reads the segments that continue a backup.
-    pub(crate) fn log_after(&self, timeline: u32, backup: &BackupInfo) -> LogReader {
+    pub(crate) fn log_after_backup(&self, timeline: u32, backup: &BackupInfo) -> LogReader {
         let mut log = self.log(timeline, backup.after + 1);
         log.previous_hash = Some(backup.after_hash.clone());
         log

@@ -166,7 +166,7 @@ impl LogReader {
         if is_exhausted {
             self.current_object = self.fetch_next_object().await?;
         }
-        self.next_in_object()
+        self.next_segment_in_object()
     }
 
     /// Continues reading from exactly this object, even if another one has the same segments.
@@ -179,7 +179,7 @@ impl LogReader {
     }
 
     /// The next segment of the object that is open.
-    pub(crate) fn next_in_object(&mut self) -> Result<Option<Segment>, ArchiveError> {
+    pub(crate) fn next_segment_in_object(&mut self) -> Result<Option<Segment>, ArchiveError> {
         let Some((object, mut rest)) = self.current_object.take() else {
             return Ok(None);
         };

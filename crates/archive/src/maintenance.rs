@@ -240,7 +240,7 @@ impl Archive {
         for object in objects {
             let read = async {
                 log.open_object(*object).await?;
-                while let Some(segment) = log.next_in_object()? {
+                while let Some(segment) = log.next_segment_in_object()? {
                     contents.extend_from_slice(&segment.bytes);
                 }
                 Ok(())

@@ -288,7 +288,7 @@ impl Archive {
             mut span,
             ..
         } = restored.backup;
-        let mut log = self.log_after(timeline.number, &restored.backup);
+        let mut log = self.log_after_backup(timeline.number, &restored.backup);
         log.objects.clone_from(&timeline.objects);
 
         let later_objects = timeline.objects.iter().filter(|object| object.last > after);

@@ -56,7 +56,7 @@ pub(crate) async fn destroy_and_restore(
 
     let revision = cluster.restore().await?;
     let endpoints = cluster.endpoints().borrow().clone();
-    workload::read_all_at(&endpoints, recorder, revision).await?;
+    workload::read_restored_keys(&endpoints, recorder, revision).await?;
 
     faults.push(InjectedFault {
         description: format!("{fault} at revision {revision}"),

@@ -104,7 +104,7 @@ impl RestorePlan {
         }
 
         match &self.emptied {
-            Some(node) => cluster.replace_when_others_serve(node).await,
+            Some(node) => cluster.replace_stopped_node(node).await,
             None => Ok(()),
         }
     }

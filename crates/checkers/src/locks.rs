@@ -220,7 +220,7 @@ fn find_queue_violation(
         };
 
         // The latest revision at which the lock can have been granted.
-        let granted_by = revision_times.upper_bound_at(hold.record.end_ns);
+        let granted_by = revision_times.max_revision_at(hold.record.end_ns);
         let (_, (older_key, older_deleted_at)) = lifetimes
             .range(..hold.fencing_token)
             .max_by_key(|(_, (_, older_deleted_at))| *older_deleted_at)?;

@@ -86,7 +86,7 @@ impl<'a> WatchSession<'a> {
 
     /// The last revision whose events were all delivered. If there was none, this is the revision
     /// before `start_revision`.
-    pub(crate) fn delivered_through(&self) -> u64 {
+    pub(crate) fn fully_delivered_revision(&self) -> u64 {
         // A response without events is a progress notification, which covers its own revision.
         let revisions = self.responses.iter().map(|response| {
             response
@@ -112,7 +112,7 @@ pub(crate) fn fully_watched_ranges(
         (
             session.key_ids.clone(),
             session.start_revision,
-            session.delivered_through(),
+            session.fully_delivered_revision(),
         )
     });
     ranges.filter(|(ids, from, to)| !ids.is_empty() && from <= to)

@@ -176,9 +176,11 @@ impl State {
     /// # Errors
     /// If the caller lacks permission.
     pub fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<(), Error> {
-        Ok(self.auth.check_with(caller, request, |lease, permitted| {
-            permitted.covers_keys(|from| self.leases.first_key_from(lease, from))
-        })?)
+        Ok(self
+            .auth
+            .check_with_lease_coverage(caller, request, |lease, permitted| {
+                permitted.covers_keys(|from| self.leases.first_key_from(lease, from))
+            })?)
     }
 
     /// Executes a transaction that does not write, without the log.

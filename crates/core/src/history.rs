@@ -135,7 +135,7 @@ impl KeyHistory {
     }
 
     /// The number of writes at or below the revision `main`.
-    pub(crate) fn len_through(&self, main: i64) -> usize {
+    pub(crate) fn count_writes_through(&self, main: i64) -> usize {
         self.count_while(|at| at.main <= main)
     }
 
@@ -152,9 +152,9 @@ impl KeyHistory {
     /// What a prefix quota counts for this key: the value at the compacted revision, and all later
     /// writes.
     pub(crate) fn usage_bytes(&self, compacted: i64) -> u64 {
-        let later_writes = self.iter().skip(self.len_through(compacted));
+        let later_writes = self.iter().skip(self.count_writes_through(compacted));
         later_writes
-            .chain(self.visible_at(compacted))
+            .chain(self.visible_put_at(compacted))
             .map(HistoryEntry::usage_bytes)
             .sum()
     }
@@ -215,16 +215,16 @@ impl KeyHistory {
     }
 
     /// The put that a read at `main` sees; `None` if the key did not exist then.
-    pub(crate) fn visible_at(&self, main: i64) -> Option<&HistoryEntry> {
+    pub(crate) fn visible_put_at(&self, main: i64) -> Option<&HistoryEntry> {
         if self.latest.main_revision <= main {
             return self.latest.as_put();
         }
-        let index = self.len_through(main).checked_sub(1)?;
+        let index = self.count_writes_through(main).checked_sub(1)?;
         self.get(index)?.as_put()
     }
 
     /// The put that a read just before `revision` sees; `None` if the key did not exist then.
-    pub(crate) fn visible_before(&self, revision: Revision) -> Option<&HistoryEntry> {
+    pub(crate) fn visible_put_before(&self, revision: Revision) -> Option<&HistoryEntry> {
         let index = self.count_while(|at| at < revision).checked_sub(1)?;
         self.get(index)?.as_put()
     }
@@ -245,14 +245,16 @@ impl KeyHistory {
         compacted: i64,
     ) -> impl Iterator<Item = (&HistoryEntry, Option<&HistoryEntry>)> {
         let first = self.first_retained_index(compacted);
-        (first..self.len_through(main)).rev().filter_map(move |i| {
-            let replaced = if i > first {
-                self.get(i - 1).and_then(HistoryEntry::as_put)
-            } else {
-                None
-            };
-            Some((self.get(i)?, replaced))
-        })
+        (first..self.count_writes_through(main))
+            .rev()
+            .filter_map(move |i| {
+                let replaced = if i > first {
+                    self.get(i - 1).and_then(HistoryEntry::as_put)
+                } else {
+                    None
+                };
+                Some((self.get(i)?, replaced))
+            })
     }
 
     /// The position of the first write that is needed after a compaction.
@@ -324,7 +326,7 @@ mod tests {
     #[test]
     fn visible_at_returns_the_last_write_of_a_revision() {
         let history = sample_history();
-        let visible = |main| history.visible_at(main).map(HistoryEntry::revision);
+        let visible = |main| history.visible_put_at(main).map(HistoryEntry::revision);
 
         assert_eq!(visible(2), None);
         assert_eq!(visible(3), Some(at(3, 0)));
@@ -341,7 +343,7 @@ mod tests {
         let history = sample_history();
         let visible = |main, sub| {
             history
-                .visible_before(at(main, sub))
+                .visible_put_before(at(main, sub))
                 .map(HistoryEntry::revision)
         };
 
@@ -374,8 +376,8 @@ mod tests {
 
             for main in compacted.max(0)..12 {
                 assert_eq!(
-                    before.visible_at(main),
-                    after.visible_at(main),
+                    before.visible_put_at(main),
+                    after.visible_put_at(main),
                     "read at {main} after compaction at {compacted}"
                 );
             }

@@ -83,7 +83,7 @@ impl KeyIndex {
         mut visit: impl FnMut(KeyParts<'_>, &HistoryEntry, bool) -> bool,
     ) {
         let mut visit_history = |key: KeyParts<'_>, history: &KeyHistory| {
-            let entry = history.visible_at(revision);
+            let entry = history.visible_put_at(revision);
             entry
                 .is_none_or(|entry| visit(key, entry, history.latest().main_revision() <= revision))
         };
@@ -108,7 +108,7 @@ impl KeyIndex {
         self.keys.count(
             range,
             |stats| stats.live_keys_at(revision),
-            |history| history.visible_at(revision).is_some(),
+            |history| history.visible_put_at(revision).is_some(),
         )
     }
 

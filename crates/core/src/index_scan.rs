@@ -124,7 +124,7 @@ impl<'a> KeyWrites<'a> {
 
     /// What a read at this revision sees.
     pub fn value_at(self, revision: i64) -> Option<ValueLocation> {
-        self.0?.visible_at(revision).map(|entry| ValueLocation {
+        self.0?.visible_put_at(revision).map(|entry| ValueLocation {
             at: entry.revision(),
             bytes: entry.bytes() as usize,
         })
@@ -132,7 +132,8 @@ impl<'a> KeyWrites<'a> {
 
     /// The number of writes up to this revision.
     pub fn count_through(self, revision: i64) -> usize {
-        self.0.map_or(0, |history| history.len_through(revision))
+        self.0
+            .map_or(0, |history| history.count_writes_through(revision))
     }
 
     /// The revision of the last write up to this one; 0 if there is none.
@@ -140,7 +141,7 @@ impl<'a> KeyWrites<'a> {
         let Some(history) = self.0 else {
             return 0;
         };
-        let Some(index) = history.len_through(revision).checked_sub(1) else {
+        let Some(index) = history.count_writes_through(revision).checked_sub(1) else {
             return 0;
         };
         history.get(index).map_or(0, |entry| entry.main_revision())

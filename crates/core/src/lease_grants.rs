@@ -155,7 +155,12 @@ impl LeaseGrants {
     }
 
     /// Notes that a lease has lost its last key.
-    pub(crate) fn record_emptied(&mut self, id: i64, grantor: &Grantor, is_replaced: bool) {
+    pub(crate) fn record_last_key_removal(
+        &mut self,
+        id: i64,
+        grantor: &Grantor,
+        is_replaced: bool,
+    ) {
         if is_replaced {
             self.replaced.insert(id);
         }

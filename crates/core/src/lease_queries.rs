@@ -39,5 +39,5 @@ pub fn lease_grants(state: &State) -> &LeaseGrants {
 
 /// The leases from the ID `first` on, in ascending order.
 pub fn leases_from(state: &State, first: i64) -> impl Iterator<Item = LeaseSummary> {
-    state.leases.summaries_from(first)
+    state.leases.lease_summaries_from(first)
 }

@@ -96,7 +96,7 @@ impl LeaseTable {
         &self.grants
     }
 
-    pub(crate) fn summaries_from(&self, first: i64) -> impl Iterator<Item = LeaseSummary> {
+    pub(crate) fn lease_summaries_from(&self, first: i64) -> impl Iterator<Item = LeaseSummary> {
         self.by_id.range(first..).map(|(&id, lease)| LeaseSummary {
             id,
             keys: lease.keys.len() as u64,
@@ -137,7 +137,7 @@ impl LeaseTable {
     }
 
     /// The attached keys from `first` on, in order, each with its lease.
-    pub(crate) fn attached_from(
+    pub(crate) fn attached_keys_from(
         &self,
         first: &[u8],
     ) -> impl Iterator<Item = (&[u8], i64)> + use<'_> {
@@ -270,7 +270,7 @@ impl LeaseTable {
                 let is_replaced = is_implicit_lease(lease, key.as_slice())
                     && is_implicit_lease(old_id, key.as_slice());
                 self.grants
-                    .record_emptied(old_id, &old_lease.grantor, is_replaced);
+                    .record_last_key_removal(old_id, &old_lease.grantor, is_replaced);
             }
             detached_key = Some(key);
         }
@@ -313,7 +313,7 @@ impl LeaseTable {
     }
 
     /// Restores which keys are attached to which lease, once all leases are restored.
-    pub(crate) fn restore_attached(
+    pub(crate) fn restore_attached_keys(
         &mut self,
         attached: BTreeMap<Key, i64>,
     ) -> Result<(), RestoreError> {

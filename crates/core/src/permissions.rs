@@ -56,7 +56,7 @@ impl Auth {
         request: Request<'_>,
         leases: &impl LeaseKeys,
     ) -> Result<(), AuthError> {
-        self.check_with(caller, request, |lease, permitted| {
+        self.check_with_lease_coverage(caller, request, |lease, permitted| {
             leases
                 .keys_of(lease)
                 .all(|key| permitted.covers(KeyRange::One(key)))
@@ -64,7 +64,7 @@ impl Auth {
     }
 
     /// Like [`Auth::check`]. `covers_lease` tells whether a set contains all keys of a lease.
-    pub(crate) fn check_with(
+    pub(crate) fn check_with_lease_coverage(
         &self,
         caller: &Caller,
         request: Request<'_>,

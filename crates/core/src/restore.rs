@@ -185,7 +185,7 @@ impl Restorer {
         }
 
         self.finish_saved_keys();
-        self.leases.restore_attached(self.attached)?;
+        self.leases.restore_attached_keys(self.attached)?;
         let auth = self.auth.finish();
         Ok(State {
             index: self.index,

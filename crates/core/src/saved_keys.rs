@@ -75,7 +75,7 @@ impl State {
         assert!(max_keys > 0, "a slice must visit at least one key");
 
         let first = cursor.unwrap_or_default();
-        let mut attached = self.leases.attached_from(&first).peekable();
+        let mut attached = self.leases.attached_keys_from(&first).peekable();
         let mut bytes = Vec::with_capacity(
             max_keys
                 .min(self.keys())
@@ -102,7 +102,7 @@ impl State {
                 .next_if(|(attached, _)| *attached == key)
                 .map(|(_, lease)| lease);
 
-            let write_count = history.len_through(through);
+            let write_count = history.count_writes_through(through);
             if write_count > 0 {
                 encode_key(&mut bytes, &previous, &key, write_count, lease);
                 encode_writes(&mut bytes, key.len(), history.iter().take(write_count));

@@ -100,12 +100,16 @@ impl State {
     /// [`Error::FutureRevision`] if the revision does not exist yet, [`Error::Compacted`] if it was
     /// compacted.
     pub fn plan(&self, range: &Range) -> Result<Plan, Error> {
-        self.plan_at(range, self.revision)
+        self.plan_with_current_revision(range, self.revision)
     }
 
     /// Like [`State::plan`], with `current_revision` as the current revision. Once a transaction
     /// has written something, that is ahead of the revision of the state.
-    pub(crate) fn plan_at(&self, range: &Range, current_revision: i64) -> Result<Plan, Error> {
+    pub(crate) fn plan_with_current_revision(
+        &self,
+        range: &Range,
+        current_revision: i64,
+    ) -> Result<Plan, Error> {
         if range.revision > current_revision {
             return Err(Error::FutureRevision);
         }
@@ -145,7 +149,7 @@ impl State {
     /// The revision of the put that `key` held just before the write at `before`. `None` if the key
     /// did not exist then, or if that put was swept. Watches use it for the previous value.
     pub fn previous(&self, key: &[u8], before: Revision) -> Option<Revision> {
-        Some(self.index.get(key)?.visible_before(before)?.revision())
+        Some(self.index.get(key)?.visible_put_before(before)?.revision())
     }
 
     /// The revision of the latest put or deletion of a key; `None` if it has none that is not

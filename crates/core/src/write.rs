@@ -229,7 +229,9 @@ impl<'a, V: Values> CommandWriter<'a, V> {
             range_end: delete.range_end.clone(),
             ..Range::default()
         };
-        let plan = self.state.plan_at(&range, self.visible_revision())?;
+        let plan = self
+            .state
+            .plan_with_current_revision(&range, self.visible_revision())?;
         Ok(plan
             .finish(&self.overlay())
             .map_err(WriteError::Storage)?
@@ -250,7 +252,9 @@ impl<'a, V: Values> CommandWriter<'a, V> {
         for step in &branch.steps {
             let response = match step {
                 TxnStep::Range(range) => {
-                    let plan = self.state.plan_at(range, self.visible_revision())?;
+                    let plan = self
+                        .state
+                        .plan_with_current_revision(range, self.visible_revision())?;
                     Response::Range(
                         self.state
                             .execute_plan(plan, &self.overlay())

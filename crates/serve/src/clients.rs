@@ -168,7 +168,7 @@ impl Clients {
     }
 
     /// The startup gate, if there is one and it has not opened yet.
-    pub(crate) fn closed_gate(&self) -> Option<&StartupGate> {
+    pub(crate) fn closed_startup_gate(&self) -> Option<&StartupGate> {
         self.0.gate.get().filter(|gate| !gate.is_open())
     }
 
@@ -220,7 +220,7 @@ impl Clients {
 
     /// Adds a connection if no other one has to be closed for it. Waiting clients ask so often that
     /// they would otherwise evict a busy client between two of its calls.
-    pub(crate) fn connect_if_free(&self, address: IpAddr) -> Option<Arc<Connection>> {
+    pub(crate) fn connect_without_eviction(&self, address: IpAddr) -> Option<Arc<Connection>> {
         let reserved = self.reserved_for_others(client_of(address));
         if self.connections() + reserved >= self.0.connections_max {
             return None;
@@ -439,7 +439,7 @@ mod tests {
             std::iter::from_fn(|| clients.connect(leaker)?.begin_request()).collect();
         // 64 connections, minus the reserve of 4 and the balancer's one.
         assert_eq!(leaked.len(), 59);
-        assert!(clients.connect_if_free(leaker).is_none());
+        assert!(clients.connect_without_eviction(leaker).is_none());
 
         assert!(clients.connect(balancer).is_some());
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());

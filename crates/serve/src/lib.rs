@@ -468,7 +468,7 @@ impl Port {
         service: BoxService,
     ) -> Result<(), BoxError> {
         connection.mark_established();
-        match self.clients.closed_gate() {
+        match self.clients.closed_startup_gate() {
             // Boxed, because few connections need it.
             Some(gate) => Box::pin(self.serve_gated(gate, stream, connection, service)).await,
             None => self.serve_ungated(stream, connection, service).await,

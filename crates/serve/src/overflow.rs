@@ -46,7 +46,7 @@ pub(crate) async fn admit_or_refuse(
     clients: &Clients,
     address: IpAddr,
 ) -> io::Result<Option<(AnyStream, Arc<Connection>)>> {
-    if let Some(connection) = clients.connect_if_free(address) {
+    if let Some(connection) = clients.connect_without_eviction(address) {
         return Ok(Some((stream, connection)));
     }
 
@@ -82,7 +82,7 @@ pub(crate) async fn admit_or_refuse(
 
 async fn wait_for_free_connection(clients: &Clients, address: IpAddr) -> Arc<Connection> {
     loop {
-        if let Some(connection) = clients.connect_if_free(address) {
+        if let Some(connection) = clients.connect_without_eviction(address) {
             return connection;
         }
         sleep(CHECK_INTERVAL).await;

@@ -43,7 +43,7 @@ impl DamageTracker {
     }
 
     /// Records damage at an unknown location, unless a known piece may explain it.
-    pub(crate) fn record_unlocated(&mut self, reason: &str) {
+    pub(crate) fn record_unlocated_damage(&mut self, reason: &str) {
         if self.pieces.is_empty() {
             self.needs_full_scan = true;
             self.unlocated_error = Some(reason.to_owned());

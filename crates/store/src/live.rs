@@ -54,7 +54,7 @@ pub(crate) struct CoreState {
     pub(crate) journal: MetadataJournal,
     /// All records and authors from this revision on are present. It is at most the compacted
     /// revision.
-    pub(crate) complete_from: i64,
+    pub(crate) history_complete_from: i64,
 }
 
 /// Which revisions a read of the history may see.
@@ -70,19 +70,19 @@ impl CoreState {
     pub(crate) fn oldest_revision(&self, visibility: Visibility) -> i64 {
         match visibility {
             Visibility::Uncompacted => self.state.compacted(),
-            Visibility::Unswept => self.complete_from,
+            Visibility::Unswept => self.history_complete_from,
         }
     }
 
     /// Whether sweeps must wait, because there are compacted revisions from `sweep_limit` on that
     /// still have all their records. The archive sets the limit to keep such revisions readable.
     pub(crate) fn must_retain_compacted(&self, sweep_limit: i64) -> bool {
-        self.state.compacted() > sweep_limit.max(self.complete_from)
+        self.state.compacted() > sweep_limit.max(self.history_complete_from)
     }
 
     /// Notes that compacted revisions may be incomplete from now on.
     pub(crate) fn mark_compacted_history_incomplete(&mut self) {
-        self.complete_from = self.state.compacted();
+        self.history_complete_from = self.state.compacted();
     }
 }
 
@@ -167,7 +167,7 @@ impl LiveGeneration {
             usize::try_from(cache_bytes / TYPICAL_VALUE_BYTES).unwrap_or(usize::MAX);
 
         let core = CoreState {
-            complete_from: state.compacted(),
+            history_complete_from: state.compacted(),
             state,
             applied: meta.applied.clone(),
             journal: MetadataJournal::new(meta.applied.as_ref().map_or(0, |point| point.index)),

@@ -8,8 +8,8 @@
 //! records, even if an earlier release has run in between.
 //!
 //! `store.live()` is the store's current set of data, which a snapshot can replace. Revisions from
-//! its `complete_from` on still have all their records and authors. The author of a revision says
-//! who made it, and when.
+//! its `history_complete_from` on still have all their records and authors. The author of a
+//! revision says who made it, and when.
 
 use std::{cell::Cell, ops::Range, sync::atomic::Ordering};
 
@@ -40,7 +40,7 @@ pub fn retained_range(store: &Store) -> Option<Range<i64>> {
     let live = store.live();
     let core = live.core.read();
     core.must_retain_compacted(sweep_limit(store))
-        .then(|| core.complete_from..core.state.compacted())
+        .then(|| core.history_complete_from..core.state.compacted())
 }
 
 /// Like [`Store::sweep_step`], but returns [`SweepStep::Pinned`] while revisions are retained.
@@ -71,7 +71,7 @@ pub fn checkpoint(store: &Store) -> Result<Checkpoint, StoreFault> {
     let _maintenance_guard = live.maintenance.lock();
     let revisions = {
         let core = live.core.read();
-        core.complete_from..core.state.compacted()
+        core.history_complete_from..core.state.compacted()
     };
     build_checkpoint(&live, revisions)
 }
@@ -84,16 +84,16 @@ pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> 
 
     let Range { start, end } = checkpoint.revisions;
     // The checkpoint must extend the complete revisions backwards without leaving a gap.
-    let is_adjacent = |complete_from: i64| (start..=end).contains(&complete_from);
-    let complete_from = live.core.read().complete_from;
-    if !is_adjacent(complete_from) || build_checkpoint(&live, start..end)? != *checkpoint {
+    let is_adjacent = |history_complete_from: i64| (start..=end).contains(&history_complete_from);
+    let history_complete_from = live.core.read().history_complete_from;
+    if !is_adjacent(history_complete_from) || build_checkpoint(&live, start..end)? != *checkpoint {
         return Ok(());
     }
 
     // Entries may have been applied during the count.
     let mut core = live.core.write();
-    if is_adjacent(core.complete_from) {
-        core.complete_from = start;
+    if is_adjacent(core.history_complete_from) {
+        core.history_complete_from = start;
     }
     Ok(())
 }

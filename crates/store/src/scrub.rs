@@ -197,7 +197,7 @@ impl LiveGeneration {
     /// [`Store::damage`].
     pub(crate) fn record_damage(&self, fault: StoreFault) -> StoreFault {
         if let StoreFault::Damaged(reason) = &fault {
-            self.damage.lock().record_unlocated(reason);
+            self.damage.lock().record_unlocated_damage(reason);
         }
         fault
     }

@@ -287,7 +287,7 @@ impl EngineWriter {
         pending: &mut PendingBatch,
     ) -> Result<(), StoreFault> {
         let PendingBatch { batch, meta, .. } = pending;
-        let swept_count = saved_index::record_swept(dropped, meta, batch);
+        let swept_count = saved_index::record_swept_revisions(dropped, meta, batch);
         let (new_records, new_bytes) = (0, 0);
         pending.replay_ns += estimate_replay_ns(new_records, new_bytes, swept_count);
 

@@ -96,7 +96,7 @@ impl LogIndex {
     }
 
     /// Index of the last entry that is followed by at least this many bytes of payload on disk.
-    pub(crate) fn last_followed_by(&self, bytes: u64) -> Option<u64> {
+    pub(crate) fn last_index_before_tail(&self, bytes: u64) -> Option<u64> {
         let mut following_bytes = 0;
         for (offset, slot) in self.slots.iter().enumerate().rev() {
             if following_bytes >= bytes {
@@ -201,7 +201,7 @@ impl LogIndex {
 
     /// For replay only: replaces the last purged position, even with an earlier one. The replay
     /// assumes this position at first, and corrects it as it reads truncations and purges.
-    pub(crate) fn force_purged(&mut self, purged: Option<Position>) {
+    pub(crate) fn override_purged_position(&mut self, purged: Option<Position>) {
         let is_contiguous = purged.is_some_and(|purged| purged.index + 1 == self.first_index);
         assert!(
             self.slots.is_empty() || is_contiguous,
@@ -279,9 +279,9 @@ mod tests {
             (300, Some(5)),
             (301, None),
         ] {
-            assert_eq!(index.last_followed_by(bytes), last, "{bytes}");
+            assert_eq!(index.last_index_before_tail(bytes), last, "{bytes}");
         }
-        assert_eq!(LogIndex::default().last_followed_by(0), None);
+        assert_eq!(LogIndex::default().last_index_before_tail(0), None);
     }
 
     #[test]

@@ -108,7 +108,7 @@ pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<RecoveredLog
     }
 
     let purged = recovered.state.purged.map(|position| position.index);
-    while is_oldest_purged(&recovered.segments, purged) {
+    while is_oldest_segment_purged(&recovered.segments, purged) {
         remove_segment(disk, recovered.segments[0].number)
             .map_err(OpenError::io("removing purged segments"))?;
         recovered.segments.pop_front();
@@ -455,7 +455,7 @@ fn repair_tail(file: &dyn DiskFile, tail: SegmentTail) -> std::io::Result<()> {
 }
 
 /// Whether all entries of the oldest segment are purged. Never true for the only segment.
-pub(crate) fn is_oldest_purged(segments: &VecDeque<Segment>, purged: Option<u64>) -> bool {
+pub(crate) fn is_oldest_segment_purged(segments: &VecDeque<Segment>, purged: Option<u64>) -> bool {
     segments.len() > 1
         && segments[0]
             .max_index

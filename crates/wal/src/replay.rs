@@ -145,7 +145,7 @@ impl LogReplay {
         if start > index_of(self.state.purged) && index_of(last) < start {
             // The truncation goes back to entries of deleted segments. The log continues from
             // there.
-            self.index.force_purged(last);
+            self.index.override_purged_position(last);
         }
     }
 
@@ -156,7 +156,7 @@ impl LogReplay {
             Some(start) if start.index > upto.index => Ok(()),
             // The purge confirms the assumed index, and supplies the term.
             Some(start) if start.index == upto.index => {
-                self.index.force_purged(Some(upto));
+                self.index.override_purged_position(Some(upto));
                 Ok(())
             }
             _ => match self.index.purge(upto) {

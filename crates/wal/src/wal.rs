@@ -279,7 +279,12 @@ impl Wal {
     /// Index of the last entry that is followed by at least this many bytes of payload on disk.
     /// Purging up to it keeps them.
     pub fn last_before(&self, bytes: u64) -> Option<u64> {
-        self.inner.shared.state.lock().index.last_followed_by(bytes)
+        self.inner
+            .shared
+            .state
+            .lock()
+            .index
+            .last_index_before_tail(bytes)
     }
 
     /// Reads entries of `range` in order, up to `max_bytes` of payload, but at least one if there

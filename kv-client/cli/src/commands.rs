@@ -84,11 +84,11 @@ impl Session {
 
     /// Prints a response in the selected format, by default as lines.
     pub(super) fn show(&self, formats: OutputFormats<'_>) -> CommandResult {
-        self.show_with_default(WriteOut::Simple, formats)
+        self.show_with_default_format(WriteOut::Simple, formats)
     }
 
     /// Prints a response in the selected format, or in this one if none is selected.
-    pub(super) fn show_with_default(
+    pub(super) fn show_with_default_format(
         &self,
         default: WriteOut,
         formats: OutputFormats<'_>,

@@ -67,7 +67,7 @@ impl Session {
             })
             .collect();
 
-        self.show_with_default(
+        self.show_with_default_format(
             default,
             OutputFormats::new(
                 || {

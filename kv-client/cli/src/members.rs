@@ -287,7 +287,7 @@ impl Session {
     fn show_member_list(&self, response: &MemberListResponse) -> CommandResult {
         let header = response.header.as_ref();
         let members = &response.members;
-        self.show_with_default(
+        self.show_with_default_format(
             WriteOut::Table,
             OutputFormats::new(|| json::members(header, members), || member_lines(members))
                 .table(|| member_table(members))

@@ -320,7 +320,11 @@ impl Migration {
     /// Compacts what the source has compacted. Otherwise, the copy would grow until it reaches its
     /// quota.
     async fn copy_compaction(&mut self) -> Result<(), Failure> {
-        let Some(revision) = self.source.compacted_after(self.compacted_revision).await? else {
+        let Some(revision) = self
+            .source
+            .newer_compacted_revision(self.compacted_revision)
+            .await?
+        else {
             return Ok(());
         };
         // The new cluster has not reached that revision yet. A later poll compacts it.
@@ -504,7 +508,7 @@ impl Migration {
     async fn promote(&mut self, id: u64, revision: i64) -> Result<(), Failure> {
         loop {
             // An operator may have stopped waiting, and disarmed the alarms.
-            if !self.source.is_stopped_at(revision).await? {
+            if !self.source.is_read_only_at_revision(revision).await? {
                 let message = "etcd accepts writes again, because its alarms were disarmed during the migration";
                 return Err(Failure::new(Exit::Other, message, "try again"));
             }

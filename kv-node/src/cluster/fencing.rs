@@ -38,7 +38,7 @@ pub(crate) async fn query_members(
             && id != identity.node_id
             && is_wanted(id)
         {
-            calls.push(timeout(call_timeout, client.hello_from(caller, url)));
+            calls.push(timeout(call_timeout, client.hello_as_member(caller, url)));
         }
     }
 

@@ -31,7 +31,7 @@ pub(crate) struct ProbeTarget {
 impl ProbeTarget {
     /// Answers the probes for this member.
     pub(crate) fn register_calls(self, calls: CallRegistry) -> CallRegistry {
-        calls.with_echo(CALL_NAME, self.header())
+        calls.with_echo_handler(CALL_NAME, self.header())
     }
 
     /// Sends this many bytes to the member, and returns the time until they are back.

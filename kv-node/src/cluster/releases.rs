@@ -71,12 +71,12 @@ impl VersionTracker {
     }
 
     /// Whether all voters and learners are known to have a feature.
-    pub(crate) fn all_support(&self, feature: Feature) -> bool {
+    pub(crate) fn all_members_support(&self, feature: Feature) -> bool {
         self.common_version() >= feature.min_protocol()
     }
 
-    /// Like [`VersionTracker::all_support`], without the members that do not respond.
-    pub(crate) fn all_responding_support(&self, feature: Feature) -> bool {
+    /// Like [`VersionTracker::all_members_support`], without the members that do not respond.
+    pub(crate) fn all_responding_members_support(&self, feature: Feature) -> bool {
         let metrics = self.metrics.borrow_watched();
         self.versions
             .lock()
@@ -150,7 +150,7 @@ impl VersionTracker {
         // without quotas, it stops at the first log entry that is subject to a quota.
         let feature = Feature::PrefixQuotas;
         self.space.set_prefix_quotas_suspended(
-            self.is_known_unsupported(feature) || !self.all_responding_support(feature),
+            self.is_known_unsupported(feature) || !self.all_responding_members_support(feature),
         );
     }
 

@@ -196,7 +196,7 @@ impl ReadIndex {
     }
 
     /// How long the last confirmation took.
-    pub(crate) fn round_time(&self) -> Duration {
+    pub(crate) fn last_round_duration(&self) -> Duration {
         Duration::from_millis(self.round_time_ms.load(Ordering::Relaxed))
     }
 
@@ -205,7 +205,7 @@ impl ReadIndex {
     pub(crate) fn probe_timeout(&self) -> Duration {
         peer_timeouts(&self.leadership)
             .readiness_probe()
-            .max(3 * self.round_time())
+            .max(3 * self.last_round_duration())
     }
 
     /// Waits for the result of a read's round. If there is no leader at

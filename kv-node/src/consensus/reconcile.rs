@@ -99,7 +99,7 @@ pub(crate) async fn reconcile(
 
     let members = identity.members.clone().into_iter();
     let peers: Vec<_> = members.filter(|(id, _)| *id != identity.node_id).collect();
-    while !fetch_from_any(store, network, &peers, purged).await {
+    while !install_snapshot_from_any_peer(store, network, &peers, purged).await {
         tokio::time::sleep(FETCH_PAUSE).await;
     }
     truncate_conflicting_entries(wal, store).await
@@ -107,7 +107,7 @@ pub(crate) async fn reconcile(
 
 /// Replaces the store with the first snapshot that reaches the start of the log; false if no peer
 /// has one.
-pub(crate) async fn fetch_from_any(
+pub(crate) async fn install_snapshot_from_any_peer(
     store: &Store,
     network: &Network,
     peers: &[(u64, Member)],

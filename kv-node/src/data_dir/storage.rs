@@ -186,12 +186,12 @@ pub(crate) fn open_log(
     Ok(wal)
 }
 
-/// Opens the store of a cluster with caches of the default size. See [`open_store_with`].
+/// Opens the store of a cluster with caches of the default size. See [`open_store_with_options`].
 ///
 /// # Errors
-/// See [`open_store_with`].
+/// See [`open_store_with_options`].
 pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
-    open_store_with(
+    open_store_with_options(
         dir,
         CacheSizes::from_budget(CACHES_BYTES).store_options(cluster_id),
         Formats::NEWEST.store,
@@ -204,7 +204,7 @@ pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
 /// # Errors
 /// When the store is locked, belongs to another cluster, or was written by a newer release, or when
 /// its directory cannot be used.
-pub(crate) fn open_store_with(
+pub(crate) fn open_store_with_options(
     dir: &Path,
     options: kv_store::Options,
     new_format: u32,

@@ -49,7 +49,7 @@ impl Feature {
 
     /// The feature that a member needs to apply a command; `None` if every release can apply it. A
     /// member stops at an entry of its log that it cannot decode.
-    pub(crate) fn required_by(command: &LogCommand<'_>) -> Option<Feature> {
+    pub(crate) fn required_for_command(command: &LogCommand<'_>) -> Option<Feature> {
         match command {
             LogCommand::Plain(_) | LogCommand::Write { .. } => None,
             LogCommand::Copy { .. } => Some(Feature::Standby),

@@ -103,7 +103,7 @@ impl Node {
 
     /// Proposes an entry and waits until it is applied, if this node still leads in a term: a
     /// change of an earlier leader must not follow those of a later one.
-    pub(super) async fn apply_in_term(
+    pub(super) async fn propose_and_wait_in_term(
         &self,
         term: u64,
         log_command: &LogCommand<'_>,
@@ -134,7 +134,7 @@ impl Node {
                 authors: Vec::new(),
             }
         };
-        self.apply_in_term(term, &log_command).await
+        self.propose_and_wait_in_term(term, &log_command).await
     }
 
     /// Stops the writes of this cluster, unless it has been promoted since `current_config` was its
@@ -154,7 +154,7 @@ impl Node {
                 authors: Vec::new(),
             }
         };
-        self.apply_in_term(term, &log_command).await
+        self.propose_and_wait_in_term(term, &log_command).await
     }
 
     /// Whether this cluster's data came from another cluster, as far as this node can tell without

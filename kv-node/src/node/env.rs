@@ -52,7 +52,11 @@ impl Env {
                 storage::open_log_in_dir(dir, caches.log_options(options))
             }),
             store: Arc::new(move |dir, cluster_id| {
-                storage::open_store_with(dir, caches.store_options(cluster_id), store_format)
+                storage::open_store_with_options(
+                    dir,
+                    caches.store_options(cluster_id),
+                    store_format,
+                )
             }),
             dial: Arc::new(network::dial),
             free_bytes: Arc::new(quota::node_free_bytes),

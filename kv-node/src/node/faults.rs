@@ -56,7 +56,7 @@ pub struct FaultSettings {
 
 impl Faults {
     /// The real machine, with these faults.
-    pub(crate) fn inject_into(&self, real: Env) -> Env {
+    pub(crate) fn inject_into_env(&self, real: Env) -> Env {
         Env {
             dial: self.wrap_dial(real.dial),
             log: {

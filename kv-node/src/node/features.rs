@@ -22,17 +22,18 @@ impl Node {
         match feature {
             // Undo, revert and import. An older member applies them correctly, only slowly, so a
             // member that is down is no reason to refuse them.
-            Feature::Rewrites => releases.all_responding_support(feature),
+            Feature::Rewrites => releases.all_responding_members_support(feature),
             // A member that is down must not block a failover. An older store is upgraded to format
             // 4 only after all members had the feature.
             Feature::Standby => {
                 kv_store::internals::format(self.store()) >= 4
-                    && releases.all_responding_support(feature)
+                    && releases.all_responding_members_support(feature)
             }
             // An existing cluster configuration proves that all members had the feature, so a
             // member that is down does not block changes to it. `serial` counts those changes.
             Feature::ClusterConfig => {
-                self.inner.cluster_config.borrow().serial > 0 || releases.all_support(feature)
+                self.inner.cluster_config.borrow().serial > 0
+                    || releases.all_members_support(feature)
             }
             // A restored cluster signs its auth tokens with a random salt, which earlier releases
             // ignore. A member that has never responded must not prevent the salt, but one that is
@@ -40,16 +41,16 @@ impl Node {
             // members that respond count: all nodes must decide alike, and a restarted node does
             // not remember the releases of the others.
             Feature::TokenSalt => {
-                releases.all_responding_support(feature)
+                releases.all_responding_members_support(feature)
                     && (self.shared_token_salt().is_some()
                         || !releases.is_known_unsupported(feature))
             }
             // While quotas are enforced, every write already needs the feature, so a member that is
             // down does not block changes to them.
             Feature::PrefixQuotas => {
-                self.inner.space.enforces_prefix_quotas() || releases.all_support(feature)
+                self.inner.space.enforces_prefix_quotas() || releases.all_members_support(feature)
             }
-            _ => releases.all_support(feature),
+            _ => releases.all_members_support(feature),
         }
     }
 
@@ -73,7 +74,7 @@ impl Node {
         term: u64,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        if Feature::required_by(command).is_some_and(|feature| !self.may_use(feature)) {
+        if Feature::required_for_command(command).is_some_and(|feature| !self.may_use(feature)) {
             return Err(ProposeError::NotUnderstood);
         }
 

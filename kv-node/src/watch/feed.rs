@@ -262,15 +262,15 @@ impl Feed {
         let last = contents.ready.last().map_or(0, |last| last.event.at.main);
         // A closed inbox has no events from `from` on. An open one may also have events that were
         // published after `published` was read.
-        let through = match contents.closed_from {
+        let through = match contents.first_missing_revision {
             Some(from) => from - 1,
             None => published.max(last),
         };
 
-        self.is_late = contents.bytes >= LATE_BYTES || contents.closed_from.is_some();
-        let had_events = !contents.ready.is_empty() || contents.closed_from.is_some();
+        self.is_late = contents.bytes >= LATE_BYTES || contents.first_missing_revision.is_some();
+        let had_events = !contents.ready.is_empty() || contents.first_missing_revision.is_some();
         self.group_by_watch(contents.ready, through);
-        if let Some(from) = contents.closed_from {
+        if let Some(from) = contents.first_missing_revision {
             self.switch_to_history(from);
         }
         had_events

@@ -51,7 +51,7 @@ struct InboxState {
     ready: Vec<Delivery>,
     ready_bytes: usize,
     /// The first revision whose events the inbox has refused or dropped. `None` while it is open.
-    closed_from: Option<i64>,
+    first_missing_revision: Option<i64>,
 }
 
 /// What was taken out of an inbox.
@@ -60,7 +60,7 @@ pub(super) struct InboxContents {
     pub(super) ready: Vec<Delivery>,
     pub(super) bytes: usize,
     /// Events from this revision on are missing, and will be until the inbox is opened again.
-    pub(super) closed_from: Option<i64>,
+    pub(super) first_missing_revision: Option<i64>,
 }
 
 impl Inbox {
@@ -76,7 +76,7 @@ impl Inbox {
     /// first event of a publication, after which the hub must call `commit`.
     pub(super) fn stage(&self, watch: u64, event: &Arc<Event>) -> bool {
         let mut state = self.state.lock();
-        if state.closed_from.is_some() {
+        if state.first_missing_revision.is_some() {
             return false;
         }
 
@@ -108,7 +108,7 @@ impl Inbox {
 
         let is_full = state.ready_bytes + bytes > INBOX_BYTES_MAX;
         if is_full {
-            state.closed_from = state.staged.first().map(|first| first.event.at.main);
+            state.first_missing_revision = state.staged.first().map(|first| first.event.at.main);
             state.staged = Vec::new();
         } else {
             // `enter_inbox` is true if the event was in no inbox before.
@@ -135,8 +135,9 @@ impl Inbox {
             return;
         };
 
-        // If `closed_from` is already set, it is later than `first`, so it can be overwritten.
-        state.closed_from = Some(first);
+        // If `first_missing_revision` is already set, it is later than `first`, so it can be
+        // overwritten.
+        state.first_missing_revision = Some(first);
         self.drain(&mut state);
         self.notify.notify_one();
     }
@@ -145,7 +146,7 @@ impl Inbox {
     pub(super) fn close(&self, from: i64) {
         let mut state = self.state.lock();
         assert!(state.staged.is_empty(), "closed during a publication");
-        state.closed_from.get_or_insert(from);
+        state.first_missing_revision.get_or_insert(from);
         self.notify.notify_one();
     }
 
@@ -153,13 +154,13 @@ impl Inbox {
     pub(super) fn open(&self) {
         let mut state = self.state.lock();
         assert!(state.ready.is_empty(), "opened before it was emptied");
-        state.closed_from = None;
+        state.first_missing_revision = None;
     }
 
     /// Called by the feed: whether there is nothing to take.
     pub(super) fn is_empty(&self) -> bool {
         let state = self.state.lock();
-        state.ready.is_empty() && state.closed_from.is_none()
+        state.ready.is_empty() && state.first_missing_revision.is_none()
     }
 
     /// Called by the feed: takes all events. A closed inbox stays closed.
@@ -174,7 +175,7 @@ impl Inbox {
         InboxContents {
             ready: std::mem::take(&mut state.ready),
             bytes: std::mem::take(&mut state.ready_bytes),
-            closed_from: state.closed_from,
+            first_missing_revision: state.first_missing_revision,
         }
     }
 

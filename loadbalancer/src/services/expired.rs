@@ -31,7 +31,7 @@ pub(super) async fn has_alarm(client: &Client) -> Result<bool, Error> {
 
 /// The keys that have expired since the last put below `prefix`. That put shows that instances
 /// which expired before it could have announced themselves again.
-pub(super) async fn find_since_last_put(
+pub(super) async fn find_expired_since_last_put(
     client: &Client,
     prefix: &str,
 ) -> Result<Vec<KeyValue>, Error> {

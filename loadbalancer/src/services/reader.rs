@@ -211,7 +211,7 @@ impl AnnouncementReader {
     }
 
     async fn find_expired(&self, client: &Client) -> Result<Vec<KeyValue>, Error> {
-        let found = expired::find_since_last_put(client, &self.prefix).await;
+        let found = expired::find_expired_since_last_put(client, &self.prefix).await;
         found.inspect_err(
             |error| tracing::debug!(%error, "cannot search the history for expired announcements"),
         )

@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     /// Waits until all running nodes serve requests, and replaces a stopped one with an empty node.
-    pub(crate) async fn replace_when_others_serve(&mut self, name: &str) -> anyhow::Result<()> {
+    pub(crate) async fn replace_stopped_node(&mut self, name: &str) -> anyhow::Result<()> {
         for other in self.node_names() {
             if self.node_mut(&other)?.state == RunState::Up {
                 self.wait_until_node_serves(&other).await?;

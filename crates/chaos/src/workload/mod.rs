@@ -358,7 +358,7 @@ pub(crate) async fn read_sets(endpoints: &[Endpoint], recorder: &Recorder) -> an
 ///
 /// # Errors
 /// If the cluster does not answer.
-pub(crate) async fn read_all_at(
+pub(crate) async fn read_restored_keys(
     endpoints: &[Endpoint],
     recorder: &Recorder,
     revision: u64,

@@ -84,7 +84,7 @@ impl<'a> OriginIndex<'a> {
         for (index, record) in history.iter().enumerate() {
             let candidate = CandidateRequest {
                 index,
-                known_revision: revision_times.latest_known_before(record.start_ns),
+                known_revision: revision_times.latest_revision_known_before(record.start_ns),
             };
             match &record.request {
                 Request::LockAcquire {

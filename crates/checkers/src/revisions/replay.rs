@@ -121,7 +121,7 @@ impl<'a> Replayer<'_, 'a> {
     ) -> Result<ReplayResult<'a>, ReplayError> {
         let last = self
             .revision_times
-            .latest_known()
+            .latest_known_revision()
             .max(observed_changes.keys().copied().max().unwrap_or(0));
         let mut search = OriginSearch {
             input: self,
@@ -254,7 +254,8 @@ fn unacknowledged_revisions_max(
     history
         .iter()
         .filter(|record| {
-            record.is_unknown() && revision_times.latest_known_before(record.start_ns) < base
+            record.is_unknown()
+                && revision_times.latest_revision_known_before(record.start_ns) < base
         })
         .map(|record| match &record.request {
             // These can create two revisions: one writes the key, and another deletes it when the
@@ -622,7 +623,7 @@ impl<'a> OriginSearch<'_, 'a> {
         first_change: usize,
         alternatives: &mut Vec<RevisionOrigin>,
     ) {
-        let chosen_changes = self.store.undo_and_take(first_change);
+        let chosen_changes = self.store.take_undone_changes(first_change);
         alternatives.retain(|&other| {
             let is_possible = self.apply_origin(other, revision, first_change);
             let is_same = self.store.changes[first_change..] == chosen_changes[..];

@@ -57,7 +57,7 @@ impl RevisionTimes {
 
     /// The latest revision that can have existed at a time: writes that began later have larger
     /// ones. `u64::MAX` if no acknowledged write began later.
-    pub(crate) fn upper_bound_at(&self, time_ns: u64) -> u64 {
+    pub(crate) fn max_revision_at(&self, time_ns: u64) -> u64 {
         let later = self
             .write_starts
             .partition_point(|write| write.at_ns <= time_ns);
@@ -67,7 +67,7 @@ impl RevisionTimes {
     }
 
     /// The latest revision that was known before a time.
-    pub(crate) fn latest_known_before(&self, time_ns: u64) -> u64 {
+    pub(crate) fn latest_revision_known_before(&self, time_ns: u64) -> u64 {
         let count = self
             .observations
             .partition_point(|observation| observation.at_ns < time_ns);
@@ -87,7 +87,7 @@ impl RevisionTimes {
     }
 
     /// The latest known revision.
-    pub(crate) fn latest_known(&self) -> u64 {
+    pub(crate) fn latest_known_revision(&self) -> u64 {
         self.observations
             .last()
             .map_or(0, |observation| observation.revision)
@@ -161,7 +161,7 @@ pub(super) fn check_real_time_order(
         }
 
         checked += 1;
-        let known_before = revision_times.latest_known_before(record.start_ns);
+        let known_before = revision_times.latest_revision_known_before(record.start_ns);
         let revision_min = if response.has_written() {
             known_before + 1
         } else {

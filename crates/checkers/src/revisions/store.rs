@@ -207,7 +207,7 @@ impl<'a> ModelStore<'a> {
     }
 
     /// Like [`ModelStore::undo`], and returns the undone changes.
-    pub(super) fn undo_and_take(&mut self, keep: usize) -> Vec<KeyChange<'a>> {
+    pub(super) fn take_undone_changes(&mut self, keep: usize) -> Vec<KeyChange<'a>> {
         let undone = self.changes[keep..].to_vec();
         self.undo(keep);
         undone

@@ -14,7 +14,7 @@ pub(super) fn find_violation(
     replay: &ReplayResult<'_>,
 ) -> Option<String> {
     // The changes that the watch should have delivered.
-    let last_revision = session.delivered_through();
+    let last_revision = session.fully_delivered_revision();
     let first = replay
         .changes
         .partition_point(|change| change.revision < session.start_revision);

@@ -17,12 +17,12 @@ pub(super) fn find_violation(session: &WatchSession<'_>) -> Option<String> {
 
     match session.end {
         WatchEnd::Compacted { compact_revision }
-            if *compact_revision <= session.delivered_through() =>
+            if *compact_revision <= session.fully_delivered_revision() =>
         {
             Some(format!(
                 "the watch was canceled because of a compaction, but its next revision comes after {}, and the oldest \
              available revision is {compact_revision}",
-                session.delivered_through()
+                session.fully_delivered_revision()
             ))
         }
         _ => None,
@@ -32,11 +32,11 @@ pub(super) fn find_violation(session: &WatchSession<'_>) -> Option<String> {
 /// Finds revisions that were skipped between two sessions of a watch.
 pub(super) fn find_gap(previous: &WatchSession<'_>, next: &WatchSession<'_>) -> Option<String> {
     let was_compacted = matches!(previous.end, WatchEnd::Compacted { .. });
-    (next.start_revision > previous.delivered_through() + 1 && !was_compacted).then(|| {
+    (next.start_revision > previous.fully_delivered_revision() + 1 && !was_compacted).then(|| {
         format!(
             "the watch continued at revision {}, although it had only received events up to revision {}",
             next.start_revision,
-            previous.delivered_through()
+            previous.fully_delivered_revision()
         )
     })
 }

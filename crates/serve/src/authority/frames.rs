@@ -64,11 +64,11 @@ impl FrameScanner {
 
     /// Advances over the bytes that can be passed on as they are, and returns their number. The
     /// rest begins with a frame that is incomplete or needs a repair.
-    pub(super) fn skip_unchanged(&mut self, data: &[u8]) -> usize {
+    pub(super) fn skip_passthrough_bytes(&mut self, data: &[u8]) -> usize {
         self.scan(data).0
     }
 
-    /// Like [`FrameScanner::skip_unchanged`], but makes the repairs.
+    /// Like [`FrameScanner::skip_passthrough_bytes`], but makes the repairs.
     pub(super) fn repair(&mut self, data: &mut Vec<u8>) -> usize {
         let mut offset = 0;
         loop {

@@ -66,7 +66,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for AuthorityRewriter<T> {
 
             // Data can be passed on in place only if no earlier data is waiting in `buffered`.
             let unchanged_bytes = if this.buffered.is_empty() {
-                this.scanner.skip_unchanged(received)
+                this.scanner.skip_passthrough_bytes(received)
             } else {
                 0
             };

@@ -28,4 +28,4 @@ mod write;
 pub(crate) use read::read;
 pub(crate) use schedule::{IndexStaleness, estimate_replay_ns};
 // `publish` switches to the newly written copy, and removes all others.
-pub(crate) use write::{IndexSave, discard, publish, put_part, record_swept};
+pub(crate) use write::{IndexSave, discard, publish, put_part, record_swept_revisions};

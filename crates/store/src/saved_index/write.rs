@@ -138,7 +138,11 @@ fn remove_index_keys(
 
 /// Adds to a sweep's batch the list of its sorted `dropped` revisions that are in the saved index,
 /// so that a start can leave them out. Returns their number.
-pub(crate) fn record_swept(dropped: &[Revision], meta: &MetaRecord, batch: &mut Batch) -> usize {
+pub(crate) fn record_swept_revisions(
+    dropped: &[Revision],
+    meta: &MetaRecord,
+    batch: &mut Batch,
+) -> usize {
     let Some(saved) = meta.saved_index else {
         return 0;
     };

@@ -14,7 +14,7 @@ use crate::format::{
     HEADER_BLOCK_BYTES, RecordKind, RecordPlacement, encode_record, encoded_bytes,
     segment_checksum_seed,
 };
-use crate::recovery::is_oldest_purged;
+use crate::recovery::is_oldest_segment_purged;
 use crate::state::SharedState;
 use crate::types::Record;
 use crate::watermark::{Watermark, WatermarkWriter};
@@ -103,7 +103,7 @@ impl Writer {
 
     /// When the next purged segment can be removed, if there is one.
     fn removal_due_at(&self) -> Option<Instant> {
-        if !is_oldest_purged(&self.segments, self.purged_index) {
+        if !is_oldest_segment_purged(&self.segments, self.purged_index) {
             return None;
         }
 

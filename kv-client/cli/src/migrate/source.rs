@@ -120,7 +120,7 @@ impl SourceCluster {
     /// The compacted revision, if it is later than `known_revision`. A read of any key at that
     /// revision shows whether it is. At least revision 1 is read, because 0 selects the current
     /// one.
-    pub(super) async fn compacted_after(
+    pub(super) async fn newer_compacted_revision(
         &self,
         known_revision: i64,
     ) -> Result<Option<i64>, Failure> {
@@ -227,7 +227,7 @@ impl SourceCluster {
     }
 
     /// Whether etcd still rejects writes, and this is its last revision.
-    pub(super) async fn is_stopped_at(&self, revision: i64) -> Result<bool, Failure> {
+    pub(super) async fn is_read_only_at_revision(&self, revision: i64) -> Result<bool, Failure> {
         let alarms = self.client.alarm(AlarmRequest::default()).await?.alarms;
         let is_stopped = alarms
             .iter()

@@ -190,7 +190,8 @@ async fn unhealthy_reason(api: &Api, serializable: bool, excluded: &[String]) ->
                 return Err(ApiError::CatchingUp);
             }
         }
-        api.internal_range(&Caller::Node, &probe_range()).await
+        api.range_for_internal_use(&Caller::Node, &probe_range())
+            .await
     };
     let error = read.await.err()?;
     // `row` is the entry in the error table: the error as clients see it.
@@ -258,7 +259,9 @@ async fn readiness_checks(api: &Api) -> Vec<Check> {
         Err(error) => Some(error.to_string()),
         // A client's read can take two ReadIndex rounds: it may have to wait for the round in
         // progress before its own round begins.
-        Ok(()) if 2 * node.inner.read_index.round_time() >= node.limits().request_timeout => {
+        Ok(())
+            if 2 * node.inner.read_index.last_round_duration() >= node.limits().request_timeout =>
+        {
             Some("the leader takes so long to respond that reads time out".to_owned())
         }
         Ok(()) if node.wait_until_serving(deadline).await => None,
@@ -276,7 +279,9 @@ async fn readiness_checks(api: &Api) -> Vec<Check> {
 }
 
 async fn check_serializable_read(api: &Api) -> Check {
-    let read = api.internal_range(&Caller::Node, &probe_range()).await;
+    let read = api
+        .range_for_internal_use(&Caller::Node, &probe_range())
+        .await;
     Check {
         name: "serializable_read",
         failure: read.err().map(|error| error.row().message.to_string()),

@@ -101,7 +101,7 @@ pub(super) async fn unary_response(
     // Acquire the permit first, because reading the message encodes it, which allocates memory.
     let _permit = api
         .encoding_permits()
-        .acquire_if_large(source, responses.size_bytes())
+        .acquire_for_large_response(source, responses.size_bytes())
         .await;
     let message = responses.next().await?;
     let message =

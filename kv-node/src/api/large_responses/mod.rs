@@ -56,7 +56,7 @@ impl FairSemaphore {
 
     /// Waits for a permit if a response is large: for earlier requests of the same client, and then
     /// for at most one of each other client.
-    pub(super) async fn acquire_if_large(
+    pub(super) async fn acquire_for_large_response(
         &self,
         source: Source,
         bytes: usize,

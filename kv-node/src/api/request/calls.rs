@@ -299,7 +299,11 @@ impl Api {
     }
 
     /// Runs a read that may return many keys, without blocking other tasks of this thread.
-    pub(super) async fn run_scan_for<T>(&self, source: Source, read: impl FnOnce() -> T) -> T {
+    pub(super) async fn run_scan_for_source<T>(
+        &self,
+        source: Source,
+        read: impl FnOnce() -> T,
+    ) -> T {
         let _permit = match self.0.scan_permits.try_acquire(1) {
             Some(permit) => permit,
             None => Box::pin(self.0.scan_permits.acquire(source, 1)).await,
@@ -342,7 +346,7 @@ impl Api {
         loop {
             let mut attempt = || read(&mut |bytes| admission.admit(claim, bytes));
             let result = if is_scan {
-                self.run_scan_for(source, attempt).await
+                self.run_scan_for_source(source, attempt).await
             } else {
                 attempt()
             };
@@ -364,7 +368,7 @@ impl Api {
     }
 
     /// Like [`Api::range_as_caller`], for a result that no client receives.
-    pub(in crate::api) async fn internal_range(
+    pub(in crate::api) async fn range_for_internal_use(
         &self,
         caller: &Caller,
         range: &Range,

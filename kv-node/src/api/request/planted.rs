@@ -17,13 +17,13 @@ pub(in crate::api) async fn read_torn_range(
     range: &Range,
 ) -> Result<(i64, RangeResult), ApiError> {
     if range.range_end.is_empty() {
-        return api.internal_range(caller, range).await;
+        return api.range_for_internal_use(caller, range).await;
     }
 
-    let (_, first) = api.internal_range(caller, range).await?;
+    let (_, first) = api.range_for_internal_use(caller, range).await?;
     // Leave time for a write between the two reads.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let (revision, mut second) = api.internal_range(caller, range).await?;
+    let (revision, mut second) = api.range_for_internal_use(caller, range).await?;
 
     let half = first.kvs.len() / 2;
     let stale_kvs = first.kvs[..half].iter().cloned();

@@ -400,7 +400,7 @@ impl Session {
 
     /// Runs a read that may return many keys, once it is this client's turn.
     pub(in crate::api) async fn run_scan<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.api.run_scan_for(self.source, read).await
+        self.api.run_scan_for_source(self.source, read).await
     }
 
     /// Like [`Api::acquire_rewrite_permit`], and records a rejection.

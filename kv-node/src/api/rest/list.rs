@@ -83,7 +83,7 @@ pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Pro
 
     let permit = session
         .encoding_permits()
-        .acquire_if_large(session.source(), contents.bytes)
+        .acquire_for_large_response(session.source(), contents.bytes)
         .await;
     let encode = || contents.into_response(position, query.keys_only);
     // Only a large page needs a permit, and only its encoding takes long enough to block others.

@@ -93,7 +93,7 @@ impl Reservation {
     /// Takes the reservation of a response that this task is about to send. From now on, the
     /// response is aborted if its client stalls while others wait. That includes a client that
     /// accepts not even the first byte.
-    pub(super) fn take_from(extensions: &mut Extensions) -> Option<Reservation> {
+    pub(super) fn take_from_extensions(extensions: &mut Extensions) -> Option<Reservation> {
         let mut reservation = Arc::into_inner(extensions.remove::<Arc<Reservation>>()?)?;
         reservation.exclusive_permit = None;
         // Records progress one last time, so that the allocation can stall from now on.

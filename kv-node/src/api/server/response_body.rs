@@ -95,7 +95,7 @@ impl ResponseBody {
             _ => usize::MAX,
         };
 
-        let reservation = Reservation::take_from(response.extensions_mut());
+        let reservation = Reservation::take_from_extensions(response.extensions_mut());
         let next_message = response.extensions_mut().remove();
         response.map(|body| ResponseBody {
             body,

@@ -150,7 +150,7 @@ async fn send(
 ) -> CloseCode {
     // A response with a single message can come with memory that the service has reserved. Other
     // large messages get an allocation here.
-    let reservation = Reservation::take_from(response.extensions_mut());
+    let reservation = Reservation::take_from_extensions(response.extensions_mut());
     let mut lines = response.into_body().into_data_stream();
     while let Some(Ok(mut unsent)) = lines.next().await {
         // The newline that separates the messages of an HTTP stream is not needed here.

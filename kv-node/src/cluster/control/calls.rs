@@ -117,7 +117,7 @@ impl CallRegistry {
     }
 
     /// Adds a call that returns its request, which need not be JSON, if that begins with `prefix`.
-    pub(crate) fn with_echo(mut self, name: &'static str, prefix: Vec<u8>) -> CallRegistry {
+    pub(crate) fn with_echo_handler(mut self, name: &'static str, prefix: Vec<u8>) -> CallRegistry {
         let handler = move |request: Bytes| {
             let echo = if request.starts_with(&prefix) {
                 Ok(request)

@@ -100,7 +100,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub(crate) async fn hello_from(
+    pub(crate) async fn hello_as_member(
         &self,
         caller: PeerCaller,
         peer_url: &str,

@@ -40,7 +40,7 @@ impl Report {
 
     /// Whether the voter does not reach the leader, but does reach enough others within `limit` to
     /// elect one of them.
-    pub(super) fn reaches_majority_without(
+    pub(super) fn reaches_majority_without_leader(
         &self,
         leader: u64,
         voter_count: usize,
@@ -377,7 +377,7 @@ mod tests {
                 [to_leader_ms, TIMED_OUT_MS, to_other_ms][to as usize]
             });
             assert_eq!(
-                connectivity.reports[&1].reaches_majority_without(0, 3, LIMIT),
+                connectivity.reports[&1].reaches_majority_without_leader(0, 3, LIMIT),
                 expected
             );
         }

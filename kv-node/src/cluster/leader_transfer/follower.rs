@@ -60,8 +60,11 @@ impl LeaderTransfer {
                 leader_contact.clear_distrust(leader);
             }
 
-            let is_unreachable =
-                report.reaches_majority_without(leader.voted_for, voters.len(), request.limit);
+            let is_unreachable = report.reaches_majority_without_leader(
+                leader.voted_for,
+                voters.len(),
+                request.limit,
+            );
             is_distrusted = is_unreachable && self.pending_call_becomes_overdue().await;
             if is_distrusted {
                 tracing::debug!("this member does not reach its leader");

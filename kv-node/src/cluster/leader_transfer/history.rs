@@ -48,7 +48,7 @@ impl TransferHistory {
     }
 
     /// Whether a transfer because of a fault was made within this time.
-    pub(super) fn was_forced_within(&self, now: Instant, window: Duration) -> bool {
+    pub(super) fn has_recent_forced_transfer(&self, now: Instant, window: Duration) -> bool {
         self.last_forced_transfer
             .is_some_and(|(recorded_at, _)| now < recorded_at + window)
     }

@@ -250,7 +250,7 @@ impl LeaderTransfer {
                     > overdue_after,
                 replication: ReplicationSample {
                     matched: matched.map(|entry| entry.index),
-                    leader_last: metrics.last_log_index,
+                    leader_last_index: metrics.last_log_index,
                     // Only a voter that lacks purged entries needs a snapshot.
                     is_receiving_snapshot: is_sending_snapshot && matched < metrics.purged,
                 },

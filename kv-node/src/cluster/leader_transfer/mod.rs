@@ -216,7 +216,7 @@ impl LeaderTransfer {
             .0
             .history
             .lock()
-            .was_forced_within(Instant::now(), delivery_timeout)
+            .has_recent_forced_transfer(Instant::now(), delivery_timeout)
         {
             return delivery_timeout;
         }

@@ -354,7 +354,7 @@ mod tests {
             is_heartbeat_overdue: false,
             replication: ReplicationSample {
                 matched: Some(tick),
-                leader_last: Some(tick + 1),
+                leader_last_index: Some(tick + 1),
                 is_receiving_snapshot: false,
             },
         };

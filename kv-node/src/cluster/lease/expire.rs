@@ -79,7 +79,12 @@ impl LeaseExpirer {
             state.source().is_none().then(|| replaced.collect())
         })?;
         let count = ids.len();
-        if count == 0 || !self.keeper.releases.all_support(Feature::BulkRevocation) {
+        if count == 0
+            || !self
+                .keeper
+                .releases
+                .all_members_support(Feature::BulkRevocation)
+        {
             return None;
         }
 
@@ -167,7 +172,9 @@ impl LeaseExpirer {
             // Members without this feature need the replicated clock to advance, and an expiry
             // without IDs does that.
             _ if should_advance_clock
-                && !keeper.releases.all_support(Feature::RenewalsInMemory) =>
+                && !keeper
+                    .releases
+                    .all_members_support(Feature::RenewalsInMemory) =>
             {
                 self.expire(term, Vec::new()).await?
             }

@@ -104,7 +104,7 @@ impl LeaseKeeper {
         // Members that run an earlier release rely on the replicated deadline, so renewals go
         // through the log until all are upgraded.
         if operation == LeaseOperation::Renew
-            && !self.releases.all_support(Feature::RenewalsInMemory)
+            && !self.releases.all_members_support(Feature::RenewalsInMemory)
         {
             return Ok(LeaseResponse::deferred_to_log(ids));
         }

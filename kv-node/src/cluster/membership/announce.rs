@@ -178,7 +178,7 @@ impl Announcer {
     fn protect_possible_last_copy(&self) -> Result<(), DirError> {
         let peers = &self.survey.peers;
         // A node that has caught up since its start was not removed while it was down.
-        if !peers.is_starting() || peers.has_other_copy() {
+        if !peers.is_starting() || peers.is_committed_log_replicated() {
             return Ok(());
         }
 

@@ -122,7 +122,7 @@ impl Roster {
         due.sort_by_key(|id| std::cmp::Reverse(self.peers[id].failed_for()));
         if let Some(action) = due
             .into_iter()
-            .find_map(|id| self.action_for_failed(id).ok())
+            .find_map(|id| self.action_for_failed_member(id).ok())
         {
             return Some(action);
         }
@@ -153,7 +153,7 @@ impl Roster {
     ///
     /// # Errors
     /// The reason if it is kept.
-    pub(crate) fn action_for_failed(&self, id: u64) -> Result<AutopilotAction, KeepReason> {
+    pub(crate) fn action_for_failed_member(&self, id: u64) -> Result<AutopilotAction, KeepReason> {
         let peer = &self.peers[&id];
         if peer.may_be_last_copy && !self.has_rejoined(id) {
             return Err(KeepReason::MayBeLastCopy);

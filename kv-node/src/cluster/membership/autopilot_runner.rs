@@ -116,7 +116,7 @@ impl Membership {
             let matched = super::match_index(&metrics, *id);
             let replication = ReplicationSample {
                 matched,
-                leader_last: metrics.last_log_index,
+                leader_last_index: metrics.last_log_index,
                 // Only a member that lacks purged entries needs a snapshot.
                 is_receiving_snapshot: is_sending_snapshot
                     && matched < metrics.purged.map(|purged| purged.index),

@@ -134,7 +134,7 @@ impl Membership {
     }
 
     /// Makes a change, if this node leads.
-    pub(super) async fn change_if_leader(self, change: Change) -> ChangeResponse {
+    pub(super) async fn apply_change_as_leader(self, change: Change) -> ChangeResponse {
         if self.leadership.current() != Leader::Local {
             return ChangeResponse::NotLeader;
         }

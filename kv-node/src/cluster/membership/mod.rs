@@ -512,7 +512,7 @@ impl MembershipHandler for Membership {
 
     fn change(&self, change: Change) -> BoxFuture<'_, ChangeResponse> {
         let membership = self.clone();
-        Box::pin(membership.change_if_leader(change))
+        Box::pin(membership.apply_change_as_leader(change))
     }
 
     fn list_members(&self) -> BTreeMap<u64, Member> {

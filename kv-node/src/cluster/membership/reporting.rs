@@ -116,7 +116,7 @@ impl Roster {
             }
         }
 
-        let replacement_id = match future_roster.action_for_failed(id) {
+        let replacement_id = match future_roster.action_for_failed_member(id) {
             Ok(AutopilotAction::Replace {
                 by: replacement_id, ..
             }) => Some(format!("{replacement_id:x}")),

@@ -16,7 +16,7 @@ pub(crate) struct ReplicationSample {
     /// The last entry that the follower has confirmed to this leader.
     pub(crate) matched: Option<u64>,
     /// The last entry of the leader.
-    pub(crate) leader_last: Option<u64>,
+    pub(crate) leader_last_index: Option<u64>,
     /// Whether the follower receives a snapshot, during which its match index does not move.
     pub(crate) is_receiving_snapshot: bool,
 }
@@ -38,7 +38,7 @@ impl FollowerProgress {
     pub(crate) fn new(now: Duration, sample: ReplicationSample) -> FollowerProgress {
         FollowerProgress {
             matched: sample.matched,
-            target_index: sample.leader_last,
+            target_index: sample.leader_last_index,
             target_set_at: now,
             ..FollowerProgress::default()
         }
@@ -49,7 +49,7 @@ impl FollowerProgress {
     pub(crate) fn record(&mut self, now: Duration, elapsed: Duration, sample: ReplicationSample) {
         let has_advanced = sample.matched > self.matched || sample.is_receiving_snapshot;
         self.matched = sample.matched;
-        if has_advanced || sample.matched >= sample.leader_last {
+        if has_advanced || sample.matched >= sample.leader_last_index {
             self.stuck_for = Duration::ZERO;
         } else {
             self.stuck_for += elapsed;
@@ -59,7 +59,7 @@ impl FollowerProgress {
         // to reach a fixed target, and then set the next one.
         if sample.matched >= self.target_index {
             self.caught_up_as_of = Some(self.target_set_at);
-            self.target_index = sample.leader_last;
+            self.target_index = sample.leader_last_index;
             self.target_set_at = now;
         }
     }
@@ -122,7 +122,7 @@ mod tests {
     fn replication(matched: u64, last: u64) -> ReplicationSample {
         ReplicationSample {
             matched: Some(matched),
-            leader_last: Some(last),
+            leader_last_index: Some(last),
             is_receiving_snapshot: false,
         }
     }

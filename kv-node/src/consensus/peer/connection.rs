@@ -104,7 +104,10 @@ impl Connection {
         reason = "openraft's error has room for a member"
     )]
     pub(crate) fn client(&mut self) -> Result<Client, RPCError<TypeConfig>> {
-        if let Some(member) = self.network.member_if_moved(self.target, &self.peer_urls) {
+        if let Some(member) = self
+            .network
+            .member_with_changed_urls(self.target, &self.peer_urls)
+        {
             let heartbeats = self.heartbeats.as_ref().map(|_| HeartbeatStream::default());
             *self = Connection::open(self.network.clone(), self.target, &member, heartbeats);
         }
@@ -417,7 +420,7 @@ fn end_on_stall(
                 match tokio::time::timeout(RESPONSE_CHECK_INTERVAL, responses.next()).await {
                     Ok(response) => {
                         let response = response?;
-                        let purge_index = log.borrow().must_purge_upto;
+                        let purge_index = log.borrow().forced_purge_index;
                         if let Ok(Ok(confirmed)) = &response
                             && confirmed.map_or(0, |id| id.index) < purge_index
                         {
@@ -604,10 +607,10 @@ mod tests {
         ));
         assert!(responses.next().await.unwrap().is_ok());
 
-        extent.send_modify(|extent| extent.must_purge_upto = 8);
+        extent.send_modify(|extent| extent.forced_purge_index = 8);
         assert!(responses.next().await.unwrap().is_ok());
 
-        extent.send_modify(|extent| extent.must_purge_upto = 10);
+        extent.send_modify(|extent| extent.forced_purge_index = 10);
         assert!(responses.next().await.unwrap().is_err());
         assert!(responses.next().await.is_none());
     }

@@ -25,7 +25,7 @@ const ACK_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// Yields all responses in order. A duplicate acknowledgement is delayed until the next different
 /// response, or for at most [`ACK_DELAY_MAX`].
-pub(super) fn delay_duplicates<E: Send>(
+pub(super) fn delay_duplicate_acks<E: Send>(
     responses: impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send,
 ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send {
     let mut responses = Box::pin(responses.fuse());
@@ -93,7 +93,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn duplicate_ack_waits_for_a_different_response() {
         let (sender, responses) = mpsc::unbounded();
-        let mut responses = delay_duplicates(responses);
+        let mut responses = delay_duplicate_acks(responses);
         let conflict = Ok(Err(AppendError::Conflict {
             log_id: LogId::new_term_index(1, 9),
             hint: None,
@@ -128,7 +128,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn duplicate_ack_is_sent_after_the_delay_or_when_the_stream_ends() {
         let (sender, responses) = mpsc::unbounded();
-        let mut responses = delay_duplicates(responses);
+        let mut responses = delay_duplicate_acks(responses);
 
         let started_at = Instant::now();
         for _ in 0..2 {

@@ -421,7 +421,7 @@ impl Network {
     }
 
     /// The member, if its addresses differ from `peer_urls`.
-    pub(super) fn member_if_moved(&self, id: u64, peer_urls: &[String]) -> Option<Member> {
+    pub(super) fn member_with_changed_urls(&self, id: u64, peer_urls: &[String]) -> Option<Member> {
         let address_book = self.address_book.lock();
         let member = address_book.locate(id, address_book.members.get(&id)?);
         (member.peer_urls != peer_urls).then_some(member)
@@ -469,7 +469,7 @@ impl Network {
         let url = self.peer_url(target, member);
         let url = url.ok_or_else(|| Status::unavailable("the peer has no address yet"))?;
         Ok(with_traffic_metrics(
-            self.transport_to(&url, message_size)?,
+            self.unmetered_transport(&url, message_size)?,
             target,
         ))
     }
@@ -490,7 +490,7 @@ impl Network {
     }
 
     /// Creates a connection whose traffic is not counted in the metrics.
-    pub(crate) fn transport_to(
+    pub(crate) fn unmetered_transport(
         &self,
         url: &str,
         message_size: MessageSize,

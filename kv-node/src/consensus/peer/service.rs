@@ -196,7 +196,11 @@ impl PeerService {
                 .and_then(|local| local.last_term_and_index());
         // If the candidate's log is behind, or if this node may elect the candidate, only the usual
         // check for a live leader remains.
-        if is_behind || self.peer_logs.may_elect(&log.unwrap_or_default()) {
+        if is_behind
+            || self
+                .peer_logs
+                .may_vote_for_candidate(&log.unwrap_or_default())
+        {
             return elections::vote_rejection(&self.raft, &self.leader_contact, request);
         }
 
@@ -444,7 +448,7 @@ impl Peer for PeerService {
 
         // An acknowledgement that repeats the previous one is sent together with the next.
         let responses =
-            delayed_acks::delay_duplicates(self.raft.stream_append(requests)).map(|response| {
+            delayed_acks::delay_duplicate_acks(self.raft.stream_append(requests)).map(|response| {
                 match response {
                     Ok(result) => encode(&result),
                     Err(fatal) => Err(stopped_status(fatal)),

@@ -191,7 +191,7 @@ impl PeerLogs {
     }
 
     /// Whether another member is known to have all committed entries of this one.
-    pub(crate) fn has_other_copy(&self) -> bool {
+    pub(crate) fn is_committed_log_replicated(&self) -> bool {
         let local_log = self.history.summary().unwrap_or_default();
         let reports = self
             .reports()
@@ -257,7 +257,7 @@ impl PeerLogs {
     }
 
     /// Whether this node may vote for a candidate whose log is at least as recent as its own.
-    pub(crate) fn may_elect(&self, candidate: &LogSummary) -> bool {
+    pub(crate) fn may_vote_for_candidate(&self, candidate: &LogSummary) -> bool {
         let local_log = self.history.summary().unwrap_or_default();
         !self.history.is_outvoted()
             && !candidate.lacks_committed_entry_of(&local_log)

@@ -51,7 +51,7 @@ pub(crate) struct LogExtent {
     /// The index of the last entry that this node knows to be committed.
     pub(crate) committed: u64,
     /// Entries up to this index must be purged to free space, even if a follower still needs them.
-    pub(crate) must_purge_upto: u64,
+    pub(crate) forced_purge_index: u64,
     /// The index of the last entry that the store had applied when the node started. Entries up to
     /// it are committed, even if `committed` is still lower.
     pub(crate) applied_at_start: u64,

@@ -52,14 +52,14 @@ impl Promises {
 
     /// The latest promise of a member. For an unknown member, it is term 0 without an index, which
     /// any disk satisfies.
-    pub(crate) fn latest_for(&self, member: u64) -> Promise {
+    pub(crate) fn latest_promise(&self, member: u64) -> Promise {
         self.0.lock().get(&member).copied().unwrap_or_default()
     }
 
     /// Whether a member that lacks the leader's entry at `index` had confirmed it to the leader of
     /// this term.
     pub(crate) fn is_broken(&self, member: u64, term: u64, index: u64) -> bool {
-        let promise = self.latest_for(member);
+        let promise = self.latest_promise(member);
         promise.term == term && promise.index >= Some(index)
     }
 }
@@ -87,7 +87,7 @@ mod tests {
             promises.record(5, promise);
         }
 
-        assert_eq!(promises.latest_for(5), entry(2, 9));
+        assert_eq!(promises.latest_promise(5), entry(2, 9));
         assert!(promises.is_broken(5, 2, 9));
         assert!(
             !promises.is_broken(5, 2, 10)
@@ -96,6 +96,8 @@ mod tests {
         );
 
         promises.record(5, Promise::from_vote(3));
-        assert!(entry(3, 4) > promises.latest_for(5) && entry(2, 9) < promises.latest_for(5));
+        assert!(
+            entry(3, 4) > promises.latest_promise(5) && entry(2, 9) < promises.latest_promise(5)
+        );
     }
 }

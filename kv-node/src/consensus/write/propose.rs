@@ -381,15 +381,15 @@ impl Proposer {
 
     /// Refuses all further proposals of other nodes, and waits until the earlier ones have been
     /// answered.
-    pub(crate) async fn drain_forwarded(&self) {
+    pub(crate) async fn drain_forwarded_proposals(&self) {
         self.forwarded_calls.close();
         self.forwarded_calls.wait().await;
     }
 
     /// Proposes commands that another node forwarded. Returns the results in the same order.
     pub(crate) async fn propose_forwarded(&self, commands: Vec<Bytes>) -> Vec<Attempt> {
-        // Take the token before checking `is_closed`, so that `drain_forwarded` waits for every
-        // call that passes the check.
+        // Take the token before checking `is_closed`, so that `drain_forwarded_proposals` waits for
+        // every call that passes the check.
         let _in_progress = self.forwarded_calls.token();
         if self.forwarded_calls.is_closed() {
             // Raft is about to stop. It would drop the proposals without saying whether it has

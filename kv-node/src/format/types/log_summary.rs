@@ -168,14 +168,14 @@ impl LogSummary {
     }
 
     /// The term of an entry, unless that is beyond the log or before the oldest remembered term.
-    pub(crate) fn record_at(&self, index: u64) -> Option<&TermRecord> {
+    pub(crate) fn term_record_at(&self, index: u64) -> Option<&TermRecord> {
         let record = self.terms[..self.count_terms_up_to(index)].last();
         record.filter(|_| index <= self.last)
     }
 
     /// Whether the log has, or had, an entry with this term and index.
     pub(crate) fn contains_entry(&self, term: u64, index: u64) -> bool {
-        self.record_at(index)
+        self.term_record_at(index)
             .is_some_and(|record| record.term == term)
     }
 
@@ -186,13 +186,14 @@ impl LogSummary {
         oldest.is_some_and(|oldest| index < oldest.first && term <= oldest.term)
     }
 
-    /// Like [`LogSummary::record_at`], but only if the result is reliable enough for a comparison.
+    /// Like [`LogSummary::term_record_at`], but only if the result is reliable enough for a
+    /// comparison.
     ///
     /// If the store was [`TERMS_MAX`] terms behind the log at a start, release 0.1.4 dropped the
     /// terms in between. Such summaries are stored and passed on with snapshots, so the end of a
     /// term before a jump of that size is unknown.
     fn reliable_record_at(&self, index: u64) -> Option<&TermRecord> {
-        let record = self.record_at(index)?;
+        let record = self.term_record_at(index)?;
         test_only_bug!("unknown-terms-differ" => return Some(record));
         let jump = self
             .record_after(index)
@@ -374,7 +375,7 @@ impl LogSummary {
     fn has_different_first_leader(&self, other: &LogSummary) -> bool {
         test_only_bug!("unknown-terms-differ" => return are_known_and_different(self.lineage, other.lineage));
         let first_leader = other
-            .record_at(FIRST_LEADER_INDEX)
+            .term_record_at(FIRST_LEADER_INDEX)
             .and_then(|record| record.id);
         // The other log's lineage ID is that of its first leader, who has committed an entry.
         let is_proven =

@@ -88,7 +88,7 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
                     apply_flags(&options, cluster_config)
                 }),
             );
-            if let Err(error) = node.apply_in_term(term, &amendment).await {
+            if let Err(error) = node.propose_and_wait_in_term(term, &amendment).await {
                 tracing::debug!(%error, "cannot record the archive and encryption settings yet");
             }
         } else if let Some(url) = unmaintained_archive_url(&options, &current_config) {

@@ -73,7 +73,7 @@ impl Archiver<'_> {
             ));
         });
         self.node
-            .apply_in_term(self.term, &LogCommand::Amend(amendment))
+            .propose_and_wait_in_term(self.term, &LogCommand::Amend(amendment))
             .await
     }
 }

@@ -94,7 +94,7 @@ pub(crate) async fn limit_log_size(
         if is_disk_low {
             network
                 .log_extent()
-                .send_modify(|extent| extent.must_purge_upto = purge_index);
+                .send_modify(|extent| extent.forced_purge_index = purge_index);
         }
     }
 }

@@ -393,7 +393,7 @@ impl BackupScheduler {
                 // timeout keeps a hung disk from suppressing the error report.
                 let _ = timeout(
                     STALL_TIMEOUT,
-                    spawn_blocking(move || backups.remove_partial()),
+                    spawn_blocking(move || backups.remove_partial_backup()),
                 )
                 .await;
                 return Err(error);
@@ -504,9 +504,9 @@ fn unreadable_dir_error(backups: &BackupDir) -> impl FnOnce(io::Error) -> Schedu
 
 /// Creates the file for the next backup, if there is enough space.
 fn begin_backup(backups: &BackupDir, backup_bytes: u64) -> Result<File, ScheduleError> {
-    backups.remove_partial();
+    backups.remove_partial_backup();
     check_space(&backups.dir, backup_bytes)?;
-    Ok(backups.create_partial()?)
+    Ok(backups.create_partial_backup()?)
 }
 
 fn check_space(dir: &Path, backup_bytes: u64) -> Result<(), ScheduleError> {
@@ -531,5 +531,5 @@ fn finish_backup(backups: &BackupDir, point: BackupPoint) -> Result<(), Schedule
         Backup::hash_of(&backups.partial_path())
             .map_err(|error| ScheduleError::Unusable(backups.partial_path(), error))?;
     }
-    Ok(backups.commit_partial(point)?)
+    Ok(backups.commit_partial_backup(point)?)
 }

@@ -43,7 +43,8 @@ pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
             return;
         }
         // End replication to followers that still need these entries, so that they get a snapshot.
-        extent
-            .send_modify(|extent| extent.must_purge_upto = extent.must_purge_upto.max(purge_index));
+        extent.send_modify(|extent| {
+            extent.forced_purge_index = extent.forced_purge_index.max(purge_index)
+        });
     }
 }

@@ -81,7 +81,7 @@ impl StandbyLeader<'_> {
             command: standby_command(change),
             authors: authors.to_vec(),
         };
-        Ok(self.node.apply_in_term(self.term, &copy).await?)
+        Ok(self.node.propose_and_wait_in_term(self.term, &copy).await?)
     }
 
     /// Applies a copy of any size. Revisions up to `compacted` may delete keys that this cluster
@@ -184,7 +184,10 @@ impl StandbyLeader<'_> {
             revision,
             authors: authors.to_vec(),
         };
-        Ok(self.node.apply_in_term(self.term, &command).await?)
+        Ok(self
+            .node
+            .propose_and_wait_in_term(self.term, &command)
+            .await?)
     }
 }
 

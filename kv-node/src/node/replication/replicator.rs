@@ -132,7 +132,7 @@ impl<'a> Replicator<'a> {
             is_caught_up: true,
             ..SourceStatus::default()
         };
-        match next.prepend_deferred(cursor.deferred.take()) {
+        match next.prepend_deferred_changes(cursor.deferred.take()) {
             FetchOutcome::Changes(changes) => {
                 status.revision = Some(changes.newest.max(cursor.end_revision.unwrap_or(0)));
                 status.is_caught_up = changes.are_current();
@@ -325,7 +325,7 @@ impl<'a> Replicator<'a> {
             let amendment = current_config.prepare_amendment(no_command, |cluster_config| {
                 cluster_config.disputed = disputed
             });
-            node.apply_in_term(term, &LogCommand::Amend(amendment))
+            node.propose_and_wait_in_term(term, &LogCommand::Amend(amendment))
                 .await?;
         }
 
@@ -392,7 +392,7 @@ impl<'a> Replicator<'a> {
             && node.can_amend_config()
         {
             let no_command = None;
-            node.apply_in_term(
+            node.propose_and_wait_in_term(
                 term,
                 &LogCommand::Amend(current_config.prepare_amendment(no_command, adopt)),
             )

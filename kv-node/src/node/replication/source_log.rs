@@ -158,7 +158,7 @@ impl StandbyLeader<'_> {
                 cluster_config.disputed = Some(local_lineage.id);
             });
             self.node
-                .apply_in_term(self.term, &LogCommand::Amend(amendment))
+                .propose_and_wait_in_term(self.term, &LogCommand::Amend(amendment))
                 .await?;
         }
 
@@ -190,7 +190,7 @@ impl StandbyLeader<'_> {
         });
         Ok(self
             .node
-            .apply_in_term(self.term, &LogCommand::Amend(amendment))
+            .propose_and_wait_in_term(self.term, &LogCommand::Amend(amendment))
             .await?)
     }
 }

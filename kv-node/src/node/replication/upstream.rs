@@ -68,7 +68,7 @@ pub(super) enum FetchOutcome {
 impl FetchOutcome {
     /// Prepends changes that an earlier step has deferred. They contain only metadata: changes of
     /// leases, users and roles.
-    pub(super) fn prepend_deferred(self, deferred: Option<Box<Changes>>) -> FetchOutcome {
+    pub(super) fn prepend_deferred_changes(self, deferred: Option<Box<Changes>>) -> FetchOutcome {
         match (self, deferred) {
             (FetchOutcome::Changes(mut changes), Some(mut deferred)) => {
                 deferred.metadata.append(&mut changes.metadata);

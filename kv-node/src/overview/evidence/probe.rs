@@ -101,7 +101,9 @@ impl LinkProber {
         result: &mut ProbeResult,
     ) -> Result<(), ProbeFailure> {
         let deadlines = self.network.timeouts();
-        let transport = self.network.transport_to(&target.url, MessageSize::Any);
+        let transport = self
+            .network
+            .unmetered_transport(&target.url, MessageSize::Any);
         let transport =
             transport.map_err(|status| (ProbeFault::Foreign, status.message().to_owned()))?;
 

@@ -63,7 +63,7 @@ pub(super) fn register_handler(
         network.promises(),
         move |promises, request: PromiseRequest| async move {
             let is_same_cluster = request.cluster_id == cluster_id;
-            Ok(is_same_cluster.then(|| promises.latest_for(request.node_id)))
+            Ok(is_same_cluster.then(|| promises.latest_promise(request.node_id)))
         },
     )
 }

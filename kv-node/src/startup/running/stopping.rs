@@ -108,7 +108,7 @@ impl Running {
         // new leader may not have committed them yet.
         if tokio::time::timeout(
             FORWARDED_DRAIN_TIMEOUT,
-            node.inner.proposer.drain_forwarded(),
+            node.inner.proposer.drain_forwarded_proposals(),
         )
         .await
         .is_err()

@@ -22,7 +22,7 @@ use kv_wal::Wal;
 use super::{Running, error::RunError};
 use crate::{
     cluster::{control::ControlClient, peer_repair::RepairPeers},
-    consensus::{peer::network::Network, reconcile::fetch_from_any},
+    consensus::{peer::network::Network, reconcile::install_snapshot_from_any_peer},
     data_dir::{
         identity::Identity,
         storage::{SALVAGE_HINT, StorageError, can_rebuild_from_log},
@@ -270,8 +270,13 @@ impl StoreOpener<'_> {
         progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
 
         repair_server.stop_serving().await;
-        let is_replaced =
-            fetch_from_any(store, self.network, snapshot_sources, self.purged_index()).await;
+        let is_replaced = install_snapshot_from_any_peer(
+            store,
+            self.network,
+            snapshot_sources,
+            self.purged_index(),
+        )
+        .await;
         repair_server.start_serving(self.cluster_id, store).await;
         is_replaced
     }

@@ -126,7 +126,7 @@ impl ValueLog {
             return Ok(false);
         }
 
-        writer.appender.stop_appending_to(&files);
+        writer.appender.stop_appending_to_files(&files);
         // Without live values, the walk is skipped, and the next step deletes the files.
         let cursor = self.has_live_values(&files).then_some(Bound::Unbounded);
         writer.cleaning = Some(CleaningProgress { files, cursor });
@@ -166,7 +166,7 @@ impl ValueLog {
             // An unreadable value, and thus its file, stays until the value is repaired or deleted.
             if let Location::Extent(extent) = location
                 && files.contains(&extent.file)
-                && let Ok(value) = self.files.file_for(extent).read(extent)
+                && let Ok(value) = self.files.file_for_extent(extent).read(extent)
             {
                 bytes += value.len();
                 moved.push((Bytes::copy_from_slice(key), Some(value)));

@@ -224,7 +224,7 @@ impl ValueFiles {
     ///
     /// # Panics
     /// If the file was removed.
-    pub(super) fn file_for(&self, extent: Extent) -> Arc<ValueFile> {
+    pub(super) fn file_for_extent(&self, extent: Extent) -> Arc<ValueFile> {
         let file = self.open_files.read().get(&extent.file).cloned();
         file.expect("a file with live values is open")
     }
@@ -235,7 +235,7 @@ impl ValueFiles {
     /// If the extent was released before, or never written.
     pub(super) fn release(&self, extent: Extent) {
         let bytes = u64::from(extent.bytes);
-        let file = self.file_for(extent);
+        let file = self.file_for_extent(extent);
         // This may have been the unreadable value, so let cleaning try the file again.
         file.is_unreadable.store(false, Ordering::Relaxed);
         let live_bytes_before = file.live_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -374,7 +374,7 @@ impl ValueAppender {
     }
 
     /// Makes sure that no further value is appended to any of these files.
-    pub(super) fn stop_appending_to(&mut self, files: &BTreeSet<u32>) {
+    pub(super) fn stop_appending_to_files(&mut self, files: &BTreeSet<u32>) {
         self.active.take_if(|(number, _)| files.contains(number));
     }
 

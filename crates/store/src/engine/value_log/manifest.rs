@@ -51,7 +51,7 @@ pub(super) struct ManifestRecord {
 impl Manifest {
     /// Begins the next manifest, in place of one that was given up.
     pub(super) fn create(disk: &dyn Disk) -> io::Result<Manifest> {
-        Manifest::remove_next(disk)?;
+        Manifest::remove_unfinished_manifest(disk)?;
         Ok(Manifest {
             file: disk.create(NEXT_FILE_NAME)?,
             size_bytes: 0,
@@ -60,7 +60,7 @@ impl Manifest {
     }
 
     /// Removes what [`Manifest::create`] has begun.
-    pub(super) fn remove_next(disk: &dyn Disk) -> io::Result<()> {
+    pub(super) fn remove_unfinished_manifest(disk: &dyn Disk) -> io::Result<()> {
         match disk.remove(NEXT_FILE_NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,

@@ -110,7 +110,7 @@ impl ValueLog {
 
     /// Brings both copies of the index up to date, and removes what an earlier process has left.
     fn finish_recovery(&self, writer: &mut WriterState) -> Result<(), EngineError> {
-        Manifest::remove_next(&*self.manifest_dir)?;
+        Manifest::remove_unfinished_manifest(&*self.manifest_dir)?;
         self.commit(writer)?;
         while writer.needs_rebuild && writer.index_bytes <= IMMEDIATE_REBUILD_BYTES_MAX {
             self.rebuild_step(writer)?;

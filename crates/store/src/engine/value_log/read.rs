@@ -93,7 +93,7 @@ impl ValueLog {
     ) -> Result<ValueHandle, EngineError> {
         Ok(match self.read_slot(memory_index, key, location)? {
             Slot::Inline(value) => ValueHandle::Inline(value),
-            Slot::Extent(extent) => ValueHandle::InFile(self.files.file_for(extent), extent),
+            Slot::Extent(extent) => ValueHandle::InFile(self.files.file_for_extent(extent), extent),
         })
     }
 

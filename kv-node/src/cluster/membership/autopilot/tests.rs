@@ -160,7 +160,10 @@ fn a_last_copy_stays_until_a_node_with_its_name_has_joined() {
         let mut roster = parse_roster(members);
         roster.peers.get_mut(&2).unwrap().may_be_last_copy = true;
         assert_eq!(roster.next_action(), None, "{members}");
-        assert_eq!(roster.action_for_failed(2), Err(KeepReason::MayBeLastCopy));
+        assert_eq!(
+            roster.action_for_failed_member(2),
+            Err(KeepReason::MayBeLastCopy)
+        );
         assert_eq!(roster.plan_leave(2), Err(Refusal::Unhealthy));
     }
 
@@ -183,7 +186,7 @@ fn failed_member_is_kept_with_a_reason() {
         ("v v v s!", 3, KeepReason::AddedByClient),
     ] {
         assert_eq!(
-            parse_roster(members).action_for_failed(id),
+            parse_roster(members).action_for_failed_member(id),
             Err(expected),
             "{members}"
         );
@@ -194,7 +197,7 @@ fn failed_member_is_kept_with_a_reason() {
     assert_eq!(
         (
             without_reaping.next_action(),
-            without_reaping.action_for_failed(2)
+            without_reaping.action_for_failed_member(2)
         ),
         (None, Err(KeepReason::ReapingIsOff))
     );

@@ -58,7 +58,7 @@ impl PeriodStats {
 
     /// Whether the transfer was clearly above the floor. If not, it has nothing to give up for the
     /// clients.
-    pub(super) fn is_above_floor(&self) -> bool {
+    pub(super) fn is_above_rate_floor(&self) -> bool {
         self.per_second(self.sent_bytes) > ABOVE_FLOOR_FACTOR * self.rate_floor()
     }
 }
@@ -100,7 +100,7 @@ impl TransferRate {
         let hold_s = (self.hold_s + excess * period.length.as_secs_f64()).clamp(0.0, HOLD_MAX_S);
 
         let actual_rate = period.per_second(period.sent_bytes);
-        let target_rate = if excess > 0.0 && period.is_above_floor() {
+        let target_rate = if excess > 0.0 && period.is_above_rate_floor() {
             self.bytes_per_second.min(actual_rate) * DECREASE_FACTOR
         } else if hold_s > 0.0 {
             self.bytes_per_second

@@ -106,7 +106,7 @@ impl TokenBucket {
         };
 
         self.rate = self.rate.adjust(&period);
-        if period.is_above_floor() {
+        if period.is_above_rate_floor() {
             // Keep the writes of the next period out of the baseline. The pause lasts several
             // intervals, because that period ends late if the receiver stops reading.
             write_stats.pause_baseline_until(now + 4 * ADJUST_INTERVAL);

@@ -167,7 +167,7 @@ impl BackupDir {
     }
 
     /// Creates the file for the next backup.
-    pub(super) fn create_partial(&self) -> io::Result<File> {
+    pub(super) fn create_partial_backup(&self) -> io::Result<File> {
         let partial = private::create(&self.partial_path())?;
         if !self.is_encrypted && private::is_exposed(&partial) {
             tracing::warn!(
@@ -178,7 +178,7 @@ impl BackupDir {
     }
 
     /// Removes what a node leaves behind if it stops while it saves a backup.
-    pub(super) fn remove_partial(&self) {
+    pub(super) fn remove_partial_backup(&self) {
         let legacy_name = format!("{}{:x}.part", self.prefix(), self.member_id);
         for partial in [self.partial_path(), self.dir.join(legacy_name)] {
             let _ = fs::remove_file(partial);
@@ -186,7 +186,7 @@ impl BackupDir {
     }
 
     /// Adds a complete backup to the index, and gives it its name.
-    pub(super) fn commit_partial(&self, point: BackupPoint) -> io::Result<()> {
+    pub(super) fn commit_partial_backup(&self, point: BackupPoint) -> io::Result<()> {
         // Set the file's time from this node's clock, because that of a file server can differ.
         let partial = File::options().write(true).open(self.partial_path())?;
         let now = SystemTime::now();
@@ -276,9 +276,9 @@ mod tests {
     /// Saves a backup with this text, and deletes the older ones in the index. The text is padded,
     /// because a fingerprint needs 32 bytes.
     fn save(backup_dir: &BackupDir, revision: i64, text: &str) {
-        write!(backup_dir.create_partial().unwrap(), "{text:>40}").unwrap();
+        write!(backup_dir.create_partial_backup().unwrap(), "{text:>40}").unwrap();
         backup_dir
-            .commit_partial(BackupPoint {
+            .commit_partial_backup(BackupPoint {
                 revision,
                 unix_ms: None,
                 log_end: None,

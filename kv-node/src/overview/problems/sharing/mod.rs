@@ -47,7 +47,7 @@ pub(in crate::overview) fn needs_key_sizes(
     attribution: &Attribution,
 ) -> bool {
     findings.iter().any(is_full_store)
-        || quotas::nearly_full(attribution).any(|quota| !quota.is_limited_by_keys())
+        || quotas::nearly_full_quotas(attribution).any(|quota| !quota.is_limited_by_keys())
 }
 
 fn is_full_store(finding: &Finding) -> bool {

@@ -38,12 +38,12 @@ pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Vec<Fin
         )];
     }
 
-    let mut findings: Vec<Finding> = nearly_full(attribution)
+    let mut findings: Vec<Finding> = nearly_full_quotas(attribution)
         .take(FINDINGS_MAX)
         .map(|report| quota_finding(report, attribution, audience))
         .collect();
 
-    let count = nearly_full(attribution).count();
+    let count = nearly_full_quotas(attribution).count();
     if count > FINDINGS_MAX {
         let text = format!("In all, {count} prefixes are at or near their quotas");
         let finding = Finding::warning(Code::PrefixQuota, text, "List the quotas:");
@@ -52,7 +52,7 @@ pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Vec<Fin
     findings
 }
 
-pub(super) fn nearly_full(attribution: &Attribution) -> impl Iterator<Item = &QuotaReport> {
+pub(super) fn nearly_full_quotas(attribution: &Attribution) -> impl Iterator<Item = &QuotaReport> {
     let quotas = attribution.quotas.iter();
     quotas.filter(|report| report.is_rejecting() || report.percent() >= limits::QUOTA_PERCENT_MAX)
 }
