@@ -176,7 +176,7 @@ mod tests {
         let mut index = 0;
         let mut apply = |change| {
             index += 1;
-            let entries = [(index, Some(Command::Auth(change)))];
+            let entries = [(index, Some(Command::Auth(change).by(Caller::Node)))];
             let applied = store.apply(&entries, Bytes::new()).unwrap();
             assert_eq!(applied.outcomes[0].result, Ok(Response::Auth));
         };

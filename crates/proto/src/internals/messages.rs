@@ -10,8 +10,7 @@ pub const NO_CONNECTION: &str = "there is no connection available";
 pub const CATCHING_UP: &str = "quorate: this node is catching up, try again or use another one";
 pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 pub const TOO_MANY_LOGINS: &str = "quorate: too many logins at once, try again";
-pub const TOO_MANY_LEASES: &str = "quorate: too many leases without keys: reuse or revoke yours, \
-    or run `quorate lease prune` as root";
+pub const TOO_MANY_LEASES: &str = "quorate: too many leases without keys: reuse or revoke yours, or run `quorate lease prune` as root";
 pub const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 pub const CORRUPT: &str = "etcdserver: corrupt cluster";
 pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
