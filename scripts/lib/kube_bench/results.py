@@ -33,6 +33,7 @@ class Results:
         saved = (
             json.loads(file.read_text()) if adds and file.exists() else {"titles": {}, "rows": {}}
         )
+        # The column heading of each system. Callers set it before they add figures of that system.
         self.titles: dict[str, str] = saved["titles"]
         # By row, title of the figure, and system.
         self.rows: dict[str, dict[str, dict[str, float]]] = saved["rows"]

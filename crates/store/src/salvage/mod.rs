@@ -7,10 +7,11 @@
 //! ```
 //!
 //! The rule: a key that is not reported has its right value. Only the index of keys is in memory.
+//! `authors` returns who wrote each revision.
 //!
-//! Without any index, value files are useless. A block has neither its length nor its revision, its
-//! checksum cannot both find that revision and verify it, and small blocks, such as most deletions,
-//! are only in the index, like leases and users.
+//! Without any index, value files are useless. A block stores neither its length nor its revision.
+//! The revision could be derived from the checksum, but then nothing would be left to verify the
+//! block. Small blocks, such as most deletions, are only in the index, like leases and users.
 
 mod base_state;
 mod candidates;

@@ -189,7 +189,7 @@ impl LeaderObserver {
             .range_as_caller(&mut MemoryClaim::exempt(), &Caller::Node, &range)
             .await?;
         // If users or roles have changed, the caller may have lost its permission.
-        if self.auth_changes.take(Some(revision)).await {
+        if self.auth_changes.changed_before(Some(revision)).await {
             permit.recheck(session).await?;
         }
         // Extends the token, which the client needs when it reconnects.

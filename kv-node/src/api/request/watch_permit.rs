@@ -101,7 +101,7 @@ impl AuthChanges {
         AuthChanges { hub, changes }
     }
 
-    /// Waits until there is a change for [`AuthChanges::take`].
+    /// Waits until there is a change for [`AuthChanges::changed_before`].
     pub(in crate::api) async fn wait(&mut self) {
         if self.changes.changed().await.is_ok() {
             // `changed` has consumed the change, but `take` must still see it.
@@ -111,7 +111,7 @@ impl AuthChanges {
 
     /// Whether users or roles may have changed since the last call. `revision` is that of the
     /// latest write that is about to be sent, if any, and no change before it is missed.
-    pub(in crate::api) async fn take(&mut self, revision: Option<i64>) -> bool {
+    pub(in crate::api) async fn changed_before(&mut self, revision: Option<i64>) -> bool {
         // A write can be read from the store shortly before the applier reports its batch.
         while revision.is_some_and(|revision| revision > self.hub.published()) {
             Box::pin(tokio::time::sleep(PUBLICATION_POLL_INTERVAL)).await;

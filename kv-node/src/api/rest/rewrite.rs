@@ -63,6 +63,8 @@ const REVERT_PARAMETERS: &[&str] = &[
     "from",
     "part_bytes",
 ];
+/// `prune` deletes the keys under the body's prefix that the body lacks. `exact` reads that prefix
+/// as a single key, and `glob` as a pattern. `restore` also replaces the leases of the keys.
 const IMPORT_PARAMETERS: &[&str] = &[
     "prune",
     "exact",

@@ -247,7 +247,7 @@ impl WatchStream {
         };
 
         let revision = notification.as_ref().and_then(Notification::last_revision);
-        if self.auth_changes.take(revision).await {
+        if self.auth_changes.changed_before(revision).await {
             self.permit.recheck(&self.session).await.ok()?;
         }
         // Extends the token, which the client needs when it reconnects.

@@ -372,16 +372,19 @@ impl LogSummary {
     /// Whether the two logs began with different first leaders. Different lineage IDs alone do not
     /// show that: a member may have been down while its cluster was promoted, or may have the ID of
     /// a leader that never committed anything.
+    ///
+    /// A new cluster takes its first leader's term ID as its lineage ID. So a lineage that has
+    /// never changed stands in for the first term, which this log no longer has.
     fn has_different_first_leader(&self, other: &LogSummary) -> bool {
         test_only_bug!("unknown-terms-differ" => return are_known_and_different(self.lineage, other.lineage));
-        let first_leader = other
+        let other_first_term_id = other
             .term_record_at(FIRST_LEADER_INDEX)
             .and_then(|record| record.id);
         // The other log's lineage ID is that of its first leader, who has committed an entry.
-        let is_proven =
-            first_leader == other.lineage && other.committed >= Some(FIRST_LEADER_INDEX);
+        let is_other_lineage_original =
+            other_first_term_id == other.lineage && other.committed >= Some(FIRST_LEADER_INDEX);
         self.has_original_lineage
-            && is_proven
+            && is_other_lineage_original
             && are_known_and_different(self.lineage, other.lineage)
     }
 

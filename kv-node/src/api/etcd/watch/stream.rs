@@ -131,7 +131,7 @@ pub(super) struct WatchStream<R> {
     /// applies only if the client requires one.
     termination: BoxFuture<'static, ApiError>,
     /// Whether the node had already fallen behind when the stream was opened.
-    was_lagging_at_open: bool,
+    was_node_behind_at_open: bool,
     was_auth_enabled_at_open: bool,
     auth_changes: AuthChanges,
     /// Counts the stream in the gRPC metrics.
@@ -152,7 +152,7 @@ enum StreamEvent {
 
 impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     pub(super) fn new(session: Session, requests: R, feed: Feed) -> WatchStream<R> {
-        let was_lagging_at_open = *session
+        let was_node_behind_at_open = *session
             .node()
             .inner
             .leadership
@@ -171,7 +171,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             progress_ticker: None,
             stop: Box::pin(session.node().shutdown_token().cancelled_owned()),
             termination: session.watch_termination(),
-            was_lagging_at_open,
+            was_node_behind_at_open,
             was_auth_enabled_at_open: session.node().store().auth(|auth| auth.is_enabled()),
             auth_changes: AuthChanges::new(&session),
             call: StreamCall::new(&session, Method::Watch),
@@ -183,7 +183,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
 
     /// The next responses; `None` after the end.
     pub(super) async fn next(&mut self) -> Option<Result<ResponseBatch, Status>> {
-        let mut are_events_late = false;
+        // Whether these watches were behind the writes. New writes then yield to their delivery.
+        let mut is_lagging = false;
         while self.responses.is_empty() && !self.has_ended {
             let event = self.wait_for_event().await;
             let started_at = Instant::now();
@@ -194,7 +195,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 }
                 StreamEvent::Notifications(Ok(notifications)) => {
                     self.queue_if_permitted(notifications).await;
-                    are_events_late = self.feed.is_late();
+                    is_lagging = self.feed.is_late();
                     self.answer_progress_request();
                     let event_counts = self.responses.iter().map(|response| response.events.len());
                     WATCH_DURATIONS.record_batch(started_at, event_counts.sum());
@@ -222,7 +223,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         let responses = std::mem::take(&mut self.responses);
         Some(Ok(ResponseBatch {
             responses,
-            is_lagging: are_events_late,
+            is_lagging,
         }))
     }
 
@@ -235,7 +236,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// again.
     async fn close(&mut self, reason: ApiError) {
         // `CatchingUp` means that this member has fallen behind its leader.
-        let fell_behind = matches!(reason, ApiError::CatchingUp) && !self.was_lagging_at_open;
+        let fell_behind = matches!(reason, ApiError::CatchingUp) && !self.was_node_behind_at_open;
         let compacted = self.session.node().store().compacted();
 
         let notifications = self.take_waiting_notifications();
@@ -487,7 +488,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             .iter()
             .filter_map(Notification::last_revision)
             .max();
-        if self.auth_changes.take(revision).await {
+        if self.auth_changes.changed_before(revision).await {
             let mut denied = Vec::new();
             for (id, watch) in &mut self.watches {
                 // A stream can have very many watches.
