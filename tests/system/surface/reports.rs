@@ -99,6 +99,14 @@ async fn unhealthy_cluster_fields() -> Entries {
 
     node.raise_alarm().await;
     entries.extend(collect_report_fields(&node, STATUS, &[".alarms[].kind"], false).await);
+
+    // The finding about the alarm names a prefix once the keys have been scanned. Only the route
+    // has a separate field for that.
+    let detailed_fields = [".detailed_problems[].unreachable"];
+    let fetch_status = async || node.server.json(STATUS.route).await;
+    let source = format!("GET {}", STATUS.route);
+    entries.extend(fields::wait_for_fields(&source, &detailed_fields, fetch_status).await);
+
     entries
         .extend(collect_report_fields(&node, AUTOPILOT, &[".members[].next.in_ms"], false).await);
     entries
