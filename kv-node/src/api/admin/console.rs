@@ -50,6 +50,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "shell.js": "text/javascript",
     "table.js": "text/javascript",
     "cluster.js": "text/javascript",
+    "usage.js": "text/javascript",
     "picture.js": "text/javascript",
     "charts.js": "text/javascript",
     "keys.js": "text/javascript",
@@ -151,4 +152,21 @@ fn file_response(name: &str, request_headers: &HeaderMap, is_demo: bool) -> Resp
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
     (headers, text).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FILES;
+
+    /// One missing module keeps the whole page from starting.
+    #[test]
+    fn every_imported_module_is_served() {
+        for (importer, _, text) in FILES {
+            for import in text.split("from \"./").skip(1) {
+                let module = import.split('"').next().unwrap();
+                let is_served = FILES.iter().any(|(name, ..)| *name == module);
+                assert!(is_served, "{importer} imports {module}");
+            }
+        }
+    }
 }
