@@ -188,6 +188,10 @@ async fn too_many_watches_of_one_client_do_not_affect_others() {
         let mut watches = Vec::new();
         for number in 0..attempts {
             if number == accepted_min {
+                // The read's timeout must not include the time to create the earlier watches.
+                let last_watch = attacker.call(WATCH, watch_frame("nothing", 0), NO_METADATA);
+                assert_eq!(last_watch.await.answer().await.0, "", "{address}");
+
                 assert_eq!(
                     read_error(&mut attacker).await,
                     "",

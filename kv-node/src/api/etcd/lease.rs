@@ -211,6 +211,9 @@ async fn keep_alive(
     session: Session,
     request: Result<pb::LeaseKeepAliveRequest, Status>,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    // Buffered requests are always ready, so a flood would keep other tasks from running.
+    tokio::task::coop::consume_budget().await;
+
     let id = request?.id;
     session.authorize(AccessRequest::LeaseRenew(id)).await?;
     let ttl = session

@@ -354,6 +354,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 return;
             }
             self.answer_progress_request();
+
+            // Buffered requests are always ready, so a flood would keep other tasks from running.
+            tokio::task::coop::consume_budget().await;
         }
     }
 
