@@ -20,7 +20,9 @@ use crate::{caller::Caller, global::Global, program::NODE_PROGRAM};
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// The commands in a node's remedies that connect to its cluster, and name no endpoints.
-const CLIENT_SUBCOMMANDS: [&str; 5] = ["alarm", "compact", "defrag", "member", "top"];
+const CLIENT_SUBCOMMANDS: [&str; 8] = [
+    "alarm", "compact", "defrag", "get", "lease", "member", "quota", "top",
+];
 
 /// The program and the flags with which this command reached its cluster.
 pub(crate) struct HintCommandBuilder {

@@ -54,7 +54,12 @@ pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Vec<Fin
 
 pub(super) fn nearly_full_quotas(attribution: &Attribution) -> impl Iterator<Item = &QuotaReport> {
     let quotas = attribution.quotas.iter();
-    quotas.filter(|report| report.is_rejecting() || report.percent() >= limits::QUOTA_PERCENT_MAX)
+    quotas.filter(|report| {
+        // A limit of 0 closes a prefix on purpose.
+        let quota = &report.status.quota;
+        let is_closed = quota.bytes_max == Some(0) || quota.keys_max == Some(0);
+        report.is_rejecting() || (!is_closed && report.percent() >= limits::QUOTA_PERCENT_MAX)
+    })
 }
 
 fn quota_finding(report: &QuotaReport, attribution: &Attribution, audience: Audience) -> Finding {
