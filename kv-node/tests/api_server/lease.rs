@@ -334,3 +334,24 @@ async fn every_member_prunes_leases_although_their_clocks_differ() {
     }
     TestServer::stop_all(servers).await;
 }
+
+#[tokio::test]
+async fn pruning_can_spare_leases_that_are_not_yet_due_for_renewal() {
+    let (server, clock) = TestServer::start_with_clock().await;
+    let (short_lease, long_lease) = (1, 2);
+    grant(&mut server.lease(), short_lease, 600).await.unwrap();
+    grant(&mut server.lease(), long_lease, 3600).await.unwrap();
+    clock.advance(Duration::from_secs(400));
+
+    for (idle_for_half_ttl, expected) in [
+        (false, vec![short_lease, long_lease]),
+        (true, vec![short_lease]),
+    ] {
+        let body = serde_json::json!({"idle_ms": 30_000, "idle_for_half_ttl": idle_for_half_ttl});
+        let preview = server
+            .request("POST", "/v1/leases/prune", &[], body.to_string())
+            .await;
+        assert_eq!(preview.json()["ids"], serde_json::json!(expected));
+    }
+    server.stop().await;
+}

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct PruneRequest {
     /// Spares leases that were granted or renewed within this time.
     pub idle_ms: u64,
+    /// Also spares leases that were granted or renewed within half of their TTL. etcd's clients
+    /// renew a lease after a third of it.
+    pub idle_for_half_ttl: bool,
     /// Includes leases that have keys.
     pub with_keys: bool,
     /// Previews only the leases of this user or address; `None` for those of all clients.

@@ -18,6 +18,8 @@ use crate::{
 
 /// The preview names this many clients.
 const CLIENTS_SHOWN: usize = 10;
+/// The default of `--idle-for`.
+const DEFAULT_IDLE_TIME: Duration = Duration::from_secs(30);
 /// Pause between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -30,9 +32,10 @@ pub(crate) struct LeasePruneArgs {
     /// Also revoke leases that have keys, and delete those keys
     #[arg(long)]
     with_keys: bool,
-    /// Keep leases that were granted or renewed within this time; 0 to 24h
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_idle_time)]
-    idle_for: Duration,
+    /// Keep leases that were granted or renewed within this time; 0 to 24h. By default 30s, and
+    /// without --granted-by at least half of their TTL
+    #[arg(long, value_name = "TIME", value_parser = parse_idle_time)]
+    idle_for: Option<Duration>,
     /// Only show what would be revoked
     #[arg(long)]
     dry_run: bool,
@@ -42,6 +45,20 @@ pub(crate) struct LeasePruneArgs {
 }
 
 /// Like `parse_duration`, but also accepts zero.
+impl LeasePruneArgs {
+    /// The conditions that the preview and the revocation share.
+    fn selection(&self) -> PruneRequest {
+        PruneRequest {
+            idle_ms: self.idle_for.unwrap_or(DEFAULT_IDLE_TIME).as_millis() as u64,
+            // Unless the operator has named a client or a time, the leases of healthy clients
+            // must not be selected between two renewals.
+            idle_for_half_ttl: self.idle_for.is_none() && self.granted_by.is_none(),
+            with_keys: self.with_keys,
+            ..PruneRequest::default()
+        }
+    }
+}
+
 fn parse_idle_time(text: &str) -> Result<Duration, String> {
     match kv_process::duration::parse(text) {
         Some(time) if time.is_zero() => Ok(time),
@@ -73,10 +90,8 @@ struct Preview {
 impl Preview {
     async fn fetch(client: &Client, args: &LeasePruneArgs) -> Result<Preview, Error> {
         let mut request = PruneRequest {
-            idle_ms: args.idle_for.as_millis() as u64,
-            with_keys: args.with_keys,
             granted_by: args.granted_by.clone(),
-            ..PruneRequest::default()
+            ..args.selection()
         };
 
         let mut preview = Preview::default();
@@ -115,13 +130,14 @@ impl Preview {
         let mut revoked = 0;
         let mut progress = Progress(Instant::now());
         for page in &self.pages {
+            let selection = args.selection();
+            let preview_age_ms = page.received_at.elapsed().as_millis() as u64;
             let request = PruneRequest {
                 // A lease that was renewed or granted again since its preview is in use.
-                idle_ms: args.idle_for.max(page.received_at.elapsed()).as_millis() as u64,
-                with_keys: args.with_keys,
+                idle_ms: selection.idle_ms.max(preview_age_ms),
                 revoke: Some(page.ids.clone()),
                 previewed: page.revision,
-                ..PruneRequest::default()
+                ..selection
             };
 
             let report = prune_leases(client, &request).await;

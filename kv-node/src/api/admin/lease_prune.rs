@@ -80,7 +80,7 @@ async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
         return Err(Problem::new(StatusCode::CONFLICT, "not_upgraded", message));
     }
 
-    let idle_ids = select_idle(session, ids, request.idle_ms).await?;
+    let idle_ids = select_idle(session, ids, &request).await?;
     let keys_until = request.with_keys.then_some(request.previewed);
     Ok(Box::pin(revoke(session, idle_ids, keys_until)).await?)
 }
@@ -90,7 +90,7 @@ async fn preview(session: &Session, request: &PruneRequest) -> Result<PruneRepor
     let (mut report, candidates) = store.with_state(|state| scan_page(state, request));
 
     let ids: Vec<i64> = candidates.iter().map(|lease| lease.id).collect();
-    report.ids = select_idle(session, &ids, request.idle_ms).await?;
+    report.ids = select_idle(session, &ids, request).await?;
 
     for lease in candidates {
         if report.ids.binary_search(&lease.id).is_ok() {
@@ -134,8 +134,12 @@ fn scan_page(state: &kv_core::State, request: &PruneRequest) -> (PruneReport, Ve
     (report, candidates)
 }
 
-/// Those of the leases that were neither granted nor renewed within `idle_ms`, in the same order.
-async fn select_idle(session: &Session, ids: &[i64], idle_ms: u64) -> Result<Vec<i64>, ApiError> {
+/// Those of the leases that have been idle for as long as the request demands, in the same order.
+async fn select_idle(
+    session: &Session,
+    ids: &[i64],
+    request: &PruneRequest,
+) -> Result<Vec<i64>, ApiError> {
     // Only the leader knows about renewals.
     let node = session.node();
     let left_ms = session
@@ -147,7 +151,9 @@ async fn select_idle(session: &Session, ids: &[i64], idle_ms: u64) -> Result<Vec
             // A grant or a renewal resets the time left to the TTL, so the difference is the idle
             // time. Leases that no longer exist are left out.
             let ttl_ms = state.lease(id)?.ttl_s.unsigned_abs() * 1000;
-            (ttl_ms.saturating_sub(left_ms?) >= idle_ms).then_some(id)
+            let idle_ms = ttl_ms.saturating_sub(left_ms?);
+            let may_be_renewed = request.idle_for_half_ttl && idle_ms < ttl_ms / 2;
+            (idle_ms >= request.idle_ms && !may_be_renewed).then_some(id)
         });
         idle.collect()
     }))

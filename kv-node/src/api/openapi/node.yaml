@@ -1266,6 +1266,7 @@ components:
       additionalProperties: false
       properties:
         idle_ms: {type: integer, minimum: 0, description: Keep leases that were granted or renewed within this time.}
+        idle_for_half_ttl: {type: boolean, description: Also keep leases that were granted or renewed within half of their TTL.}
         with_keys: {type: boolean, description: "Include leases that have keys, and delete those keys."}
         granted_by: {type: [string, "null"], description: Preview only the leases of this user or address.}
         from: {type: [integer, "null"], format: int64, description: The `next` of the previous preview.}
@@ -1281,7 +1282,7 @@ components:
         revision: {type: integer, format: int64}
         keys: {type: integer, format: int64, description: The number of their keys.}
         granted_by: {type: object, additionalProperties: {type: integer}, description: The number of leases by the client that granted them.}
-        recent: {type: integer, format: int64, description: Leases that are kept because of `idle_ms`.}
+        recent: {type: integer, format: int64, description: Leases that are kept because they were granted or renewed recently.}
         unattributed: {type: integer, format: int64, description: Leases that are kept because this member does not know who granted them.}
         next: {type: integer, format: int64, description: "Where the next page begins, if there is one."}
 
