@@ -13,12 +13,11 @@ use bincode::Options;
 use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
 
+use crate::author_name::{NAME_BYTES_MAX, truncate_name};
 use crate::{
     Caller, Command, NESTING_MAX, Op, Outcome, Response, State, Txn, nesting::decode_limited,
 };
 
-/// An author keeps this many bytes of a user's name.
-const NAME_BYTES_MAX: usize = 256;
 /// The maximum size of encoded authors.
 const ENCODED_BYTES_MAX: u64 = 64 << 20;
 
@@ -291,15 +290,6 @@ impl Attribution<'_> {
             author,
         });
     }
-}
-
-/// Truncates to at most [`NAME_BYTES_MAX`] bytes, at a character boundary.
-pub(crate) fn truncate_name(text: &str) -> CompactString {
-    let mut end = text.len().min(NAME_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].into()
 }
 
 #[cfg(test)]

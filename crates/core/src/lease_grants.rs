@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use crate::author::truncate_name;
+use crate::author_name::truncate_name;
 use crate::{Auth, Caller, Command};
 
 /// Maximum number of grantors that are told apart. The leases of further ones count as unknown.

@@ -55,6 +55,7 @@ mod alarm;
 mod apply;
 mod auth;
 mod author;
+mod author_name;
 mod changes;
 mod clock_steps;
 mod command;

@@ -2,9 +2,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::WATCHES_MAX;
 use crate::telemetry::client_id::ClientId;
 
+/// Maximum number of watches on a node.
+pub(super) const WATCHES_MAX: usize = 1 << 18;
 /// A client may hold this many watches for each free one. So it gets seven eighths of what the
 /// others leave, and the client with the most watches is always rejected first.
 const HELD_PER_FREE_MAX: usize = 7;

@@ -46,8 +46,6 @@ pub use subscription::{Subscription, SubscriptionError};
 
 /// Maximum number of watches in one feed. Further ones are refused.
 pub const FEED_WATCHES_MAX: usize = 1 << 16;
-/// Maximum number of watches on a node. `holders` shares them among the clients.
-pub(crate) const WATCHES_MAX: usize = 1 << 18;
 /// Maximum number of feeds on a node. Further ones are refused. A watch stream has one, and a call
 /// that waits for a lock has two.
 pub(crate) const FEEDS_MAX: usize = 1 << 15;
@@ -75,7 +73,7 @@ mod tests {
     use kv_core::{Command, Put};
     use kv_store::{Options, Store};
 
-    use super::*;
+    use super::{holders::WATCHES_MAX, *};
     use crate::telemetry::client_id::ClientId;
 
     fn hub() -> Hub {
