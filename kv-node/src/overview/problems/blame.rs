@@ -21,15 +21,6 @@ impl<'a> LinkBlame<'a> {
         healthy: &[LinkEdge<'a>],
         faulty: &[LinkEdge<'a>],
     ) -> LinkBlame<'a> {
-        let reaches_majority = |id: &&str| {
-            let reached = healthy
-                .iter()
-                .filter(|edge| edge.from == *id)
-                .map(|edge| edge.to);
-            // Only members that have just responded have evidence, which is their own observations.
-            input.evidence.contains_key(id) && input.is_majority(reached.chain([*id]))
-        };
-
         // `ends` returns the end of a link that is under suspicion, and then the opposite one.
         let find_blamed = |ends: fn(&LinkEdge<'a>) -> (&'a str, &'a str)| {
             faulty
@@ -37,7 +28,8 @@ impl<'a> LinkBlame<'a> {
                 .map(|edge| ends(edge).0)
                 .filter(|id| {
                     let links = faulty.iter().map(ends).filter(|(suspect, _)| suspect == id);
-                    input.is_majority(links.map(|(_, peer)| peer).filter(reaches_majority))
+                    let peers = links.map(|(_, peer)| peer);
+                    input.is_majority(peers.filter(|peer| is_witness(input, healthy, peer, id)))
                 })
                 .collect()
         };
@@ -58,4 +50,31 @@ impl<'a> LinkBlame<'a> {
             .into_iter()
             .find(|id| self.inbound_failing.contains(id) || self.outbound_failing.contains(id)))
     }
+}
+
+/// Whether the faulty link between `member` and `suspect` counts against the suspect. It does if
+/// the member is connected in both directions with a majority that excludes the suspect.
+fn is_witness(
+    input: &DiagnosisInput<'_>,
+    healthy: &[LinkEdge<'_>],
+    member: &str,
+    suspect: &str,
+) -> bool {
+    // Only members that have just responded have evidence, which is their own observations.
+    if !input.evidence.contains_key(member) {
+        return false;
+    }
+
+    // After a pause of the member, its links recover one by one. The last of them must not count
+    // against a suspect that is running. A silent suspect is blamed without this delay.
+    let suspect_responds = input.evidence.contains_key(suspect);
+    let usable_links = healthy
+        .iter()
+        .filter(|edge| edge.from != suspect && edge.to != suspect)
+        .filter(|edge| !(suspect_responds && edge.has_just_recovered()));
+
+    let outbound = usable_links.clone().filter(|edge| edge.from == member);
+    let inbound = usable_links.filter(|edge| edge.to == member);
+    input.is_majority(outbound.map(|edge| edge.to).chain([member]))
+        && input.is_majority(inbound.map(|edge| edge.from).chain([member]))
 }

@@ -44,6 +44,13 @@ impl LinkEdge<'_> {
     pub(super) fn is_healthy(&self) -> bool {
         self.link.state == LinkState::Healthy
     }
+
+    /// Whether the link works again, but other links that failed with it may not have been probed
+    /// since.
+    pub(super) fn has_just_recovered(&self) -> bool {
+        let healthy_for_ms = self.link.changed_ms_ago;
+        self.is_healthy() && healthy_for_ms.is_some_and(|ms| ms < limits::LINK_RECOVERY_MS)
+    }
 }
 
 impl<'a> DiagnosisInput<'a> {

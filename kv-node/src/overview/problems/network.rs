@@ -109,16 +109,10 @@ fn is_inconclusive(edge: &LinkEdge<'_>, edges: &[LinkEdge<'_>]) -> bool {
     let mut related = edges
         .iter()
         .filter(|other| other.to == edge.to || other.from == edge.from);
-    related.any(|LinkEdge { link, .. }| match link.state {
-        LinkState::Healthy
-            if link
-                .changed_ms_ago
-                .is_some_and(|ms| ms < limits::LINK_RECOVERY_MS) =>
-        {
-            true
-        }
+    related.any(|other| match other.link.state {
+        LinkState::Healthy if other.has_just_recovered() => true,
         // The other link may look healthy only because its last probe began before this fault.
-        LinkState::Healthy => failing_ms < limits::LINK_PENDING_MS.min(link.probed_ms_ago),
+        LinkState::Healthy => failing_ms < limits::LINK_PENDING_MS.min(other.link.probed_ms_ago),
         LinkState::Unsure => failing_ms < limits::LINK_PENDING_MS,
         LinkState::Faulty(_) => false,
     })

@@ -297,6 +297,29 @@ fn link_finding_is_delayed_while_related_probes_are_pending() {
 }
 
 #[test]
+fn member_that_resumes_after_a_pause_causes_no_blame_of_another() {
+    // n0 has just resumed, so the probes of the others still fail. The link from n2 to n1 is slow
+    // for an unrelated reason.
+    let mut fixture = TestCluster::new(3)
+        .with_faulty_links(&[(1, 0), (2, 0)], ProbeFault::Unanswered)
+        .with_faulty_links(&[(2, 1)], ProbeFault::Slow);
+    let blames_n2 = |fixture: &TestCluster| {
+        let findings = fixture.findings();
+        findings.iter().any(|finding| finding.culprits == ["2"])
+    };
+    assert!(!blames_n2(&fixture), "{}", fixture.diagnosis());
+
+    // The link from n1 is the first to recover.
+    fixture.link_mut(1, 0).state = LinkState::Healthy;
+    fixture.link_mut(1, 0).changed_ms_ago = Some(500);
+    assert!(!blames_n2(&fixture), "{}", fixture.diagnosis());
+
+    // The link from n2 has had time to recover too, so its fault lies with n2.
+    fixture.link_mut(1, 0).changed_ms_ago = Some(4_000);
+    assert!(blames_n2(&fixture), "{}", fixture.diagnosis());
+}
+
+#[test]
 fn failed_lookup_of_unreachable_member_is_not_a_dns_fault() {
     let diagnose_with_lookup_errors = |mut fixture: TestCluster| {
         for (from, to) in LINKS_TO_N2 {
