@@ -13,15 +13,15 @@ use tokio::process::{Child, ChildStdin, Command};
 
 pub use rustix::process::Signal;
 
-/// The environment variable that makes a child stop when its standard input is closed. That happens
-/// however its parent ends.
+/// The environment variable that makes a child stop when its standard input is closed. The kernel
+/// closes it when the parent exits for any reason.
 pub const EXIT_WITH_PARENT: &str = "QUORATE_EXIT_WITH_PARENT";
 /// The only `QUORATE_` variable that children inherit. Others could give the nodes of a cluster
 /// settings that do not fit together.
 const INHERITED_VARIABLE: &str = "QUORATE_LOG_LEVEL";
 
-/// A [`Program::prefix`] for other programs than ours, which do not exit when their standard input
-/// is closed. With it, the kernel kills them when the thread that has started them ends.
+/// A [`Program::prefix`] for third-party programs, which do not exit when their standard input is
+/// closed. With it, the kernel kills them when the thread that started them ends.
 pub const ENDS_WITH_US: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
 
 /// The flags that give a node its place in a cluster. etcd has the same ones.
@@ -122,12 +122,12 @@ impl Program {
             })?;
 
         // Taken out of `child`, because waiting for a child closes its standard input.
-        let lifeline = child.stdin.take();
+        let stdin = child.stdin.take();
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         Ok(Running {
             pid: pid.ok_or_else(|| io::Error::other("the process has no id"))?,
             child,
-            _lifeline: lifeline,
+            _stdin: stdin,
         })
     }
 }
@@ -163,8 +163,8 @@ impl Restartable {
         Ok(())
     }
 
-    /// The exit status, if the process has ended by itself. It is returned only once. `None` if the
-    /// process is still running, or was not started, or was stopped through this type.
+    /// The exit status, if the process has exited. It is returned only once. `None` if the process
+    /// is still running, or was not started, or was stopped through this type.
     ///
     /// # Errors
     /// If the system call fails.
@@ -232,7 +232,7 @@ impl Group {
         Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())))
     }
 
-    /// Lets the processes that the child has left behind continue.
+    /// Drops this guard without killing the processes in the group.
     pub fn release(mut self) {
         self.0 = None;
     }
@@ -247,10 +247,10 @@ impl Drop for Group {
     }
 }
 
-/// Asks a child to end, and with `whole_group` also the rest of the group that it was started in
-/// with `process_group(0)`.
+/// Sends SIGTERM to a child or, if `whole_group` is set, to its entire process group. In that case
+/// the child must have been started with `process_group(0)`.
 pub fn terminate(child: &Child, whole_group: bool) {
-    // Without an ID, it has ended, and been waited for.
+    // A child has no ID once it has been reaped.
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
         // Fails only if it has ended.
         let _ = if whole_group {
@@ -267,7 +267,7 @@ pub struct Running {
     child: Child,
     pid: Pid,
     /// Closed when this is dropped, which tells the child to stop.
-    _lifeline: Option<ChildStdin>,
+    _stdin: Option<ChildStdin>,
 }
 
 impl Running {
@@ -317,7 +317,7 @@ impl Running {
         self.wait().await.map(drop)
     }
 
-    /// Kills the processes that it has started and left behind.
+    /// Kills the remaining processes in the process group of the child.
     pub fn kill_rest(&self) {
         // The process group is empty by now, unless the child was a wrapper such as a shell.
         let _ = kill_process_group(self.pid, Signal::KILL);

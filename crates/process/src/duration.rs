@@ -21,18 +21,20 @@ pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
+    if text.is_empty() {
+        return None;
+    }
 
     let mut rest = text;
     let mut nanoseconds = 0_u64;
-    // An empty text enters the loop to be rejected there.
-    while !rest.is_empty() || text.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, after) = rest.split_at(end);
-        let (unit_ns, after) = UNITS
+    while !rest.is_empty() {
+        let number_end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (number, after_number) = rest.split_at(number_end);
+        let (unit_ns, after_unit) = UNITS
             .iter()
-            .find_map(|(name, unit_ns)| Some((*unit_ns, after.strip_prefix(name)?)))?;
-        nanoseconds = nanoseconds.checked_add(multiply(number, unit_ns)?)?;
-        rest = after;
+            .find_map(|(name, unit_ns)| Some((*unit_ns, after_number.strip_prefix(name)?)))?;
+        nanoseconds = nanoseconds.checked_add(to_nanoseconds(number, unit_ns)?)?;
+        rest = after_unit;
     }
     Some(Duration::from_nanos(nanoseconds))
 }
@@ -67,8 +69,8 @@ pub fn parse_ttl_s(text: &str) -> Option<i64> {
     (seconds > 0).then_some(seconds)
 }
 
-/// Multiplies a decimal number by a unit. The result is exact for whole numbers.
-fn multiply(number: &str, unit_ns: u64) -> Option<u64> {
+/// Converts a decimal number of units to nanoseconds. The result is exact for whole numbers.
+fn to_nanoseconds(number: &str, unit_ns: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() {
         return None;

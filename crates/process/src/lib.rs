@@ -6,14 +6,14 @@
 //! | [`duration`] | parses durations in flags |
 //! | [`time`] | reads and prints points in time |
 //! | [`line_log`] | access and audit logs, which never delay a request |
-//! | [`settings`] | flags and variables as scripts and env files deliver them |
-//! | [`log_level`] | log levels as people write them |
+//! | [`settings`] | parses flags and environment variables |
+//! | [`log_level`] | normalizes user-supplied log levels |
 //! | [`child`] | runs servers as child processes |
 //! | [`lifeline`] | when a server stops: on a signal, or when its parent has ended |
 //! | [`output`] | standard output and error, without a panic if they are closed or the disk is full |
 //! | [`numbers`] | reads numbers and IDs in the forms in which our programs print them |
-//! | [`plain`] | names and other foreign text, in a form that a terminal only shows |
-//! | [`shell`] | quotes words of commands that people paste |
+//! | [`plain`] | escapes control characters in untrusted text |
+//! | [`shell`] | quotes arguments for commands that users paste into a shell |
 //! | [`ports`] | reserves ports for servers in tests |
 //! | [`stop`] | stop signals, and a deadline for stopping |
 //! | [`private`] | creates files that other users of the machine cannot read |
@@ -61,8 +61,8 @@ pub mod internals {
     pub use crate::threads::{InvalidThreads, configured_threads, runtime};
 }
 
-/// The allocator of every program. It is defined here because the crates of the programs are
-/// compiled without optimization.
+/// The allocator of every program. It is defined here because the binary crates are compiled
+/// without optimization.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

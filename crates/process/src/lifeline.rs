@@ -1,19 +1,18 @@
 //! Decides when a server stops: on SIGTERM or SIGINT and, as a child of `quorate demo`, when the
 //! parent has ended.
 //!
-//! The parent holds the other end of the child's standard input and never writes to it. However the
-//! parent ends, even by SIGKILL, the kernel closes that end, and the child reads the end of its
-//! input.
+//! The parent holds the other end of the child's standard input and never writes to it. When the
+//! parent exits, even by SIGKILL, the kernel closes that end, and the child reads end of file.
 
 use std::io::Read;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::{child::EXIT_WITH_PARENT, stop};
+use crate::{child::EXIT_WITH_PARENT, stop::asked as catch_stop_signals};
 
 /// How long a child can take to stop after its parent has ended. Then it exits.
-const ORPHAN_STOP_SECONDS_MAX: u64 = 15;
+const ORPHAN_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Completes once this process is asked to stop.
 ///
@@ -22,7 +21,7 @@ const ORPHAN_STOP_SECONDS_MAX: u64 = 15;
 /// # Errors
 /// If the signals cannot be caught.
 pub fn shutdown() -> std::io::Result<impl Future<Output = ()> + Send + 'static> {
-    let stop_signal = stop::asked()?;
+    let stop_signal = catch_stop_signals()?;
     let parent_exit = std::env::var_os(EXIT_WITH_PARENT).map(|_| watch_parent_exit());
 
     Ok(async move {
@@ -55,7 +54,7 @@ fn watch_parent_exit() -> oneshot::Receiver<()> {
         drop(sender);
 
         // If stopping hangs, the process exits anyway.
-        std::thread::sleep(Duration::from_secs(ORPHAN_STOP_SECONDS_MAX));
+        std::thread::sleep(ORPHAN_STOP_TIMEOUT);
         std::process::exit(1);
     });
     receiver

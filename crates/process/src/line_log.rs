@@ -1,6 +1,6 @@
 //! A file with a line for each request, such as an access log or an audit log.
 //!
-//! A thread of its own writes the lines, so requests never wait for the disk. If it cannot keep up,
+//! A dedicated thread writes the lines, so requests never wait for the disk. If it cannot keep up,
 //! lines are dropped, and a warning reports their number. A file that is moved away or removed is
 //! created again, so rotating it needs no signal.
 
@@ -17,7 +17,8 @@ use std::{
 
 use crate::line_queue::LineQueue;
 
-/// Maximum size of the lines that wait to be written. As much again can be on its way to the disk.
+/// Maximum size of the lines that wait to be written. The batch that is being written can
+/// have the same size again.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// Pause after a write. Without it, each request would wake the thread.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);

@@ -31,10 +31,10 @@ struct QueueState {
     /// The time at which each line was added, and its length in bytes.
     lines: VecDeque<(Instant, usize)>,
     /// The number of lines that the thread of `start` has written. Batches are not counted, because
-    /// nobody waits for them.
-    written: u64,
+    /// no caller waits for them.
+    written_count: u64,
     /// The number of lines dropped since the last report.
-    dropped: u64,
+    dropped_count: u64,
     is_closed: bool,
 }
 
@@ -48,15 +48,15 @@ impl LineQueue {
         })
     }
 
-    /// Starts a thread that passes each line to `write`. Once it has caught up, `report` gets the
-    /// number of dropped lines.
+    /// Starts a thread that passes each line to `write`. Once it has caught up, `report_dropped`
+    /// gets the number of dropped lines.
     ///
     /// # Errors
     /// If the thread cannot be started.
     pub fn start(
         bytes_max: usize,
         write: impl Fn(&[u8]) + Send + 'static,
-        report: impl Fn(u64) + Send + 'static,
+        report_dropped: impl Fn(u64) + Send + 'static,
     ) -> io::Result<Arc<LineQueue>> {
         let queue = LineQueue::new(bytes_max);
         let writer_queue = queue.clone();
@@ -66,7 +66,7 @@ impl LineQueue {
             while let Some(line) = writer_queue.wait_for_oldest() {
                 write(&line);
                 if let Some(dropped) = writer_queue.remove_oldest() {
-                    report(dropped);
+                    report_dropped(dropped);
                 }
             }
         })?;
@@ -78,7 +78,7 @@ impl LineQueue {
     pub fn push(&self, line: &[u8], timeout: Duration) -> bool {
         let mut state = self.state.lock();
         if state.bytes.len() >= self.bytes_max {
-            state.dropped += 1;
+            state.dropped_count += 1;
             return false;
         }
 
@@ -92,8 +92,8 @@ impl LineQueue {
         true
     }
 
-    /// Waits until all lines so far are written, or the oldest has waited for `timeout`. A stalled
-    /// output costs that time only once.
+    /// Waits until all lines so far are written, or the oldest has waited for `timeout`. If the
+    /// output is stalled, later calls therefore return immediately.
     pub fn flush(&self, timeout: Duration) {
         self.wait_until_written(self.state.lock(), timeout);
     }
@@ -110,7 +110,7 @@ impl LineQueue {
         let mut state = self.wait_for_lines()?;
         state.lines = VecDeque::new();
         let batch = Vec::from(mem::take(&mut state.bytes));
-        Some((batch, mem::take(&mut state.dropped)))
+        Some((batch, mem::take(&mut state.dropped_count)))
     }
 
     fn wait_until_written(&self, mut state: MutexGuard<'_, QueueState>, timeout: Duration) {
@@ -118,10 +118,10 @@ impl LineQueue {
             return;
         };
 
-        let target_count = state.written + state.lines.len() as u64;
+        let target_count = state.written_count + state.lines.len() as u64;
         self.line_written.wait_while_until(
             &mut state,
-            |state| state.written < target_count,
+            |state| state.written_count < target_count,
             deadline,
         );
     }
@@ -148,10 +148,11 @@ impl LineQueue {
         let mut state = self.state.lock();
         let (_, length) = state.lines.pop_front()?;
         state.bytes.drain(..length);
-        state.written += 1;
+        state.written_count += 1;
         self.line_written.notify_all();
 
-        (state.lines.is_empty() && state.dropped > 0).then(|| mem::take(&mut state.dropped))
+        (state.lines.is_empty() && state.dropped_count > 0)
+            .then(|| mem::take(&mut state.dropped_count))
     }
 }
 

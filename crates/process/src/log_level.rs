@@ -11,9 +11,9 @@ use crate::settings::clean as trim_and_unquote;
 type ModuleMove = (&'static str, &'static str);
 
 /// Modules that log and have moved, by crate. Filters may still name the former path.
-const MOVED: &[(&str, &[ModuleMove])] = &[
+const MOVED_MODULES: &[(&str, &[ModuleMove])] = &[
     ("kv_archive", &[("ship", "shipper")]),
-    ("kv_node", MOVED_IN_NODE),
+    ("kv_node", MOVED_NODE_MODULES),
     ("kv_store", &[("home", "directory")]),
     (
         "kv_wal",
@@ -27,7 +27,7 @@ const MOVED: &[(&str, &[ModuleMove])] = &[
     ("webapp", &[("layers", "middleware")]),
 ];
 
-const MOVED_IN_NODE: &[ModuleMove] = &[
+const MOVED_NODE_MODULES: &[ModuleMove] = &[
     ("auth", "security::auth"),
     ("bootstrap", "cluster::bootstrap"),
     ("bootstrap::founding", "cluster::bootstrap::creation"),
@@ -126,30 +126,30 @@ pub fn normalize(input: &str, default: LevelFilter, warn: &mut dyn FnMut(String)
 /// either inside a moved module, or contains one that has moved out of it.
 fn moved_module_paths(target: &str) -> impl Iterator<Item = String> {
     let (crate_name, module) = target.split_once("::").unwrap_or_default();
-    let moves = MOVED
+    let moves = MOVED_MODULES
         .iter()
         .filter(move |(name, _)| *name == crate_name)
         .flat_map(|(_, moves)| *moves);
 
     moves.filter_map(move |(former, current)| {
-        let is_in_module = |path: &str| {
+        let is_inside_target = |path: &str| {
             path.strip_prefix(module)
                 .is_some_and(|rest| rest.starts_with("::"))
         };
 
         // If a module has only moved within `target`, the user's filter still matches it. An added
         // directive for it could override a more specific directive of the user.
-        let has_moved_out = is_in_module(former) && !is_in_module(current);
-        let rest = match module.strip_prefix(former) {
-            Some(rest) => rest,
+        let has_moved_out = is_inside_target(former) && !is_inside_target(current);
+        let subpath = match module.strip_prefix(former) {
+            Some(subpath) => subpath,
             None if has_moved_out => "",
             None => return None,
         };
-        Some(format!("{crate_name}::{current}{rest}"))
+        Some(format!("{crate_name}::{current}{subpath}"))
     })
 }
 
-/// The name that `tracing` has for a level of its own, of etcd or of syslog.
+/// Translates a level name of `tracing`, etcd or syslog to the name that `tracing` uses.
 fn canonical_level(text: &str) -> Option<String> {
     let level = match text.to_ascii_lowercase().as_str() {
         "notice" => LevelFilter::INFO,

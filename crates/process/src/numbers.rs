@@ -2,17 +2,15 @@
 
 use std::borrow::Cow;
 
-/// What pages and documents put between groups of digits. A point is not among them: `1.433` may be
-/// a fraction.
-const SEPARATORS: [char; 6] = [',', '_', '\'', ' ', '\u{a0}', '\u{202f}'];
+/// Thousands separators. The period is excluded, because `1.433` may be a decimal fraction.
+const THOUSANDS_SEPARATORS: [char; 6] = [',', '_', '\'', ' ', '\u{a0}', '\u{202f}'];
 
-/// A whole number without surrounding white space and without separators between its groups of
-/// three digits: `1,433` becomes `1433`. Any other text, such as `1,43`, keeps its separators, so
-/// parsing it fails.
+/// Removes surrounding white space and thousands separators from a whole number: `1,433` becomes
+/// `1433`. Any other text, such as `1,43`, keeps its separators, so parsing it fails.
 #[must_use]
 pub fn ungrouped(text: &str) -> Cow<'_, str> {
     let text = text.trim();
-    let Some(separator) = text.chars().find(|c| SEPARATORS.contains(c)) else {
+    let Some(separator) = text.chars().find(|c| THOUSANDS_SEPARATORS.contains(c)) else {
         return text.into();
     };
 
@@ -31,9 +29,9 @@ pub fn ungrouped(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// The ID of a member or a lease. It is hexadecimal, as the command line and the console print it.
-/// A number that is too long for that is decimal, as in JSON; nearly all IDs are that long, because
-/// they are random.
+/// Parses the ID of a member or a lease as hexadecimal, the form that the command line and the
+/// console print. If that overflows 64 bits, it is parsed as decimal, the form used in JSON. IDs
+/// are random, so nearly all of them have enough decimal digits to overflow.
 #[must_use]
 pub fn id(text: &str) -> Option<u64> {
     let text = text.trim();
@@ -43,8 +41,9 @@ pub fn id(text: &str) -> Option<u64> {
     }
 }
 
-/// The ID that somebody meant if they typed a short decimal number, which [`id`] has read as
-/// hexadecimal. `None` if the digits include letters, or mean the same in both bases.
+/// Reinterprets the digits of an ID as decimal, in case the user typed a short decimal number that
+/// [`id`] parsed as hexadecimal. `None` if the digits include letters, or mean the same in both
+/// bases.
 #[must_use]
 pub fn id_if_decimal(parsed_as_hex: u64) -> Option<u64> {
     format!("{parsed_as_hex:x}")

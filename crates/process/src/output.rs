@@ -64,8 +64,10 @@ pub async fn closed() {
             loop {
                 match poll_stdout_closed(None) {
                     Err(Errno::INTR) => {}
+                    // The reader is gone. Ending the thread drops the sender.
                     Ok(true) => break,
-                    // A closed reader cannot be detected, so `closed` never completes.
+                    // Polling does not work on this output. Leak the sender to keep the channel
+                    // open, so that `closed` never completes.
                     Ok(false) | Err(_) => return mem::forget(sender),
                 }
             }

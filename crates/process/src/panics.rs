@@ -47,7 +47,8 @@ pub fn contained<F: Future>(task: F) -> impl Future<Output = F::Output> {
     IS_CONTAINED.scope(true, task)
 }
 
-/// Wraps work for another thread. Its panics are contained if those of the current thread are.
+/// Wraps `work` so that a panic in it is handled on another thread as it would be here: it is
+/// contained only if panics of the calling thread or task are.
 pub fn as_here<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let is_contained = is_contained();
     move || IS_CONTAINED.sync_scope(is_contained, work)

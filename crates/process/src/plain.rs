@@ -19,8 +19,12 @@ use tracing_subscriber::{
 /// emoji need them.
 #[must_use]
 pub fn is_control(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    let is_line_or_paragraph_separator = matches!(c, '\u{2028}' | '\u{2029}');
+    let is_bidi_control = matches!(
+        c,
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+    );
+    c.is_control() || is_line_or_paragraph_separator || is_bidi_control
 }
 
 /// Displays a value on one line, with every [control character](is_control) written as `\n`, `\x1b`

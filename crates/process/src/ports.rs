@@ -1,8 +1,8 @@
 //! Reserves ports for servers in tests.
 //!
-//! A server binds its port later, because a node must return on the same port after it was killed,
-//! and etcd takes no open sockets. The reservation keeps out other tests and the kernel's own
-//! choices, but not an unrelated server that starts in between.
+//! Servers get a port number instead of an open socket, because a killed node must restart on the
+//! same port, and etcd cannot be passed a socket. Other tests and outgoing connections will not use
+//! a reserved port, but an unrelated server could still bind it first.
 
 use std::{
     io,

@@ -20,12 +20,13 @@ use rustix::{
 
 /// The permission bits of all users but the owner.
 const NON_OWNER_BITS: u32 = 0o077;
+const ROOT_UID: u32 = 0;
 
 /// The umask with which this process was started.
 static INITIAL_UMASK: OnceLock<Mode> = OnceLock::new();
 
-/// Makes all files and directories that this process creates from now on accessible only to its
-/// user.
+/// Sets the umask to keep all files and directories that this process creates from now on private
+/// to its user.
 pub fn keep_all() {
     let previous = umask(Mode::RWXG | Mode::RWXO);
     // Only the first call stores it. Later ones would see the umask that the first has set.
@@ -81,8 +82,8 @@ fn is_metadata_change_denied(error: &io::Error) -> bool {
     kinds.contains(&error.kind()) || Errno::from_io_error(error) == Some(Errno::NOTSUP)
 }
 
-/// The result of changing a file's mode or times, for a caller that can continue if the mount does
-/// not allow that.
+/// Treats a refusal to change a file's mode or times as success, for callers that can continue
+/// without the change.
 ///
 /// # Errors
 /// All other errors.
@@ -138,10 +139,11 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Removes other users' access to the entries of a directory whose names pass `is_selected`, with
-/// everything in them. Does the same for the directory itself, unless it contains other entries or
-/// belongs to another user: `--data-dir /tmp` must not lock everyone out of /tmp. Returns whether
-/// other users had access to anything.
+/// Shuts other users out of a directory: recursively removes their access to the entries whose
+/// names pass `is_selected`. Returns whether they had access to anything.
+///
+/// The directory itself also becomes private, unless it contains other entries or belongs to
+/// another user: `--data-dir /tmp` must not lock everyone out of /tmp.
 ///
 /// # Errors
 /// If the file system returns an error.
@@ -194,8 +196,8 @@ fn make_private_recursive(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Gives everything that root has created in a directory to the owner of the directory: a server
-/// that runs as that user could not read it. Does nothing unless this process runs as root.
+/// Transfers ownership of root's files in a directory to the owner of the directory, so that a
+/// server that runs as that user can read them. Does nothing unless this process runs as root.
 ///
 /// # Errors
 /// If the file system returns an error.
@@ -216,7 +218,7 @@ pub fn hand_over_entries(dir: &Path, is_selected: fn(&str) -> bool) -> io::Resul
 
     let dir = File::open(dir)?;
     let metadata = dir.metadata()?;
-    if metadata.uid() == 0 {
+    if metadata.uid() == ROOT_UID {
         return Ok(());
     }
 
@@ -244,7 +246,7 @@ fn chown_recursive(
         let stat = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
         let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         // A file with several hard links may be a file of root from outside this directory.
-        if stat.st_uid == 0 && (is_dir || stat.st_nlink == 1) {
+        if stat.st_uid == ROOT_UID && (is_dir || stat.st_nlink == 1) {
             chownat(
                 dir,
                 name,

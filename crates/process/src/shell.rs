@@ -8,7 +8,7 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 use crate::plain::is_control;
 
-/// The text as one word of any POSIX shell. No word can contain the byte 0.
+/// Quotes the text as one word for any POSIX shell. No word can contain the byte 0.
 #[must_use]
 pub fn word(text: impl AsRef<OsStr>) -> String {
     let bytes = text.as_ref().as_bytes();
@@ -24,13 +24,13 @@ pub fn word(text: impl AsRef<OsStr>) -> String {
     }
 }
 
-/// Whether a character would not be copied from a screen as it is.
+/// Whether a character is invisible on a screen, and could be lost or changed when it is copied.
 #[must_use]
 pub fn is_hidden(c: char) -> bool {
     is_control(c) || (c.is_whitespace() && c != ' ')
 }
 
-/// A word that `printf` produces, because dash does not know `$'…'`.
+/// Quotes the bytes as a `$(printf …)` substitution, because dash does not support `$'…'`.
 fn quote_with_printf(bytes: &[u8]) -> String {
     // The shell drops newlines at the end of a command's output.
     let trailing_newlines = bytes

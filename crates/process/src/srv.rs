@@ -23,7 +23,7 @@ const DNS_PORT: u16 = 53;
 /// How long a server may take to respond, as in the resolver of the C library.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response over UDP that is not truncated.
-const DATAGRAM_BYTES: usize = 512;
+const UDP_RESPONSE_BYTES_MAX: usize = 512;
 
 /// The URLs that a domain lists for a service. `suffix` is etcd's `--discovery-srv-name`, which
 /// tells several clusters of a domain apart.
@@ -145,7 +145,7 @@ async fn exchange_udp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     socket.connect(server).await?;
     socket.send(query).await?;
 
-    let mut response = vec![0; DATAGRAM_BYTES];
+    let mut response = vec![0; UDP_RESPONSE_BYTES_MAX];
     loop {
         let length = socket.recv(&mut response).await?;
         // The first two bytes are the ID of the query. A response with another ID may be forged,
@@ -216,7 +216,8 @@ mod tests {
                         target: Name::new_unchecked(target),
                     };
                     let name = Name::new_unchecked("_etcd-server._tcp.example.com");
-                    let record = ResourceRecord::new(name, CLASS::IN, 60, RData::SRV(srv));
+                    let ttl_seconds = 60;
+                    let record = ResourceRecord::new(name, CLASS::IN, ttl_seconds, RData::SRV(srv));
                     response.answers.push(record);
                 }
             }
@@ -244,10 +245,10 @@ mod tests {
         let address = tcp.local_addr().unwrap();
 
         tokio::spawn(async move {
-            let mut query = [0; DATAGRAM_BYTES];
+            let mut query = [0; UDP_RESPONSE_BYTES_MAX];
             loop {
                 let (length, client) = udp.recv_from(&mut query).await.unwrap();
-                // A forged response comes first.
+                // First send a forged response with the wrong query ID.
                 udp.send_to(&[!query[0], query[1], 0, 0], client)
                     .await
                     .unwrap();
@@ -261,7 +262,8 @@ mod tests {
                 let (mut client, _) = tcp.accept().await.unwrap();
                 let mut query = vec![0; client.read_u16().await.unwrap().into()];
                 client.read_exact(&mut query).await.unwrap();
-                let response = build_response(&query, false);
+                let is_truncated = false;
+                let response = build_response(&query, is_truncated);
                 client.write_u16(response.len() as u16).await.unwrap();
                 client.write_all(&response).await.unwrap();
             }
@@ -290,11 +292,12 @@ mod tests {
 
     #[tokio::test]
     async fn lookup_falls_back_to_the_next_server() {
-        // A socket that is connected to another one refuses all other datagrams.
+        // A UDP socket that is connected to itself refuses datagrams from all other addresses.
         let refusing_socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let dead_server = refusing_socket.local_addr().unwrap();
         refusing_socket.connect(dead_server).await.unwrap();
-        let servers = [dead_server, start_dns_server(false).await];
+        let truncate_udp = false;
+        let servers = [dead_server, start_dns_server(truncate_udp).await];
 
         assert_eq!(
             lookup_urls(&servers, "etcd-server", "example.com", "")

@@ -9,8 +9,8 @@ use std::{
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Completes on SIGTERM or SIGINT. The signals are caught as soon as this function returns, not
-/// only from the first poll on.
+/// Returns a future that completes when the process is asked to stop by SIGTERM or SIGINT. The
+/// signal handlers are installed by this call, not by the first poll.
 ///
 /// # Errors
 /// If the signal handlers cannot be installed.

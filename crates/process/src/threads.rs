@@ -7,12 +7,15 @@ use std::{env, ffi::OsStr, fmt, io, num::NonZero, thread};
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{errln, settings};
+use crate::{
+    errln,
+    settings::{clean as trim_and_unquote, integer as parse_integer},
+};
 
 const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// A larger number is a mistake, and could exhaust the threads or the memory of the machine.
 const THREADS_MAX: usize = 1024;
-/// How much of an invalid value a message repeats.
+/// The maximum number of characters of an invalid value that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 40;
 
 /// A value of `TOKIO_WORKER_THREADS` that cannot be used.
@@ -53,13 +56,12 @@ pub fn configured_threads() -> Result<Option<usize>, InvalidThreads> {
 
 fn parse(raw: &OsStr) -> Result<Option<usize>, InvalidThreads> {
     let raw = raw.to_string_lossy();
-    // Removes surrounding spaces and quotes.
-    let value = settings::clean(&raw);
+    let value = trim_and_unquote(&raw);
     if value.is_empty() {
         return Ok(None);
     }
 
-    match settings::integer(value).and_then(|number| usize::try_from(number).ok()) {
+    match parse_integer(value).and_then(|number| usize::try_from(number).ok()) {
         Some(threads @ 1..=THREADS_MAX) => Ok(Some(threads)),
         number => Err(InvalidThreads {
             value: value.chars().take(QUOTED_CHARS_MAX).collect(),

@@ -11,13 +11,14 @@ use jiff::{Timestamp, tz::TimeZone};
 
 use crate::{duration, numbers};
 
-/// What an error says about the forms that [`When::parse`] reads.
+/// Describes the input that [`When::parse`] accepts, for use in error messages.
 pub const FORMS: &str =
     "a revision such as 1433, a time ago such as 10m, or a time such as 2026-03-01T14:30:00Z";
 
+/// The start of the year 10000, in milliseconds since 1970.
 const YEAR_10_000_MS: u64 = 253_402_300_800_000;
 
-/// A revision, or a time that stands for one.
+/// A point in the history of the store, given as a revision or as a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum When {
@@ -43,8 +44,8 @@ impl When {
         // Strip surrounding spaces and quotes.
         let text = kv_input::clean(text);
         // A time this far in the future can only be milliseconds that were given as seconds.
-        if let Some(when) =
-            When::parse_exact(text).filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))
+        if let Some(when) = When::parse_fixed_format(text)
+            .filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))
         {
             return Ok(when);
         }
@@ -59,8 +60,8 @@ impl When {
         when.map_err(|error| error.to_string())
     }
 
-    /// The forms that need neither a clock nor a zone.
-    fn parse_exact(text: &str) -> Option<When> {
+    /// Parses the forms that need neither the current time nor a time zone.
+    fn parse_fixed_format(text: &str) -> Option<When> {
         // `ungrouped` removes thousands separators.
         if let Ok(revision) = numbers::ungrouped(text).parse::<i64>() {
             return (revision >= 0).then_some(When::Revision(revision));
@@ -104,9 +105,9 @@ impl When {
     }
 }
 
-/// What to say about a revision that the store has not reached, if it looks like the seconds or
-/// milliseconds since 1970 of a time from 2020 to 2100. A store can have such revisions, so the
-/// number alone is no error.
+/// Returns a hint for a revision that the store has not reached, if the number looks like a Unix
+/// timestamp, in seconds or milliseconds, between 2020 and 2100. Such numbers cannot be rejected
+/// during parsing, because they are also valid revisions.
 #[doc(hidden)]
 pub fn mistaken_for_revision(revision: i64) -> Option<String> {
     const PLAUSIBLE_UNIX_SECONDS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
@@ -128,7 +129,7 @@ fn local_zone() -> Result<TimeZone, freeform::ParseTimeError> {
     match (TimeZone::try_system(), std::env::var_os("TZ")) {
         (Ok(zone), _) => Ok(zone),
         (Err(_), None) => Ok(TimeZone::UTC),
-        (Err(_), Some(value)) => Err(freeform::ParseTimeError::UnreadableTz(
+        (Err(_), Some(value)) => Err(freeform::ParseTimeError::UnreadableTzVariable(
             value.to_string_lossy().into_owned(),
         )),
     }
@@ -150,15 +151,17 @@ fn to_date_time(unix_ms: u64) -> DateTime<chrono::Utc> {
     time.unwrap_or(DateTime::<chrono::Utc>::MAX_UTC)
 }
 
-/// A time in RFC 3339, in UTC.
+/// Formats a time in RFC 3339, in UTC.
 pub fn utc(unix_ms: u64) -> String {
-    to_date_time(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, true)
+    let use_z_for_utc = true;
+    to_date_time(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, use_z_for_utc)
 }
 
-/// A time in RFC 3339, in the zone of this machine.
+/// Formats a time in RFC 3339, in the zone of this machine.
 pub fn local(unix_ms: u64) -> String {
     let local = to_date_time(unix_ms).with_timezone(&Local);
-    local.to_rfc3339_opts(SecondsFormat::Millis, true)
+    let use_z_for_utc = true;
+    local.to_rfc3339_opts(SecondsFormat::Millis, use_z_for_utc)
 }
 
 #[cfg(test)]

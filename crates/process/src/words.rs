@@ -2,13 +2,13 @@
 
 use std::error::Error;
 
-/// `1 fault` or `2 faults`. The plural of the noun must end in a plain s.
+/// Formats a count with its noun: `1 fault` or `2 faults`. The plural must be formed by adding s.
 #[must_use]
 pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// `a`, `a and b`, or `a, b and c`.
+/// Joins items as `a`, `a and b`, or `a, b and c`.
 #[must_use]
 pub fn list(items: &[impl AsRef<str>]) -> String {
     let items: Vec<&str> = items.iter().map(AsRef::as_ref).collect();
@@ -18,8 +18,8 @@ pub fn list(items: &[impl AsRef<str>]) -> String {
     }
 }
 
-/// An error followed by its sources, separated by colons. A source is left out if the text before
-/// it already quotes it.
+/// Formats an error followed by its sources, separated by colons. A source is left out if the text
+/// before it already quotes it.
 #[must_use]
 pub fn with_causes(error: &dyn Error) -> String {
     let causes = std::iter::successors(error.source(), |&error| error.source());

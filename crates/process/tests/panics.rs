@@ -1,8 +1,7 @@
 //! Tests which panics end a process. Each test runs itself again as a child process.
 //!
 //! A panic ends the process unless it is *contained*: it happens in a closure passed to `contain`,
-//! or in a future passed to `contained`. `as_here` wraps a closure for another thread, and gives it
-//! the containment of the current one.
+//! or in a future passed to `contained`.
 
 // Helpers of tests may panic, too.
 #![allow(clippy::unwrap_used)]
@@ -13,14 +12,16 @@ use std::{
     thread,
 };
 
-use kv_process::panics::{as_here, contain, contained};
+use kv_process::panics::{as_here as inherit_containment, contain, contained};
 
 /// The environment variable that marks the child process, which panics.
 const CHILD_VARIABLE: &str = "KV_PROCESS_PANICS";
 /// The exit code of the child process if its panics have not ended it.
 const SURVIVED_EXIT_CODE: i32 = 7;
+const PANIC_EXIT_CODE: i32 = 101;
 
-/// Runs `program` in a child process.
+/// Runs the test `test_name` again in a child process, and returns its output. In that child, this
+/// function instead runs `program` and exits.
 fn run_in_child(test_name: &str, program: impl Future<Output = ()>) -> Output {
     if env::var_os(CHILD_VARIABLE).is_none() {
         let arguments = ["--exact", test_name, "--nocapture"];
@@ -41,7 +42,7 @@ fn run_in_child(test_name: &str, program: impl Future<Output = ()>) -> Output {
 #[track_caller]
 fn assert_ended_by_panic(output: &Output) {
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(101), "{stderr}");
+    assert_eq!(output.status.code(), Some(PANIC_EXIT_CODE), "{stderr}");
     assert!(
         stderr.contains("ERROR") && stderr.contains("exiting because this process panicked at"),
         "{stderr}"
@@ -71,7 +72,8 @@ fn contained_panic_does_not_end_the_process() {
         let request = tokio::spawn(contained(async {
             tokio::task::yield_now().await;
             // Work that a contained task passes to another thread is contained as well.
-            let blocking_task = tokio::task::spawn_blocking(as_here(|| panic!("a bad value")));
+            let blocking_task =
+                tokio::task::spawn_blocking(inherit_containment(|| panic!("a bad value")));
             assert!(blocking_task.await.is_err());
             panic!("a bad request")
         }));

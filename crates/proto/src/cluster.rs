@@ -51,7 +51,7 @@ pub struct Standby {
     pub source: Option<String>,
     /// The revision of the backup with which the copy began. Below it, the copy is incomplete.
     pub backup_revision: i64,
-    /// Whether a cutover has begun and not ended.
+    /// Whether a cutover, the planned switch from the source to this cluster, is in progress.
     pub has_cutover: bool,
     /// The revision that the copy has reached.
     pub revision: i64,
@@ -101,14 +101,15 @@ pub struct Member {
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `impaired` if a finding blames it, `catching_up`, `stalled` if it stores nothing,
-    /// `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
+    /// One of `healthy`, `impaired` (it is the cause of a reported problem), `catching_up`,
+    /// `stalled` (it stores no new entries), `silent` (it does not respond), `unstarted`, or
+    /// `no_leader` (it responds, but knows no leader).
     pub health: String,
     /// For how many milliseconds it has not responded, as far as is known; `None` if it responds,
     /// or has only just stopped.
     pub silent_for_ms: Option<u64>,
-    /// Whether it may have been silent for longer: the reporting member has not seen the silence
-    /// begin.
+    /// Whether `silent_for_ms` is only a lower bound, because the reporting member did not observe
+    /// when this member stopped responding.
     pub silent_for_at_least: bool,
     /// URLs for clients.
     pub client_urls: Vec<String>,
@@ -125,14 +126,14 @@ pub struct Member {
     pub lag: Option<u64>,
     /// Age of the fields below, in milliseconds; `None` if the member has never responded.
     pub age_ms: Option<u64>,
-    /// What it last said about itself; `None` if it has never responded.
+    /// The status that it last reported; `None` if it has never responded.
     pub node: Option<Node>,
     /// Requests from clients in the last second. `None` until it has responded twice, and while it
     /// does not respond.
     pub load: Option<Load>,
 }
 
-/// What a member says about itself.
+/// The status that a member reports about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Node {
@@ -162,11 +163,11 @@ pub struct Node {
     pub free_bytes: Option<u64>,
     /// Resident memory of the process in bytes, if known.
     pub memory_bytes: Option<u64>,
-    /// Writes that are waiting.
+    /// Number of pending writes.
     pub pending: u64,
-    /// Watches.
+    /// Number of watches.
     pub watches: u64,
-    /// Readiness checks that fail, and `damage` of the store, with the reasons.
+    /// The failing readiness checks with their reasons. Damage to the store is listed as `damage`.
     pub failing: Vec<String>,
     /// Why the last attempt to save a scheduled backup has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -218,10 +219,10 @@ pub struct Next {
 }
 
 impl Next {
-    /// The change in words, such as "will be replaced by n4 in 9 min". `name` is that of the member
-    /// in `by`.
+    /// Describes the change, such as "will be replaced by n4 in 9 min". `replacement_name` is the
+    /// name of the member in `by`.
     #[must_use]
-    pub fn in_words(&self, name: Option<&str>) -> String {
+    pub fn in_words(&self, replacement_name: Option<&str>) -> String {
         let mut text = match self.action.as_str() {
             "promote" => "becomes a voter",
             "replace" => "will be replaced",
@@ -231,7 +232,7 @@ impl Next {
         .to_owned();
 
         if let Some(id) = &self.by {
-            text += &format!(" by {}", name.unwrap_or(id));
+            text += &format!(" by {}", replacement_name.unwrap_or(id));
         }
         match (self.in_ms, &self.why) {
             (Some(0), _) => text += " now",
@@ -244,7 +245,7 @@ impl Next {
     }
 }
 
-/// The health of a member as people read it: `catching up`, `unreachable`.
+/// Formats [`Member::health`] for display: `catching up`, `unreachable`.
 #[must_use]
 pub fn health(value: &str) -> String {
     match value {
@@ -253,7 +254,7 @@ pub fn health(value: &str) -> String {
     }
 }
 
-/// A duration in milliseconds as people read it: `12 s`, `9 min`, `2 h`, `3 days`. It uses the
+/// Formats a duration in milliseconds for display: `12 s`, `9 min`, `2 h`, `3 days`. It uses the
 /// largest unit of which there are at least two, and rounds down.
 #[must_use]
 pub fn duration(ms: u64) -> String {
@@ -283,7 +284,7 @@ pub struct Load {
     pub read_p99_us: Option<u64>,
 }
 
-/// Something that happened.
+/// An event in the cluster's timeline.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Event {
@@ -312,7 +313,7 @@ pub struct Age {
     pub age_ms: u64,
 }
 
-/// A key prefix with many writes.
+/// A key prefix with many writes, and its write rate.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Busy {

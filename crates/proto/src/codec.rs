@@ -25,10 +25,13 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 
 use crate::Method;
 
-/// The initial buffer size of a message, and the number of bytes of a stream that are collected
-/// before they are sent. The latter is tonic's default.
+/// The initial buffer size for a message.
+const INITIAL_BUFFER_BYTES: usize = 1 << 10;
+/// How many bytes of a stream are collected before they are sent. This is tonic's default.
+const YIELD_THRESHOLD_BYTES: usize = 32 << 10;
+
 fn small_buffer_settings() -> BufferSettings {
-    BufferSettings::new(1 << 10, 32 << 10)
+    BufferSettings::new(INITIAL_BUFFER_BYTES, YIELD_THRESHOLD_BYTES)
 }
 
 /// The codec of streaming calls. Unary calls use `ErasedCodec`.
@@ -179,8 +182,9 @@ pub(crate) fn decode_response<M: Message + Default>(
     Ok(Response::from_parts(metadata, decode(message)?, extensions))
 }
 
-/// Encoded fields that etcd has added to a response whose struct is released, and so cannot grow.
-/// As an extension of a unary response, they are appended to its message.
+/// Encoded Protobuf fields that etcd added to a response after its Rust struct was released. A
+/// released struct cannot gain fields, so a handler puts this value into the extensions of its
+/// unary response instead, and the bytes are appended to the encoded message.
 #[derive(Debug, Clone, Copy)]
 #[doc(hidden)]
 pub struct LaterFields(pub(crate) &'static [u8]);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::duration;
 
-/// The header in which a cluster names its history to a standby.
+/// The response header in which a cluster identifies its history to a standby.
 #[doc(hidden)]
 pub const HISTORY_HEADER: &str = "quorate-history";
 
@@ -50,17 +50,19 @@ pub struct Archive {
     /// The first and the last revision of the latest gap under this leader: they were compacted
     /// before they could be uploaded.
     pub gap: Option<(i64, i64)>,
-    /// Why the last attempt to upload or to tidy up has failed.
+    /// Why the last attempt to upload or to delete old objects failed.
     pub error: Option<String>,
-    /// Whether the leader uploads nothing until its flags or the URL are changed.
+    /// Whether archiving is blocked until an operator changes the flags or the URL, for example
+    /// because the archive belongs to another cluster.
     pub is_refused: bool,
-    /// An object that is missing from the archive, until a new full backup makes up for it.
+    /// An object that was found missing from the archive. It is reported until the next full
+    /// backup.
     pub loss: Option<String>,
     /// The archive's timelines, as of the last minute.
     pub timelines: Vec<Timeline>,
 }
 
-/// What an archive has of one cluster.
+/// The backups and changes that one cluster has written to an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -75,13 +77,14 @@ pub struct Timeline {
     pub is_default: bool,
     /// Whether its cluster was replaced by force.
     pub is_replaced: bool,
-    /// Timelines of other histories that continued beside it.
+    /// The numbers of conflicting timelines: those of other histories that were written at the same
+    /// time as this one.
     pub rivals: Vec<u32>,
     /// What can be restored from it.
     pub ranges: Vec<Range>,
 }
 
-/// A stretch of a timeline in which every revision can be restored.
+/// A range of a timeline in which every revision can be restored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -105,7 +108,7 @@ pub struct Point {
     pub unix_ms: u64,
 }
 
-/// A full backup on its way to a standby.
+/// The progress of a standby's download of a full backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -128,7 +131,7 @@ pub enum StandbyState {
     Promoting,
     /// The cluster accepts writes.
     Primary,
-    /// The cluster has handed over, and does not follow its successor yet.
+    /// The cluster has given up the primary role, and does not follow the new primary yet.
     Fenced,
     /// The cluster was replaced by a forced promotion.
     Diverged,
@@ -160,10 +163,10 @@ pub struct Standby {
     pub of: Option<String>,
     /// The standby's revision.
     pub revision: i64,
-    /// The revision that the source had when it was last heard of.
+    /// The revision that the source had at the last contact.
     pub source_revision: Option<i64>,
-    /// The last time at which it had everything that the source had, in milliseconds since 1970;
-    /// absent if this leader knows none.
+    /// When the standby was last fully caught up with its source, in milliseconds since 1970;
+    /// absent if this leader does not know.
     pub complete_unix_ms: Option<u64>,
     /// How long the standby may have been behind its source, in milliseconds.
     pub lag_ms: u64,

@@ -15,12 +15,12 @@ pub struct Finding {
     pub problem: Problem,
     /// The kind, such as `disk-slow`. Unlike the texts, it stays the same in later releases.
     pub code: String,
-    /// The IDs of the members that the evidence points to.
+    /// The IDs of the members that are identified as the cause.
     pub culprits: Vec<String>,
     /// If the evidence fits several causes: the IDs of the members among which the cause lies.
     pub suspects: Vec<String>,
     /// The faulty links: the ID of the member that connects, and that of the other one.
     pub links: Vec<[String; 2]>,
-    /// What the members have seen, a line each.
+    /// The observations that support the finding, one line each.
     pub evidence: Vec<String>,
 }

@@ -14,11 +14,11 @@ pub struct History {
     /// The current revision.
     pub revision: i64,
     /// The oldest revision that is not compacted; 0 before the first compaction. Below it, only the
-    /// last write of each key that existed then is left.
+    /// last write of each key that existed at that revision is retained.
     pub compacted: i64,
     /// The revisions that wrote any of the keys, newest first.
     pub revisions: Vec<Revision>,
-    /// If there are older ones: `until` for the next page.
+    /// The `until` parameter for the next page, if there are older revisions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<i64>,
 }
@@ -36,7 +36,7 @@ pub struct Revision {
     pub unix_ms: Option<u64>,
     /// Who wrote it.
     pub author: Author,
-    /// What wrote it, if that was an undo, revert or import.
+    /// The undo, revert or import that wrote it; `None` for an ordinary write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rewrite: Option<Mark>,
     /// Number of keys that it created.
@@ -50,7 +50,7 @@ pub struct Revision {
     pub changes: Vec<Change>,
 }
 
-/// The undo, revert or import that has written a revision.
+/// Marks a revision as written by an undo, revert or import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -94,8 +94,8 @@ pub struct Author {
     /// The address of a client. Only administrators get it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The proxy that has named `address`. Any client can claim to be a proxy, so this is the
-    /// address that is certain.
+    /// The address of the proxy that reported `address`. Any client can claim to be a proxy, so
+    /// only this address can be trusted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub through: Option<String>,
     /// The ID of the lease, in hexadecimal.

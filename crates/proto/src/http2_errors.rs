@@ -6,8 +6,8 @@ use std::error::Error;
 /// down the connection and named an earlier stream as the last one that it processed (RFC 9113,
 /// sections 6.8 and 8.7). Such a request was certainly not executed.
 ///
-/// Only nodes keep this promise. Programs that may speak to them through a proxy use
-/// [`was_cut_off`].
+/// This is reliable only on a direct connection to a node. Programs that may connect through a
+/// proxy use [`was_cut_off`].
 #[must_use]
 pub fn was_refused(error: &(dyn Error + 'static)) -> bool {
     was_cut_off(error)
@@ -28,8 +28,8 @@ pub fn was_cut_off(error: &(dyn Error + 'static)) -> bool {
     find_http2_error(error).is_some_and(|error| error.is_remote() && error.is_go_away())
 }
 
-/// Whether the server only understands gRPC: etcd ends the stream of any other request with a
-/// protocol error.
+/// Whether the request was rejected because it was not gRPC. etcd resets the stream of such a
+/// request with a protocol error.
 #[must_use]
 pub fn was_no_grpc(error: &(dyn Error + 'static)) -> bool {
     find_http2_error(error).is_some_and(|error| {
@@ -86,7 +86,10 @@ mod tests {
         let (client_stream, mut server_stream) = duplex(1 << 16);
         let (mut sender, connection) = h2::client::handshake(client_stream).await.unwrap();
         tokio::spawn(connection);
-        let (response, _) = sender.send_request(Request::new(()), true).unwrap();
+        let end_of_stream = true;
+        let (response, _) = sender
+            .send_request(Request::new(()), end_of_stream)
+            .unwrap();
 
         let serve = async move {
             read_until_headers(&mut server_stream).await;
@@ -98,6 +101,7 @@ mod tests {
 
     #[tokio::test]
     async fn goaway_and_refused_stream_are_refusals_but_a_plain_close_is_not() {
+        // Each frame with the expected results of `was_refused` and `was_cut_off`.
         let frames = [
             (&GOAWAY[..], (true, true)),
             (&RST_STREAM, (true, false)),

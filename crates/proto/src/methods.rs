@@ -40,22 +40,22 @@ impl Kind {
 // Generates `Service`, `Method` and the implementations of `Call` from the table below. A row has
 // the name of a method, its `Kind`, the request and response if it is unary, and its gateway paths.
 macro_rules! methods {
-    ($($group:ident $service:literal { $($method:ident $kind:ident $(($request:path) -> $response:path)?, [$($path:literal)*])* })*) => {
+    ($($variant:ident $service_name:literal { $($method:ident $kind:ident $(($request:path) -> $response:path)?, [$($gateway_path:literal)*])* })*) => {
         /// One of etcd's services.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(missing_docs, reason = "etcd's names")]
-        pub enum Service { $($group),* }
+        pub enum Service { $($variant),* }
 
         impl Service {
             /// The service that a gRPC request with this path is for, even if it has no such
             /// method.
             pub fn of_path(path: &str) -> Option<Service> {
-                [$(Service::$group),*].into_iter().find(|service| path.starts_with(service.prefix()))
+                [$(Service::$variant),*].into_iter().find(|service| path.starts_with(service.prefix()))
             }
 
             /// The common prefix of the paths of its gRPC requests.
             pub const fn prefix(self) -> &'static str {
-                match self { $(Service::$group => concat!("/", $service, "/")),* }
+                match self { $(Service::$variant => concat!("/", $service_name, "/")),* }
             }
         }
 
@@ -75,7 +75,7 @@ macro_rules! methods {
 
             /// The full name of its service.
             pub const fn service(self) -> &'static str {
-                match self { $($(Method::$method => $service),*),* }
+                match self { $($(Method::$method => $service_name),*),* }
             }
 
             /// The method's name within its service.
@@ -85,7 +85,7 @@ macro_rules! methods {
 
             /// The path of its gRPC requests.
             pub const fn path(self) -> &'static str {
-                match self { $($(Method::$method => concat!("/", $service, "/", stringify!($method))),*),* }
+                match self { $($(Method::$method => concat!("/", $service_name, "/", stringify!($method))),*),* }
             }
 
             /// Which sides send a stream.
@@ -96,7 +96,7 @@ macro_rules! methods {
             /// The method's paths in the JSON gateway, after `/v3/`. The first is the one that etcd
             /// documents.
             pub const fn gateway_paths(self) -> &'static [&'static str] {
-                match self { $($(Method::$method => &[$($path),*]),*),* }
+                match self { $($(Method::$method => &[$($gateway_path),*]),*),* }
             }
         }
 

@@ -10,8 +10,9 @@ use http::{HeaderMap, HeaderName, Uri, header};
 /// cannot change it.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Whether a browser sends this request for a page from another origin. Always false for clients
-/// that send neither `Sec-Fetch-Site` nor `Origin`, such as command-line programs.
+/// Whether the request is cross-origin: a browser sent it for a page from another origin. Always
+/// false for clients that send neither `Sec-Fetch-Site` nor `Origin`, such as command-line
+/// programs.
 pub fn is_another(uri: &Uri, headers: &HeaderMap) -> bool {
     // Browsers send this header only over HTTPS, or to the same machine. `none` means that the user
     // started the request, for example from the address bar.
@@ -51,9 +52,8 @@ pub fn host<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
     let host = host.unwrap_or("localhost");
 
     // An IPv6 address contains colons, too, but in brackets.
-    let port_start = host
-        .rfind(':')
-        .filter(|colon| *colon > host.rfind(']').unwrap_or(0));
+    let ipv6_end = host.rfind(']').unwrap_or(0);
+    let port_start = host.rfind(':').filter(|colon| *colon > ipv6_end);
     &host[..port_start.unwrap_or(host.len())]
 }
 

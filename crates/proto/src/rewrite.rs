@@ -22,8 +22,7 @@ pub const OPERATION_BYTES: usize = 24;
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Data(pub Bytes);
 
-/// Whether a character is a control character that does not occur in text.
-fn is_binary(c: char) -> bool {
+fn is_non_text_control(c: char) -> bool {
     c.is_control() && !matches!(c, '\n' | '\r' | '\t')
 }
 
@@ -36,7 +35,7 @@ struct Base64Data {
 impl Serialize for Data {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match str::from_utf8(&self.0) {
-            Ok(text) if !text.contains(is_binary) => serializer.serialize_str(text),
+            Ok(text) if !text.contains(is_non_text_control) => serializer.serialize_str(text),
             _ => Base64Data {
                 base64: STANDARD.encode(&self.0),
             }
@@ -141,10 +140,11 @@ pub struct Report {
     pub deleted: usize,
     /// Number of keys that are not restored, because their lease has ended.
     pub left_out: usize,
-    /// Number of keys that keep a change which is later than the revision to undo.
+    /// Number of keys that an undo skips, because they changed again after the revision to undo.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub kept: usize,
-    /// Number of keys whose change after the revision to undo is overwritten.
+    /// Number of keys that an undo overwrites although they changed again after the revision to
+    /// undo.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub overwritten: usize,
     /// The size of the keys and values that are written.
@@ -156,7 +156,8 @@ pub struct Report {
     /// The `from` parameter with which to request the next part; `None` if no part follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Data>,
-    /// Whether the revision to undo is one of several parts, and the others stay.
+    /// Whether the revision to undo is one part of a larger rewrite, whose other parts are not
+    /// undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_other_parts: bool,
     /// Whether no key matches the request, neither in the state to restore nor in the current one.
@@ -189,13 +190,13 @@ pub struct Change {
     /// The new value, if the key gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Data>,
-    /// Whether the key or a value is shortened here.
+    /// Whether `key`, `before` or `after` is truncated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut: bool,
-    /// The revision of a change to this key that is later than the revision to undo.
+    /// The revision at which this key changed again after the revision to undo, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later: Option<i64>,
-    /// The lines in which the whole values differ, for people. Missing if both are short texts.
+    /// A human-readable line diff of the untruncated values. Missing if both are short texts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diff: Option<String>,
     /// What the value is, if it is an object of Kubernetes, such as

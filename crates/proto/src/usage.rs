@@ -1,4 +1,4 @@
-//! The JSON of `GET /v1/cluster/usage`: who loads the store, and what fills it.
+//! The JSON of `GET /v1/cluster/usage`: which clients cause load, and which prefixes use space.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ pub struct Usage {
     pub quotas: Vec<PrefixQuota>,
 }
 
-/// Requests to all members in about the last second.
+/// The request rate of a user, address or prefix, over all members and about the last second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -38,7 +38,7 @@ pub struct Rate {
     pub writes_per_s: f64,
 }
 
-/// The keys with a prefix.
+/// The number and size of the keys under a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -49,8 +49,8 @@ pub struct Size {
     pub keys: u64,
     /// Bytes of the keys and their current values, before compression.
     pub bytes: u64,
-    /// What a prefix quota counts: `bytes`, the history, and an overhead for each write. Releases
-    /// before 0.1.5 do not send it.
+    /// The size that counts against a prefix quota: `bytes`, the history, and an overhead for each
+    /// write. Releases before 0.1.5 do not send it.
     pub total_bytes: u64,
     /// The part of `total_bytes` that a compaction would free.
     pub history_bytes: u64,
@@ -65,7 +65,7 @@ pub struct Leases {
     pub count: u64,
     /// Number of leases to which no key is attached.
     pub without_keys: u64,
-    /// What the store's quota charges for the leases with keys.
+    /// The bytes that the leases with keys count against the store's quota.
     pub bytes: u64,
 }
 

@@ -37,10 +37,10 @@ pub fn bind_ipv6_only(address: SocketAddr) -> io::Result<TcpListener> {
 /// # Errors
 /// If no address can be bound, or if a local IPv4 address cannot.
 pub async fn bind_host(host_and_port: &str) -> io::Result<Vec<TcpListener>> {
-    bind_local(tokio::net::lookup_host(host_and_port).await?.collect())
+    bind_all_available(tokio::net::lookup_host(host_and_port).await?.collect())
 }
 
-fn bind_local(addresses: BTreeSet<SocketAddr>) -> io::Result<Vec<TcpListener>> {
+fn bind_all_available(addresses: BTreeSet<SocketAddr>) -> io::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     let mut last_error = io::ErrorKind::AddrNotAvailable.into();
 
@@ -76,11 +76,11 @@ mod tests {
     #[cfg_attr(not(target_os = "linux"), ignore = "needs the address 127.0.0.2")]
     async fn every_address_is_bound_and_a_taken_one_is_an_error() {
         let [first, second] = ["127.0.0.1:0", "127.0.0.2:0"].map(|text| text.parse().unwrap());
-        let listeners = bind_local([first, second].into()).unwrap();
+        let listeners = bind_all_available([first, second].into()).unwrap();
         assert_eq!(listeners.len(), 2);
 
         let taken = listeners[1].local_addr().unwrap();
-        let error = bind_local([first, taken].into()).unwrap_err();
+        let error = bind_all_available([first, taken].into()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 }

@@ -1,10 +1,7 @@
 //! Limits the connections and the concurrent requests of clients.
 //!
 //! A client is identified by its address. Everything behind the same address shares its limits.
-//!
-//! `Room` is a pool of fixed capacity that evicts idle reservations when it is full, and a `Place`
-//! is one reservation in it. `moves` marks a reservation as busy, `moved` as idle from now on, and
-//! `never_moved` as not used yet. `poll_lost` is ready once it has been evicted.
+//! Each connection reserves a slot in a pool, which evicts idle connections when it is full.
 
 use std::{
     collections::HashMap,
@@ -25,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     descriptors::overflow_limit,
-    fair_pool::{Place, Room},
+    fair_pool::{Place as Reservation, Room as FairPool},
     observer::{RejectionCallback, RejectionObserver},
     startup_gate::StartupGate,
 };
@@ -38,11 +35,11 @@ const IPV6_CLIENT_MASK: Ipv6Addr = Ipv6Addr::new(0xffff, 0xffff, 0xffff, 0xffff,
 /// at half of this number.
 pub(crate) const STREAMS_MAX: u32 = 1 << 15;
 /// Maximum number of concurrent requests on a connection.
-const REQUESTS_MAX: usize = STREAMS_MAX as usize / 2;
+const CONNECTION_REQUESTS_MAX: usize = STREAMS_MAX as usize / 2;
 
-/// The last 1/N of the connections is reserved for clients that hold less than 1/N of them. Other
-/// clients cannot evict the idle connections of those clients either, so a leak of busy connections
-/// does not affect them.
+/// The last 1/N of the connections is reserved for small clients: those that hold less than 1/N of
+/// them. Larger clients cannot evict their idle connections either, so a client that leaks busy
+/// connections does not affect them.
 const RESERVE_DIVISOR: usize = 16;
 
 /// Limits for all clients together, on all ports that share this value. Clones share the same
@@ -52,7 +49,7 @@ pub struct Clients(Arc<ClientsInner>);
 
 #[derive(Debug)]
 struct ClientsInner {
-    connections: Room,
+    connections: FairPool,
     connections_max: usize,
     /// Permits for connections above the limit.
     overflow_permits: Arc<Semaphore>,
@@ -79,7 +76,7 @@ struct Client {
 #[derive(Debug)]
 pub(crate) struct Connection {
     client: Arc<Client>,
-    reservation: Place,
+    reservation: Reservation,
     /// Whether the client has sent the preface of HTTP/2 or a request.
     is_established: AtomicBool,
     requests: AtomicUsize,
@@ -123,7 +120,7 @@ impl Clients {
     pub fn new(connections_max: usize, requests_max: usize) -> Clients {
         let evictable_after = Duration::ZERO;
         Clients(Arc::new(ClientsInner {
-            connections: Room::new(connections_max, evictable_after),
+            connections: FairPool::new(connections_max, evictable_after),
             connections_max,
             overflow_permits: Arc::new(Semaphore::new(overflow_limit(connections_max))),
             requests_max: AtomicUsize::new(requests_max),
@@ -182,7 +179,7 @@ impl Clients {
         };
 
         // Until its first request, the connection is the first of its client to be evicted.
-        reservation.never_moved();
+        reservation.mark_unused();
         self.0.accepted.fetch_add(1, Relaxed);
         Some(Arc::new(Connection {
             client: self.get_or_insert_client(address),
@@ -192,7 +189,7 @@ impl Clients {
         }))
     }
 
-    fn reserve_connection(&self, client: IpAddr) -> Option<Place> {
+    fn reserve_connection(&self, client: IpAddr) -> Option<Reservation> {
         let pool = &self.0.connections;
         let reserved = self.reserved_for_others(client);
         // A client that must leave connections free can only make room by evicting from clients
@@ -209,17 +206,21 @@ impl Clients {
     fn reserved_for_others(&self, client: IpAddr) -> usize {
         let reserve = self.0.connections_max / RESERVE_DIVISOR;
         // Each connection holds one reference to its client.
-        let held = self
+        let client_connections = self
             .0
             .by_address
             .lock()
             .get(&client)
             .map_or(0, Weak::strong_count);
-        if held >= reserve { reserve } else { 0 }
+        if client_connections >= reserve {
+            reserve
+        } else {
+            0
+        }
     }
 
-    /// Adds a connection if no other one has to be closed for it. Waiting clients ask so often that
-    /// they would otherwise evict a busy client between two of its calls.
+    /// Adds a connection if no other one has to be closed for it. Waiting clients poll so often
+    /// that they would otherwise evict a busy client between two of its calls.
     pub(crate) fn connect_without_eviction(&self, address: IpAddr) -> Option<Arc<Connection>> {
         let reserved = self.reserved_for_others(client_of(address));
         if self.connections() + reserved >= self.0.connections_max {
@@ -264,8 +265,8 @@ impl Drop for Client {
 }
 
 impl Connection {
-    /// Starts a request; `None` if its client already has as many in progress as are left free. So
-    /// a client gets at most half of what was free, and some always remain.
+    /// Starts a request; `None` if its client already uses at least as many request slots as are
+    /// still free. A client thus gets at most half of the slots that the others do not use.
     pub(crate) fn begin_request(self: &Arc<Self>) -> Option<RequestGuard> {
         let client = &self.client;
         let shared = &self.client.clients.0;
@@ -274,14 +275,18 @@ impl Connection {
         let total_requests = shared.requests.fetch_add(1, Relaxed);
         if connection_requests == 0 {
             // A connection with requests in progress is never evicted.
-            self.reservation.moves();
+            self.reservation.mark_always_active();
             self.mark_established();
         }
 
         // Dropping the guard of a rejected request reverts the counts.
         let guard = RequestGuard(self.clone());
-        let is_within_limits = client_requests + total_requests < shared.requests_max.load(Relaxed)
-            && connection_requests < REQUESTS_MAX;
+        let free_slots = shared
+            .requests_max
+            .load(Relaxed)
+            .saturating_sub(total_requests);
+        let is_within_limits =
+            client_requests < free_slots && connection_requests < CONNECTION_REQUESTS_MAX;
         if !is_within_limits {
             shared.requests_refused.fetch_add(1, Relaxed);
             shared.request_observer.notify(client.address);
@@ -315,7 +320,7 @@ impl Connection {
         tokio::select! {
             biased;
             () = timed_out => "the client sent no request",
-            () = poll_fn(|context| self.reservation.poll_lost(context)) => "closed while idle to make room",
+            () = poll_fn(|context| self.reservation.state.poll_evicted(context)) => "closed while idle to make room",
         }
     }
 }
@@ -328,10 +333,10 @@ impl Drop for RequestGuard {
 
         if connection.requests.fetch_sub(1, SeqCst) == 1 {
             // The connection is idle from now on, so it can be evicted.
-            connection.reservation.moved();
+            connection.reservation.record_progress();
             // Another request may have begun between the two calls.
             if connection.requests.load(SeqCst) > 0 {
-                connection.reservation.moves();
+                connection.reservation.mark_always_active();
             }
         }
     }
@@ -370,7 +375,8 @@ mod tests {
 
     #[test]
     fn rejected_and_finished_requests_are_not_counted() {
-        let clients = Clients::new(100, 4);
+        let (connections_max, requests_max) = (100, 4);
+        let clients = Clients::new(connections_max, requests_max);
         let connection = clients.connect(address(1)).unwrap();
         let guards: Vec<_> = std::iter::from_fn(|| connection.begin_request())
             .take(100)
@@ -395,7 +401,8 @@ mod tests {
 
     #[test]
     fn unused_connections_are_evicted_first_and_busy_ones_never() {
-        let clients = Clients::new(3, 100);
+        let (connections_max, requests_max) = (3, 100);
+        let clients = Clients::new(connections_max, requests_max);
         let [busy, idle, unused] =
             [1, 2, 3].map(|client| clients.connect(address(client)).unwrap());
         let _request = busy.begin_request().unwrap();
@@ -403,7 +410,11 @@ mod tests {
         let is_evicted = |connection: &Connection| {
             let waker = futures::task::noop_waker();
             let mut context = std::task::Context::from_waker(&waker);
-            connection.reservation.poll_lost(&mut context).is_ready()
+            connection
+                .reservation
+                .state
+                .poll_evicted(&mut context)
+                .is_ready()
         };
 
         let fourth = clients.connect(address(4)).unwrap();
@@ -426,7 +437,8 @@ mod tests {
 
     #[test]
     fn leaked_busy_connections_neither_evict_nor_lock_out_other_clients() {
-        let clients = Clients::new(64, 1000);
+        let (connections_max, requests_max) = (64, 1000);
+        let clients = Clients::new(connections_max, requests_max);
         let (sender, rejected) = std::sync::mpsc::channel();
         on_rejected_connection(
             &clients,
@@ -443,7 +455,12 @@ mod tests {
 
         assert!(clients.connect(balancer).is_some());
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        assert!(idle.reservation.poll_lost(&mut context).is_pending());
+        assert!(
+            idle.reservation
+                .state
+                .poll_evicted(&mut context)
+                .is_pending()
+        );
         assert_eq!(rejected.try_iter().collect::<Vec<_>>(), [leaker]);
     }
 

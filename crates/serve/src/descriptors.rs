@@ -11,7 +11,7 @@ const CONNECTIONS_WARNING_THRESHOLD: usize = 512;
 const OVERFLOW_MIN: usize = 4;
 const OVERFLOW_MAX: usize = 32;
 
-/// How many connections can be open above a connection limit.
+/// How many connections can be open above a connection limit: an eighth of it, within the bounds.
 pub(crate) fn overflow_limit(connections_max: usize) -> usize {
     (connections_max / 8).clamp(OVERFLOW_MIN, OVERFLOW_MAX)
 }
@@ -20,7 +20,7 @@ pub(crate) fn overflow_limit(connections_max: usize) -> usize {
 pub fn raise_open_files() -> usize {
     let limit = getrlimit(Resource::Nofile);
     // In an `Rlimit`, `None` means unlimited.
-    let current = match limit.maximum {
+    let new_soft_limit = match limit.maximum {
         None if cfg!(target_vendor = "apple") => limit
             .current
             .map(|soft_limit| soft_limit.max(APPLE_OPEN_MAX)),
@@ -28,7 +28,7 @@ pub fn raise_open_files() -> usize {
     };
 
     let raised = Rlimit {
-        current,
+        current: new_soft_limit,
         maximum: limit.maximum,
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
@@ -57,10 +57,11 @@ impl FileBudget {
     /// few.
     #[must_use]
     pub fn connection_limit(self, files_max: usize) -> usize {
-        let possible = files_max.saturating_sub(self.reserved) / self.per_connection;
+        let affordable_connections = files_max.saturating_sub(self.reserved) / self.per_connection;
         // Connections that wait above the limit need files too.
-        let possible = possible.saturating_sub(overflow_limit(possible));
-        let connections = possible.min(self.connections_max).max(1);
+        let affordable_connections =
+            affordable_connections.saturating_sub(overflow_limit(affordable_connections));
+        let connections = affordable_connections.min(self.connections_max).max(1);
 
         if connections < self.connections_max.min(CONNECTIONS_WARNING_THRESHOLD) {
             tracing::warn!(

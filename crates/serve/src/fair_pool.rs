@@ -118,14 +118,14 @@ impl Room {
         reservation.grow(size).then_some(reservation)
     }
 
-    /// How much space is taken.
+    /// The total size of all reservations.
     #[must_use]
     pub fn taken(&self) -> usize {
         self.0.reservations.lock().total_size
     }
 
-    /// Tries to get the taken space below `limit`, at the expense of clients that hold at least
-    /// `client_size_min`. Returns whether it is below.
+    /// Evicts stalled reservations of clients that hold at least `client_size_min`, to bring the
+    /// reserved space below `limit`. Returns whether it is below.
     pub(crate) fn shrink_below(&self, limit: usize, client_size_min: usize) -> bool {
         let mut reservations = self.0.reservations.lock();
         if reservations.total_size >= limit {
@@ -159,7 +159,7 @@ impl Place {
     /// Enlarges the reservation. False if there is not enough space, or if it has been evicted.
     #[must_use]
     pub fn grow(&self, additional: usize) -> bool {
-        self.moved();
+        self.record_progress();
         let capacity = self.pool.0.capacity;
         let mut reservations = self.pool.0.reservations.lock();
         let Some((reserved, _)) = reservations.entries.get(&self.id) else {
@@ -203,22 +203,36 @@ impl Place {
         }
     }
 
-    /// Records progress.
-    pub fn moved(&self) {
+    pub(crate) fn record_progress(&self) {
         self.state
             .last_progress_ms
             .store(self.pool.now_ms(), SeqCst);
     }
 
+    pub(crate) fn mark_always_active(&self) {
+        self.state.last_progress_ms.store(ALWAYS_ACTIVE, SeqCst);
+    }
+
+    pub(crate) fn mark_unused(&self) {
+        self.state.last_progress_ms.store(NO_PROGRESS, Relaxed);
+    }
+
+    // The public names below are released, and cannot change.
+
+    /// Records progress, which restarts the stall timeout.
+    pub fn moved(&self) {
+        self.record_progress();
+    }
+
     /// Marks the reservation as in constant use until [`Place::moved`] is called.
     pub fn moves(&self) {
-        self.state.last_progress_ms.store(ALWAYS_ACTIVE, SeqCst);
+        self.mark_always_active();
     }
 
     /// Marks the reservation as having made no progress yet, so that it is evicted before its
     /// client's others.
     pub fn never_moved(&self) {
-        self.state.last_progress_ms.store(NO_PROGRESS, Relaxed);
+        self.mark_unused();
     }
 
     /// Ready once the reservation is evicted. If several tasks poll, only the last one is woken.

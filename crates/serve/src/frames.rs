@@ -4,12 +4,13 @@ use kv_proto::internals::hold::CONNECTION_WINDOW_BYTES;
 
 use crate::sniff::PREFACE;
 
+/// A frame begins with its length (3 bytes), type (1), flags (1) and stream ID (4).
 const HEAD_BYTES: usize = 9;
 const HEADERS: u8 = 0x1;
 const SETTINGS: u8 = 0x4;
 const GOAWAY: u8 = 0x7;
 const WINDOW_UPDATE: u8 = 0x8;
-/// The window of a new connection.
+/// The flow-control window of a new connection.
 const INITIAL_WINDOW_BYTES: u32 = 65_535;
 
 /// The first frame of a server that keeps all default settings.
@@ -29,7 +30,8 @@ pub(crate) fn has_request(received: &[u8]) -> bool {
 }
 
 /// Whether the first bytes of a connection come from Quorate's client or balancer. They send no
-/// headers before the server's settings, but all their releases ask for the largest window.
+/// headers before the server's settings, but all their releases ask for the largest possible
+/// flow-control window.
 pub(crate) fn is_from_quorate(received: &[u8]) -> bool {
     let largest_increment = (CONNECTION_WINDOW_BYTES - INITIAL_WINDOW_BYTES).to_be_bytes();
     parse_frames(received)

@@ -6,8 +6,8 @@
 //! | resource | who is evicted or rejected |
 //! | --- | --- |
 //! | connections | the client with the most connections: first one without a request so far, then the one that has been idle for longest; never one with requests in progress; if there is none, see `overflow`. The last sixteenth is reserved for clients with few connections |
-//! | concurrent requests | a client that already has as many as are left free gets an error |
-//! | bytes that the service counts in a [`Room`] | the client that holds most, beginning with what has been stalled for longest |
+//! | concurrent requests | a client that already uses as many request slots as are still free gets an error |
+//! | bytes that the service reserves in a fair pool ([`Room`]) | the client that holds most, beginning with its longest-stalled reservation |
 //!
 //! Connections without requests are closed after a while ([`Timing`]). A stalled request never
 //! delays other requests on the same connection: the flow-control window of a connection is as
@@ -135,10 +135,11 @@ pub enum Security {
 /// Timeouts for idle clients.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// For the first request of a connection.
+    /// The timeout for the first request of a connection.
     pub first: Duration,
-    /// For further requests over HTTP/1.1. An HTTP/2 connection is closed if nothing arrives for
-    /// this long, not even the reply to a ping that is sent after half of the time.
+    /// The timeout for each further request over HTTP/1.1. An HTTP/2 connection is closed if
+    /// nothing arrives for this long, not even the reply to a ping that is sent after half of the
+    /// time.
     pub next: Duration,
 }
 
@@ -173,7 +174,7 @@ pub struct Port {
 /// The client at the other end of a connection.
 #[derive(Clone, Debug)]
 pub struct Sender {
-    /// The client's address. That of this machine without a port, if it uses a Unix socket.
+    /// The client's address. For a Unix socket, it is the loopback address with port 0.
     pub address: SocketAddr,
     /// Whether the connection uses TLS.
     pub is_secure: bool,
@@ -331,8 +332,8 @@ impl Port {
             return;
         };
 
-        // The connection counts as busy at first. Otherwise the next one in the kernel's queue
-        // would evict it before its first request.
+        // The connection counts as busy for one `STEP_TIMEOUT`. Otherwise the next one in the
+        // kernel's queue would evict it before its first request.
         let busy_guard = connection.begin_request();
         drop(permit);
 
@@ -437,11 +438,11 @@ impl Port {
         service: BoxService,
     ) -> Result<(), BoxError> {
         let upgrade = PendingUpgrade::default();
-        let pending = upgrade.clone();
+        let service_upgrade = upgrade.clone();
         let service = service_fn(move |request| {
-            let pending = pending.clone();
+            let upgrade = service_upgrade.clone();
             handle_request(&connection, &service, request, move |response, guard| {
-                pending.intercept_response(response, guard)
+                upgrade.intercept_response(response, guard)
             })
         });
 
@@ -454,8 +455,9 @@ impl Port {
         let (stream, stream_receiver) = lend_until_dropped(io.into_inner().put_back(read_buf));
         // `linger` discards input until the client closes its side, because the client may still be
         // sending a request that has been rejected. While the port is stopping, idle clients must
-        // not delay it, so only upgraded connections linger. `run_handler` returns true for those.
-        if upgrade.run_handler(Box::new(stream)).await || !self.stop.is_cancelled() {
+        // not delay it, so only upgraded connections linger.
+        let was_upgraded = upgrade.run_handler(Box::new(stream)).await;
+        if was_upgraded || !self.stop.is_cancelled() {
             linger(stream_receiver).await;
         }
         Ok(())
@@ -503,8 +505,8 @@ impl Port {
         connection: Arc<Connection>,
         service: BoxService,
     ) -> Result<(), BoxError> {
-        let held = self.stop.run_until_cancelled(gate.hold(stream)).await;
-        let (stream, window) = match held.transpose()? {
+        let released = self.stop.run_until_cancelled(gate.hold(stream)).await;
+        let (stream, window) = match released.transpose()? {
             None => return Ok(()),
             Some((stream, None)) => return self.serve_ungated(stream, connection, service).await,
             Some((stream, Some(window))) => (stream, window),

@@ -27,7 +27,7 @@ pub(crate) struct LentStream<T> {
     return_sender: Option<oneshot::Sender<T>>,
 }
 
-/// Lends a stream. The receiver gets it back once the first value is dropped.
+/// Lends a stream. The receiver gets it back once the `LentStream` is dropped.
 pub(crate) fn lend_until_dropped<T>(stream: T) -> (LentStream<T>, oneshot::Receiver<T>) {
     let (return_sender, stream_receiver) = oneshot::channel();
     let lent = LentStream {

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use kv_process::private;
+use kv_process::private::share as apply_initial_umask;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
@@ -56,8 +56,8 @@ impl LocalListener {
             listener,
             path: path.to_owned(),
         };
-        // New files are private to this user. Apply the original umask instead.
-        private::share(path)?;
+        // Without this, the socket would be private to this user, like all new files.
+        apply_initial_umask(path)?;
         Ok(listener)
     }
 }
@@ -79,9 +79,9 @@ impl Drop for LocalListener {
     }
 }
 
-/// Enables TCP keepalive, which ends a connection whose other end has disappeared without closing
-/// it, for example because of a power failure. HTTP/1.1 has no pings, so a watch without events
-/// would last for ever. Accepted connections inherit this from their listener.
+/// Enables TCP keepalive, to notice when the other end disappears without closing the connection,
+/// for example because of a power failure. HTTP/1.1 has no pings, so a watch without events would
+/// otherwise last forever. Accepted connections inherit this from their listener.
 pub fn notice_disappearance(socket: impl AsFd) {
     let socket = socket.as_fd();
     let result = sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)
@@ -141,7 +141,7 @@ mod tests {
 
         let mut client = UnixStream::connect(&path).await.expect("connected");
         let listener = Listener::Unix(listener);
-        // The attempt above has connected as well, to see whether somebody answers.
+        // The failed `bind` above also connected, to check whether the socket was stale.
         listener.accept().await.expect("accepted");
         let (mut stream, address) = listener.accept().await.expect("accepted");
         assert!(address.ip().is_loopback());

@@ -26,7 +26,7 @@ use crate::{
     clients::{Clients, Connection},
     frames,
     linger::discard_input,
-    response::TOO_MANY_CONNECTIONS,
+    response::HTTP1_TOO_MANY_CONNECTIONS,
     sniff::{PREFACE, SniffedStream, sniff},
 };
 
@@ -56,7 +56,7 @@ pub(crate) async fn admit_or_refuse(
         .transpose()?;
     // A client that has not sent the preface of HTTP/2 in time is treated as an HTTP/1.1 client.
     if !sniffed.is_some_and(|sniffed| sniffed.is_http2) {
-        respond_and_close(stream, TOO_MANY_CONNECTIONS).await?;
+        respond_and_close(stream, HTTP1_TOO_MANY_CONNECTIONS).await?;
         return Ok(None);
     }
 
@@ -166,10 +166,9 @@ mod tests {
         tokio::spawn(connection);
 
         let request = Request::get("http://server.test/").body(()).unwrap();
-        (
-            Box::new(server),
-            sender.send_request(request, true).unwrap().0,
-        )
+        let end_of_stream = true;
+        let (response, _) = sender.send_request(request, end_of_stream).unwrap();
+        (Box::new(server), response)
     }
 
     #[tokio::test(start_paused = true)]
@@ -191,6 +190,7 @@ mod tests {
             assert_eq!(started.elapsed().as_secs(), wait.as_secs());
 
             let error = response.await.unwrap_err();
+            // The GOAWAY must tell the client that its request was not processed.
             assert!(kv_proto::was_cut_off(&error), "{error}");
             assert!(
                 error.to_string().contains("too many connections"),
@@ -215,7 +215,10 @@ mod tests {
         tokio::spawn(async move {
             let mut server = h2::server::handshake(stream).await.unwrap();
             while let Some(Ok((_, mut respond))) = server.accept().await {
-                respond.send_response(Response::new(()), true).unwrap();
+                let end_of_stream = true;
+                respond
+                    .send_response(Response::new(()), end_of_stream)
+                    .unwrap();
             }
         });
         assert_eq!(response.await.unwrap().status(), 200);

@@ -28,7 +28,7 @@ const TOO_MANY_REQUESTS_PAGE: &str = "<!doctype html>\n<html lang=\"en\"><title>
     <p>Close pages that you no longer need, and reload this one to try again.</p></html>\n";
 
 /// The response to HTTP/1.1 clients above the limit for connections.
-pub(crate) const TOO_MANY_CONNECTIONS: &[u8] =
+pub(crate) const HTTP1_TOO_MANY_CONNECTIONS: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n\
     quorate-error: too_many_connections\r\nquorate-outcome: not-executed\r\n\
     connection: close\r\nretry-after: 1\r\ncontent-length: 132\r\n\r\n\
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn too_many_connections_response_has_correct_content_length() {
-        let text = std::str::from_utf8(TOO_MANY_CONNECTIONS).unwrap();
+        let text = std::str::from_utf8(HTTP1_TOO_MANY_CONNECTIONS).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(
             head.contains(&format!("content-length: {}", body.len())),

@@ -1,10 +1,8 @@
 //! Aborts responses that clients do not read.
 //!
 //! While a client reads nothing, hyper does not poll the body of the response, so the body cannot
-//! abort it. The task that sends the response can. It runs here.
-//!
-//! A `Place` is a client's reservation in a *fair pool*, which divides a resource such as memory
-//! among clients. When the pool is full, it evicts stalled reservations.
+//! abort it. This module therefore wraps the task that sends the response, and ends that task when
+//! the memory reservation of the response (a [`Place`]) is evicted from its pool for being stalled.
 
 use std::{cell::RefCell, pin::pin, sync::Arc, task::Poll};
 
@@ -13,13 +11,13 @@ use kv_process::panics::contained;
 use crate::fair_pool::{Place, ReservationState};
 
 tokio::task_local! {
-    /// The fair pool reservation of the response that this task is sending.
+    /// The reservation of the response that this task is sending.
     static CURRENT_RESERVATION: RefCell<Option<Arc<ReservationState>>>;
 }
 
-/// Aborts a response if this reservation is evicted. Call it from the body of the response when it
-/// is polled. HTTP/2 clients receive a reset of the stream (CANCEL); for others the connection is
-/// closed.
+/// Makes the current response end together with this reservation: it is aborted if the reservation
+/// is evicted. Call it from the body of the response when it is polled. HTTP/2 clients receive a
+/// reset of the stream (CANCEL); for others the connection is closed.
 pub fn ends_with(reservation: &Place) {
     // Outside a server there is nothing to abort.
     let _ = CURRENT_RESERVATION

@@ -47,8 +47,8 @@ const WINDOW_DURATION: Duration = Duration::from_millis(50);
 /// How long the server waits for calls in transit after a call window.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
-/// A client that sends more than this before its first request is not held back.
-const HELD_BYTES_MAX: usize = 4 << 10;
+/// A client that sends more than this before its first request bypasses the gate.
+const RECEIVED_BYTES_MAX: usize = 4 << 10;
 /// The debug data of GOAWAY. Libraries show it in their error if the retry fails too.
 const GOAWAY_REASON: &str = "quorate: this node is starting, see /readyz";
 
@@ -58,12 +58,13 @@ type Service<R> = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, R> + Send>
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GateAction {
     /// The service can answer the call already. It gets the call after the call window, unless the
-    /// client is sent away because of another call.
+    /// client is rejected because of another call.
     Answer,
     /// The service gets the call at once, because the client itself retries it after an error. The
     /// service must change nothing before the gate has opened.
     Pass,
-    /// The client is sent away after this time if another replica serves.
+    /// The service cannot answer the call yet. If another replica can, and the gate does not open
+    /// within this time, the client is rejected with GOAWAY.
     SendAwayAfter(Duration),
 }
 
@@ -110,7 +111,7 @@ impl StartupGate {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut received = Vec::new();
         let read_until_exempt = async {
-            while received.len() <= HELD_BYTES_MAX && !is_exempt(&received) {
+            while received.len() <= RECEIVED_BYTES_MAX && !is_exempt(&received) {
                 if stream.read_buf(&mut received).await? == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
@@ -134,6 +135,8 @@ impl StartupGate {
     }
 }
 
+/// The time until the first multiple of `WINDOW_PERIOD` that is at least `WINDOW_DELAY_MIN` away.
+/// `now` is the time since the Unix epoch.
 fn time_until_next_window(now: Duration) -> Duration {
     let period_ms = WINDOW_PERIOD.as_millis();
     let earliest_ms = (now + WINDOW_DELAY_MIN).as_millis();
@@ -148,7 +151,7 @@ fn is_exempt(bytes: &[u8]) -> bool {
     frames::has_request(bytes) || frames::is_from_quorate(bytes)
 }
 
-/// A connection whose waiting calls are either all admitted, or all repeated elsewhere.
+/// The call window of one connection. Its waiting calls are either all admitted or all rejected.
 pub(crate) struct CallWindow {
     gate: StartupGate,
     calls: Arc<PendingCalls>,
@@ -162,8 +165,8 @@ struct PendingCalls {
     arrived: Notify,
     /// The shortest `SendAwayAfter` time of the waiting calls; `None` if the server can answer them
     /// all.
-    hold_timeout: Mutex<Option<Duration>>,
-    /// The calls that the service has got at once, and has not answered yet.
+    reject_after: Mutex<Option<Duration>>,
+    /// The calls that were passed to the service immediately, and are not answered yet.
     passed_through: TaskTracker,
 }
 
@@ -186,7 +189,7 @@ impl CallWindow {
                     return Box::pin(calls.passed_through.track_future(service.lock()(request)));
                 }
                 GateAction::SendAwayAfter(timeout) => {
-                    let mut shortest = calls.hold_timeout.lock();
+                    let mut shortest = calls.reject_after.lock();
                     *shortest = Some(shortest.map_or(timeout, |shortest| shortest.min(timeout)));
                 }
             }
@@ -203,9 +206,9 @@ impl CallWindow {
     }
 
     /// Cancels `window_closed` when the client may begin no more calls. Returns only if it has to
-    /// be sent away: then none of its calls has been executed, or ever will be.
+    /// be rejected: then none of its calls has been executed, or ever will be.
     pub(crate) async fn wait_for_rejection(&self, window_closed: &CancellationToken) {
-        let decision = self
+        let should_reject = self
             .gate
             .opened
             .run_until_cancelled(self.should_reject(window_closed))
@@ -214,14 +217,13 @@ impl CallWindow {
         // The gate is checked again after the decision, because a call that was passed to the
         // service can be executed as soon as it opens. `None` means that it opened before the
         // decision.
-        if decision != Some(true) || self.gate.is_open() {
+        if should_reject != Some(true) || self.gate.is_open() {
             self.admitted.cancel();
             pending().await
         }
     }
 
-    /// Ends the call window, and decides whether the client is sent away, or its calls are
-    /// admitted.
+    /// Ends the call window, and decides whether the client is rejected, or its calls are admitted.
     async fn should_reject(&self, window_closed: &CancellationToken) -> bool {
         sleep(WINDOW_DURATION).await;
         window_closed.cancel();
@@ -235,7 +237,7 @@ impl CallWindow {
 
         // The first call of a distant or busy client can be late.
         self.calls.arrived.notified().await;
-        let Some(hold_timeout) = *self.calls.hold_timeout.lock() else {
+        let Some(reject_after) = *self.calls.reject_after.lock() else {
             return false;
         };
         if !self.gate.policy.is_served_elsewhere().await {
@@ -244,7 +246,7 @@ impl CallWindow {
 
         // Give the gate as many periods to open as the timeout allows. Also wait for the calls that
         // the service already has, because GOAWAY would claim that they will not be executed.
-        while started_at.elapsed() + WINDOW_PERIOD <= hold_timeout
+        while started_at.elapsed() + WINDOW_PERIOD <= reject_after
             || !self.calls.passed_through.is_empty()
         {
             periods.tick().await;

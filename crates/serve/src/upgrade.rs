@@ -1,8 +1,8 @@
 //! Connections that switch from HTTP/1.1 to another protocol, such as WebSocket.
 //!
-//! hyper's own upgrades would leave the task of the connection, and with it all limits. Here, the
-//! other protocol counts as a request in progress until it ends, and a port that stops waits for it
-//! like for any other.
+//! With hyper's own upgrades, a connection would move to another task and escape all limits. Here,
+//! an upgraded connection counts as a request in progress until it ends, and a stopping port waits
+//! for it as for any other request.
 
 use std::{fmt, sync::Arc};
 
@@ -16,9 +16,9 @@ use crate::{
     response::{BoxBody, ResponseBody},
 };
 
-/// An extension of a response with the status 101: what to do with the connection after it. The
-/// body of the response is not sent, but kept until the connection ends, with everything that it
-/// holds.
+/// The handler that takes over a connection after a response with the status 101. A service puts it
+/// into the extensions of that response. The body of the response is not sent, but is dropped only
+/// when the connection ends, so that any guards in it stay alive.
 #[derive(Clone)]
 pub struct Upgrade(Arc<dyn Fn(AnyStream) -> BoxFuture<'static, ()> + Send + Sync>);
 
@@ -37,13 +37,14 @@ impl fmt::Debug for Upgrade {
     }
 }
 
-/// The upgrade of a connection, from its response until hyper is done.
+/// Stores an upgrade, with the body and the guard of its response, until hyper releases the
+/// connection.
 #[derive(Clone, Default)]
 pub(crate) struct PendingUpgrade(Arc<Mutex<Option<(Upgrade, BoxBody, RequestGuard)>>>);
 
 impl PendingUpgrade {
-    /// The response for hyper. If it has an upgrade, that is kept, and its request stays in
-    /// progress.
+    /// Converts a response for hyper. If it contains an [`Upgrade`], that is stored, and its
+    /// request stays in progress.
     pub(crate) fn intercept_response(
         &self,
         mut response: Response<BoxBody>,

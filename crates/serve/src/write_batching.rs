@@ -7,9 +7,9 @@
 //! they have added. It is not polled while they run, although their responses wake it: hyper and h2
 //! would check for new frames, timeouts and pings after each of them.
 //!
-//! h2 also flushes after every large frame, only to make room for the next one. Such a flush sends
-//! nothing. The one that h2 ends with does, and if there is none, [`YieldState::poll_connection`]
-//! causes it.
+//! h2 also flushes after every large frame, only to make room for the next one. Such a flush keeps
+//! the data in the buffer. If no further flush follows, [`YieldState::poll_connection`] polls h2
+//! again to cause one, which sends the data.
 
 use std::{
     io,
@@ -57,7 +57,7 @@ pub(crate) struct BatchingStream<T> {
 #[derive(Default)]
 pub(crate) struct YieldState {
     is_yielding: AtomicBool,
-    /// Whether the last flush has left its data for the next one.
+    /// Whether the last flush kept its data in the buffer, so that another flush must follow.
     needs_flush: AtomicBool,
     connection_waker: AtomicWaker,
 }
@@ -126,8 +126,8 @@ impl<T> BatchingStream<T> {
         self.yield_state.clone()
     }
 
-    /// A full frame is usually followed by more. Growing frame by frame would copy a long response
-    /// once more.
+    /// Grows the buffer to its full size at the first full frame. More frames usually follow, and
+    /// growing for each one would copy the response repeatedly.
     fn reserve_for_write(&mut self, bytes: usize) {
         if bytes >= PAYLOAD_BYTES_MAX as usize {
             self.buffer
@@ -259,7 +259,7 @@ mod tests {
         }
     }
 
-    /// What is written when four requests of a connection complete at once.
+    /// Returns the writes that occur when four requests of a connection complete at once.
     async fn record_concurrent_responses(connection: Arc<Connection>) -> Vec<String> {
         let (responses, mut ready) = mpsc::channel(4);
         let (complete, _) = broadcast::channel::<()>(1);
@@ -294,7 +294,7 @@ mod tests {
             }
         }));
 
-        // Runs once all of them are waiting.
+        // Complete the requests, after yielding so that all tasks above are waiting.
         tokio::spawn(async move {
             for _ in 0..3 {
                 yield_now().await;
@@ -351,7 +351,7 @@ mod tests {
             Poll::<()>::Pending
         }));
 
-        // The connection may wait without yielding only once it has nothing more to do.
+        // Poll until the connection is pending without being in a yield. It has then sent all data.
         poll_fn(|context| {
             assert!(
                 yield_state

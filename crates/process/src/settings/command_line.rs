@@ -1,5 +1,5 @@
-//! Finds the subcommand and the flags in a command line. What is not understood stays as it is, for
-//! clap to report.
+//! Finds the subcommand and the flags in a command line. Unrecognized words are left unchanged,
+//! so that clap reports them.
 
 use std::{ffi::OsString, iter::Peekable, slice::Iter};
 
@@ -22,17 +22,18 @@ pub(super) struct CommandLine<'a> {
 }
 
 impl<'a> CommandLine<'a> {
-    /// `is_setting` selects the flags whose values are cleaned, that is, rewritten to the form that
-    /// their parser expects. `warn` is told about values that look like mistakes.
+    /// `should_normalize` selects the flags whose values are rewritten. `warn` is called for values
+    /// that look like mistakes.
     pub(super) fn parse(
         mut command: &'a Command,
         arguments: &[OsString],
-        is_setting: &dyn Fn(&Arg) -> bool,
+        should_normalize: &dyn Fn(&Arg) -> bool,
         warn: &mut dyn FnMut(String),
     ) -> Result<CommandLine<'a>, ValueError> {
         let mut rest = arguments.iter().peekable();
+        let program_name = rest.next().cloned();
         let mut line = CommandLine {
-            words: rest.next().cloned().into_iter().collect(),
+            words: program_name.into_iter().collect(),
             known_flags: Vec::new(),
             present_flags: Vec::new(),
             flag_insert_index: 0,
@@ -43,7 +44,7 @@ impl<'a> CommandLine<'a> {
         while let Some(word) = rest.next_if(|word| *word != "--") {
             let text = word.to_string_lossy();
             if text.starts_with("--") {
-                line.parse_long_flag(word, &mut rest, is_setting, warn)?;
+                line.parse_long_flag(word, &mut rest, should_normalize, warn)?;
                 continue;
             }
 
@@ -95,7 +96,7 @@ impl<'a> CommandLine<'a> {
         &mut self,
         word: &OsString,
         rest: &mut RemainingWords<'_>,
-        is_setting: &dyn Fn(&Arg) -> bool,
+        should_normalize: &dyn Fn(&Arg) -> bool,
         warn: &mut dyn FnMut(String),
     ) -> Result<(), ValueError> {
         let text = word.to_string_lossy();
@@ -116,8 +117,8 @@ impl<'a> CommandLine<'a> {
         self.present_flags.push(arg.get_id());
 
         let mut normalize = |value: &str| {
-            // clap rejects `--switch=VALUE`, so a switch is rewritten even if it is not a setting.
-            if is_setting(arg) || value::is_valueless_switch(arg) {
+            // clap rejects `--switch=VALUE`, so a switch is always rewritten.
+            if should_normalize(arg) || value::is_valueless_switch(arg) {
                 value::normalize(arg, flag, value, warn)
             } else {
                 Ok(value.to_owned())
@@ -144,7 +145,7 @@ impl<'a> CommandLine<'a> {
         Ok(())
     }
 
-    /// Notes the flags in `-ab`, `-abVALUE` or `-ab VALUE`.
+    /// Records the flags in `-ab`, `-abVALUE` or `-ab VALUE`.
     fn parse_short_flags(&mut self, letters: &str, rest: &mut RemainingWords<'_>) {
         let mut letters = letters.chars();
         while let Some(letter) = letters.next() {

@@ -1,12 +1,12 @@
 //! Normalizes flags and environment variables that come from scripts, env files and templates.
 //!
-//! Values are brought into the form that clap expects before it parses them, so that no flag has to
-//! care. clap reads variables itself, and a process cannot safely change its own, so a variable
-//! that needs a change is passed as a flag instead.
+//! Values are normalized before clap parses them, so that the parsers of individual flags need not
+//! handle stray spaces or quotes. clap reads variables itself, and a process cannot safely modify
+//! its environment, so a variable whose value needs normalizing is passed as a flag instead.
 //!
 //! `clean` strips spaces and quotes from a value. `doubts` returns a warning if a value seems to
-//! include what follows it in an env file. `similar` finds the known name closest to a mistyped
-//! one.
+//! include a comment or further lines of an env file. `similar` finds the known name closest to a
+//! mistyped one.
 
 mod command_line;
 mod names;
@@ -22,21 +22,21 @@ pub use value::{ValueError, boolean, clean, doubts, has_contents, integer, is_bl
 
 /// Parses `arguments`, the first of which is the program, and the variables of this process.
 ///
-/// `is_setting` selects the flags whose values are cleaned. Positional arguments and passwords stay
-/// as they are. `warn` is told what is used although it looks like a mistake.
+/// `should_normalize` selects the flags whose values are normalized. Positional arguments and
+/// passwords stay as they are. `warn` is called for accepted values that look like mistakes.
 ///
 /// # Errors
 /// If the command line is invalid or ambiguous, or asks for help.
 pub fn matches(
     command: Command,
     arguments: &[OsString],
-    is_setting: impl Fn(&Arg) -> bool,
+    should_normalize: impl Fn(&Arg) -> bool,
     warn: &mut dyn FnMut(String),
 ) -> Result<ArgMatches, clap::Error> {
     let (command, arguments) = normalize_arguments(
         command,
         arguments,
-        &is_setting,
+        &should_normalize,
         &|name: &OsStr| std::env::var_os(name),
         warn,
     )
@@ -44,7 +44,7 @@ pub fn matches(
     command.try_get_matches_from(arguments)
 }
 
-/// Like [`Parser::parse`], for a program whose flags are all settings.
+/// Like [`Parser::parse`], but first normalizes the values of all flags.
 pub fn parse<T: Parser>() -> T {
     let arguments: Vec<_> = std::env::args_os().collect();
     let mut warn = |warning| crate::errln!("warning: {warning}");
@@ -53,17 +53,18 @@ pub fn parse<T: Parser>() -> T {
         .unwrap_or_else(|error| error.exit())
 }
 
-/// The command without the variables that clap must not read, and the arguments that replace them.
+/// Returns the command, with its bindings to overridden or rewritten variables removed, and the
+/// normalized arguments, in which each rewritten variable appears as a flag.
 fn normalize_arguments(
     command: Command,
     arguments: &[OsString],
-    is_setting: &dyn Fn(&Arg) -> bool,
+    should_normalize: &dyn Fn(&Arg) -> bool,
     read_variable: &dyn Fn(&OsStr) -> Option<OsString>,
     warn: &mut dyn FnMut(String),
 ) -> Result<(Command, Vec<OsString>), ValueError> {
-    let mut line = CommandLine::parse(&command, arguments, is_setting, warn)?;
+    let mut line = CommandLine::parse(&command, arguments, should_normalize, warn)?;
 
-    let mut replaced_variables = Vec::new();
+    let mut hidden_variables = Vec::new();
     for arg in line.known_flags.clone() {
         let Some((name, raw)) = arg
             .get_env()
@@ -73,10 +74,10 @@ fn normalize_arguments(
         };
         // Hide the variable from clap: the flag takes precedence, and an empty value means unset.
         if line.present_flags.contains(&arg.get_id()) || raw.is_empty() {
-            replaced_variables.push(name.to_owned());
+            hidden_variables.push(name.to_owned());
             continue;
         }
-        let Some(raw) = raw.to_str().filter(|_| is_setting(arg)) else {
+        let Some(raw) = raw.to_str().filter(|_| should_normalize(arg)) else {
             continue;
         };
 
@@ -84,7 +85,7 @@ fn normalize_arguments(
         // The variable of a switch is always replaced. Otherwise, clap would count the switch as
         // given even if it is off, and demand the flags that it requires.
         if normalized != raw || value::is_valueless_switch(arg) {
-            replaced_variables.push(name.to_owned());
+            hidden_variables.push(name.to_owned());
             if !normalized.is_empty() {
                 line.add_flag(arg, &normalized);
             }
@@ -92,7 +93,7 @@ fn normalize_arguments(
     }
 
     let arguments = line.words;
-    Ok((remove_env_bindings(command, &replaced_variables), arguments))
+    Ok((remove_env_bindings(command, &hidden_variables), arguments))
 }
 
 /// Stops clap from reading these variables, for the command and all its subcommands.
@@ -158,7 +159,7 @@ mod tests {
     ) -> Result<(String, Vec<String>), String> {
         let words: Vec<_> = format!("p|{line}").split('|').map(OsString::from).collect();
         let read_variable =
-            |name: &OsStr| Some(variables.iter().find(|(known, _)| name == *known)?.1.into());
+            |name: &OsStr| Some(variables.iter().find(|(key, _)| name == *key)?.1.into());
         let mut warnings = Vec::new();
         let mut warn = |warning| warnings.push(warning);
         let (command, words) =

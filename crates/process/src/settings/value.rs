@@ -32,15 +32,16 @@ pub fn clean(raw: &str) -> &str {
     kv_input::clean(raw)
 }
 
-/// Whether a value counts as missing: it is empty once it is clean, and no directory with data has
-/// it as its name.
+/// Whether a value counts as unset: it is empty after [`clean`], and the raw text is not the path
+/// of an existing file or non-empty directory.
 #[must_use]
 pub fn is_blank(raw: &str) -> bool {
     clean(raw).is_empty() && !has_contents(Path::new(raw))
 }
 
-/// A warning if a value seems to include what follows it in an env file. It cannot be removed,
-/// because a name or path may contain it.
+/// Returns a warning if a value seems to include a trailing comment or further lines of an env
+/// file. Such text is not stripped, because it could be part of a name or path. `source` is the
+/// name of the flag or variable.
 #[must_use]
 pub fn doubts(source: &str, raw: &str) -> Option<String> {
     let value = clean(raw);
@@ -57,7 +58,7 @@ pub fn doubts(source: &str, raw: &str) -> Option<String> {
     ))
 }
 
-/// The booleans of Go's flags and of YAML, in any letter case.
+/// Parses the booleans of Go's flags and of YAML, in any letter case.
 #[must_use]
 pub fn boolean(raw: &str) -> Option<bool> {
     match clean(raw).to_ascii_lowercase().as_str() {
@@ -67,8 +68,8 @@ pub fn boolean(raw: &str) -> Option<bool> {
     }
 }
 
-/// A whole number such as `10000`, `10_000` or `0x2710`. Unlike in Go, a leading zero does not make
-/// it octal.
+/// Parses a whole number such as `10000`, `10_000` or `0x2710`. Unlike in Go, a leading zero does
+/// not make it octal.
 #[must_use]
 pub fn integer(raw: &str) -> Option<i128> {
     let digits = clean(raw).replace('_', "").to_ascii_lowercase();
@@ -78,7 +79,7 @@ pub fn integer(raw: &str) -> Option<i128> {
     }
 }
 
-/// Whether a path is a file, or a directory with more in it than a new file system has.
+/// Whether a path is a file, or a directory with any entry other than `lost+found`.
 #[must_use]
 pub fn has_contents(path: &Path) -> bool {
     has_contents_besides(path, Path::new(""))
@@ -145,11 +146,10 @@ pub(super) fn normalize(
     }
 
     // A command keeps its quotes, which are for the shell that runs it.
-    if arg
+    let is_shell_command = arg
         .get_value_names()
-        .is_some_and(|names| names == ["COMMAND"])
-        && !clean(raw).is_empty()
-    {
+        .is_some_and(|names| names == ["COMMAND"]);
+    if is_shell_command && !clean(raw).is_empty() {
         return Ok(raw.trim().to_owned());
     }
 
@@ -158,9 +158,8 @@ pub(super) fn normalize(
     }
 
     let value_type = arg.get_value_parser().type_id();
-    if (value_type == TypeId::of::<PathBuf>() || value_type == TypeId::of::<OsString>())
-        && arg.get_value_delimiter().is_none()
-    {
+    let is_path = value_type == TypeId::of::<PathBuf>() || value_type == TypeId::of::<OsString>();
+    if is_path && arg.get_value_delimiter().is_none() {
         return path(source, raw, clean(raw), warn).map(str::to_owned);
     }
 
@@ -214,23 +213,24 @@ fn normalize_item(arg: &Arg, text: &str) -> String {
         TypeId::of::<usize>(),
     ];
 
-    let normalized =
-        if is_valueless_switch(arg) || choices.iter().any(|choice| choice.get_name() == "true") {
-            boolean(text).map(|is_on| is_on.to_string())
-        } else if integer_types
+    let is_boolean =
+        is_valueless_switch(arg) || choices.iter().any(|choice| choice.get_name() == "true");
+    let is_integer = integer_types
+        .iter()
+        .any(|value_type| parser.type_id() == *value_type);
+
+    let normalized = if is_boolean {
+        boolean(text).map(|is_on| is_on.to_string())
+    } else if is_integer && text.contains(['_', 'x', 'X']) {
+        // clap only parses plain decimal numbers, without underscores or `0x`.
+        integer(text).map(|number| number.to_string())
+    } else {
+        let ignore_case = true;
+        let choice = choices
             .iter()
-            .any(|value_type| parser.type_id() == *value_type)
-            && text.contains(['_', 'x', 'X'])
-        {
-            // clap only parses plain decimal numbers, without underscores or `0x`.
-            integer(text).map(|number| number.to_string())
-        } else {
-            let ignore_case = true;
-            let choice = choices
-                .iter()
-                .find(|choice| choice.matches(text, ignore_case));
-            choice.map(|choice| choice.get_name().to_owned())
-        };
+            .find(|choice| choice.matches(text, ignore_case));
+        choice.map(|choice| choice.get_name().to_owned())
+    };
     normalized.unwrap_or_else(|| text.to_owned())
 }
 

@@ -23,7 +23,7 @@ const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
 /// Abbreviations that stand for more than one time zone.
 const AMBIGUOUS_ZONES: [&str; 7] = ["AST", "BST", "CST", "GST", "IST", "PST", "SST"];
 
-/// Why a text is not taken for a time.
+/// Why a text cannot be parsed as a time.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParseTimeError {
     UnknownFormat,
@@ -32,7 +32,8 @@ pub(super) enum ParseTimeError {
     NoZone,
     AmbiguousZone(String),
     UnknownZone(String),
-    UnreadableTz(String),
+    /// The `TZ` environment variable has this value, which is not a known zone.
+    UnreadableTzVariable(String),
     MalformedUnixTime,
     RepeatedLocalTime(Offset, Offset),
     SkippedLocalTime,
@@ -57,7 +58,7 @@ impl fmt::Display for ParseTimeError {
                 f,
                 "the time zone {name} is not known here: replace it by an offset such as +01:00"
             ),
-            ParseTimeError::UnreadableTz(value) => write!(
+            ParseTimeError::UnreadableTzVariable(value) => write!(
                 f,
                 "the time zone in TZ={value:?} is not known here: set TZ to a name such as Europe/Berlin, or write the date and an offset such as +01:00"
             ),
@@ -121,7 +122,7 @@ fn strip_filler(text: &str) -> String {
         .map(|word| word.trim_end_matches(','))
         .filter(|word| !["at", "Date:", "About", "about"].contains(word))
         .collect();
-    // Go may print a monotonic clock.
+    // Go may append a reading of the monotonic clock, such as `m=+0.01`.
     words.pop_if(|word| word.starts_with("m=+"));
     words.join(" ")
 }
@@ -184,7 +185,7 @@ fn parse_absolute(
         .or(local_zone)
         .unwrap_or(&TimeZone::UTC)
         .to_datetime(now);
-    let today = civil_now.date();
+    let today_in_zone = civil_now.date();
 
     // As for GNU `date`, `yesterday` alone is this time of day, and a date alone is its midnight.
     let is_relative = parts.day.is_relative();
@@ -197,7 +198,7 @@ fn parse_absolute(
     // `parts.shift` is an adjustment that the text asks for, such as `-1 day` or `+5 mins`.
     let timestamp_on = |day: DaySpec| {
         let date = day
-            .resolve(today)
+            .resolve(today_in_zone)
             .and_then(|date| parts.shift.apply_to_date(date))
             .ok_or(ParseTimeError::UnknownFormat)?;
         let time = resolve_timestamp(&parts, date.to_datetime(time_of_day), local_zone)?;
@@ -206,17 +207,19 @@ fn parse_absolute(
     };
     let time = timestamp_on(parts.day)?;
 
-    let is_other_day = is_relative && (parts.day != DaySpec::Today || parts.shift.changes_date());
+    let is_offset_from_today =
+        is_relative && (parts.day != DaySpec::Today || parts.shift.changes_date());
+    let zone_date_differs_from_local = today_in_zone != local_date(now);
+    let is_in_future = time.as_second() > now.as_second() + CLOCK_SKEW_SECONDS_MAX;
     match parts.day {
-        // The zone of the text and this machine have different dates, and `yesterday` or `-1 day`
-        // could count from either.
-        _ if is_other_day && today != local_date(now) => Err(ParseTimeError::AmbiguousDay),
-        // A time of day alone that would be in the future may mean the local today. On an evening
-        // in America, UTC has reached the next day, but `23:30 UTC` is still a time of today.
-        DaySpec::Today
-            if today != local_date(now)
-                && time.as_second() > now.as_second() + CLOCK_SKEW_SECONDS_MAX =>
-        {
+        // `yesterday` or `-1 day` could count from either date.
+        _ if is_offset_from_today && zone_date_differs_from_local => {
+            Err(ParseTimeError::AmbiguousDay)
+        }
+        // A future time without a date is moved back a day if that puts it on the local date. For
+        // example, on an evening in America, UTC has reached the next day, but `23:30 UTC` still
+        // refers to that evening.
+        DaySpec::Today if zone_date_differs_from_local && is_in_future => {
             let earlier = timestamp_on(DaySpec::Yesterday).ok();
             Ok(earlier
                 .filter(|earlier| local_date(*earlier) == local_date(now))
@@ -243,7 +246,7 @@ fn resolve_timestamp(
         .map(|comment| resolve_in_zone(comment, civil_time, local_zone))
     {
         Some(Ok(other)) if other != time => Err(ParseTimeError::UnknownFormat),
-        // An unknown description is accepted only after a numeric offset, where programs print the
+        // An unknown zone comment is accepted only after a numeric offset, where programs print the
         // zone's name in any language.
         Some(Err(error)) if !zone.contains(['+', '-']) => Err(error),
         _ => Ok(time),
@@ -277,7 +280,7 @@ fn resolve_in_zone(
     }
 }
 
-/// The zone of a name that means the same on every machine.
+/// Looks up an offset, an unambiguous abbreviation or a region, independently of the local zone.
 fn lookup_zone(name: &str) -> Option<TimeZone> {
     match syntax::parse_offset(name).or_else(|| syntax::abbreviation_offset(name)) {
         Some(offset) => Some(offset.to_time_zone()),

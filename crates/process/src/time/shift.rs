@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Span, civil::Date};
 
-/// The names of each unit, and its length in months, days and seconds.
+/// The space-separated names of each unit, and its length in months, days and seconds.
 const UNITS: [(&str, i64, i64, i64); 8] = [
     ("year", 12, 0, 0),
     ("month", 1, 0, 0),
@@ -31,9 +31,9 @@ impl TimeShift {
         let mut start = 0;
         while start < words.len() {
             // A term has up to three words.
-            let found = (start + 1..=start + 3)
+            let term = (start + 1..=start + 3)
                 .find_map(|end| Some((end, parse_term(words.get(start..end)?)?)));
-            let Some((end, shift)) = found else {
+            let Some((end, shift)) = term else {
                 start += 1;
                 continue;
             };
@@ -50,8 +50,8 @@ impl TimeShift {
         self.months != 0 || self.days != 0
     }
 
-    /// Returns `None` if the other month lacks this day, because programs disagree on what is a
-    /// month before 31 March.
+    /// Returns `None` if the resulting month lacks this day, because programs disagree on which
+    /// date is one month before 31 March.
     pub(super) fn apply_to_date(self, date: Date) -> Option<Date> {
         let month_shifted = date
             .checked_add(Span::new().try_months(self.months).ok()?)

@@ -64,12 +64,12 @@ pub(super) enum DaySpec {
     Today,
     Yesterday,
     Tomorrow,
-    /// The last day before today with this weekday.
+    /// The last day before today with this weekday. All weekdays count from 0 for Monday.
     LastWeekday(i8),
     /// Today, which must be this weekday. On other days, the name could mean the last one or the
     /// next one.
     Weekday(i8),
-    /// Without a year, it is the current one. Weekdays count from 0 for Monday.
+    /// Without a year, it is in the current year.
     Date {
         year: Option<i16>,
         month: i8,
@@ -117,7 +117,7 @@ impl DaySpec {
     }
 }
 
-/// Why a text has none of the forms.
+/// Why a text matches none of the accepted forms.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SyntaxError {
     UnknownFormat,
@@ -152,7 +152,7 @@ pub(super) fn parse_parts(text: &str) -> Result<TimeParts<'_>, SyntaxError> {
 
     let shift = TimeShift::extract(&mut words);
     let time = take_time(&mut words).or_else(|| take_time_without_colon(&mut words));
-    let (mut zones, date): (Vec<&str>, Vec<&str>) =
+    let (mut zones, date_words): (Vec<&str>, Vec<&str>) =
         words.into_iter().partition(|word| is_zone(word));
 
     // In `UTC +1`, the name only introduces the offset.
@@ -162,11 +162,11 @@ pub(super) fn parse_parts(text: &str) -> Result<TimeParts<'_>, SyntaxError> {
     zones.extend(in_parentheses);
 
     // A text has at most a zone and its description, and needs a date or a time of day.
-    if zones.len() > 2 || (time.is_none() && date.is_empty()) {
+    if zones.len() > 2 || (time.is_none() && date_words.is_empty()) {
         return Err(SyntaxError::UnknownFormat);
     }
     Ok(TimeParts {
-        day: parse_day(&date)?,
+        day: parse_day(&date_words)?,
         time,
         shift,
         zone: zones.first().copied(),
@@ -188,12 +188,13 @@ fn take_time_without_colon(words: &mut Vec<&str>) -> Option<Time> {
     };
     date.parse::<Date>().ok()?;
 
-    let meridiem_hour = None;
+    let half_day_start = None;
     let time = match digits.len() {
-        2 => parse_time_of_day(&format!("{digits}:00"), meridiem_hour)?,
-        4 if is_number(digits) => {
-            parse_time_of_day(&format!("{}:{}", &digits[..2], &digits[2..]), meridiem_hour)?
-        }
+        2 => parse_time_of_day(&format!("{digits}:00"), half_day_start)?,
+        4 if is_number(digits) => parse_time_of_day(
+            &format!("{}:{}", &digits[..2], &digits[2..]),
+            half_day_start,
+        )?,
         _ => return None,
     };
     words.remove(1);
@@ -231,20 +232,20 @@ fn take_time(words: &mut Vec<&str>) -> Option<Time> {
         let suffix = word.trim_start_matches(|c: char| is_digit(c) || matches!(c, ':' | '.' | ','));
         let digits = &word[..word.len() - suffix.len()];
         // `am` or `pm` is either attached to the digits, or the next word.
-        let next = if suffix.is_empty() {
+        let next_word = if suffix.is_empty() {
             words.get(index + 1).copied()
         } else {
             None
         };
-        let meridiem_hour = parse_meridiem(next.unwrap_or(suffix));
-        let Some(time) = parse_time_of_day(digits, meridiem_hour) else {
+        let half_day_start = parse_meridiem(next_word.unwrap_or(suffix));
+        let Some(time) = parse_time_of_day(digits, half_day_start) else {
             continue;
         };
 
-        if meridiem_hour.is_some() && next.is_some() {
+        if half_day_start.is_some() && next_word.is_some() {
             words.remove(index + 1);
         }
-        if meridiem_hour.is_some() || suffix.is_empty() {
+        if half_day_start.is_some() || suffix.is_empty() {
             words.remove(index);
         } else {
             words[index] = suffix;
@@ -263,18 +264,18 @@ fn parse_meridiem(word: &str) -> Option<i8> {
     }
 }
 
-/// Parses `14:30` or `14:30:15.5`. `meridiem_hour` is the result of `parse_meridiem` for a 12-hour
-/// time, in which the hour alone is enough, and `None` for a 24-hour time.
-fn parse_time_of_day(text: &str, meridiem_hour: Option<i8>) -> Option<Time> {
+/// Parses `14:30` or `14:30:15.5`. `half_day_start` is 0 for a.m., 12 for p.m., and `None` for a
+/// 24-hour time. With a.m. or p.m., the minutes are optional.
+fn parse_time_of_day(text: &str, half_day_start: Option<i8>) -> Option<Time> {
     let fields: Vec<&str> = text.split(':').collect();
     let (hour, minute, second) = match fields[..] {
-        [hour] if meridiem_hour.is_some() => (hour, "0", "0"),
+        [hour] if half_day_start.is_some() => (hour, "0", "0"),
         [hour, minute] => (hour, minute, "0"),
         [hour, minute, second] => (hour, minute, second),
         _ => return None,
     };
 
-    let hour = match (parse_small_number(hour)?, meridiem_hour) {
+    let hour = match (parse_up_to_two_digits(hour)?, half_day_start) {
         (hour, None) => hour,
         (hour @ 1..=12, Some(start)) => hour % 12 + start,
         _ => return None,
@@ -289,15 +290,15 @@ fn parse_time_of_day(text: &str, meridiem_hour: Option<i8>) -> Option<Time> {
 
     Time::new(
         hour,
-        parse_small_number(minute)?,
-        parse_small_number(second)?,
+        parse_up_to_two_digits(minute)?,
+        parse_up_to_two_digits(second)?,
         nanoseconds,
     )
     .ok()
 }
 
-/// A date begins with its year or names its month, because `01/03/2026` is in January for some and
-/// in March for others.
+/// Parses the words that name the day. A date must begin with its year or spell out its month,
+/// because `01/03/2026` is in January or March depending on the locale.
 fn parse_day(words: &[&str]) -> Result<DaySpec, SyntaxError> {
     let pieces = words
         .iter()
@@ -314,10 +315,12 @@ fn parse_day(words: &[&str]) -> Result<DaySpec, SyntaxError> {
         fields.remove(0);
     }
 
-    // Spreadsheets and old HTTP headers write a year with two digits. Unless the weekday confirms
-    // it, one below 20 is more likely a day, and POSIX reads one from 69 on as 19xx.
-    let is_short_year = |text: &str| {
-        parse_small_number(text).is_some_and(|year| weekday.is_some() || (20..69).contains(&year))
+    // Spreadsheets and old HTTP headers write a year with two digits. Without a weekday to check
+    // the date against, only 20 to 68 are accepted: a lower number is more likely a day, and POSIX
+    // reads a higher one as 19xx.
+    let is_two_digit_year = |text: &str| {
+        parse_up_to_two_digits(text)
+            .is_some_and(|year| weekday.is_some() || (20..69).contains(&year))
     };
     let (year, month, day) = match fields[..] {
         [] if words.is_empty() => return Ok(DaySpec::Today),
@@ -340,26 +343,27 @@ fn parse_day(words: &[&str]) -> Result<DaySpec, SyntaxError> {
                 .map(DaySpec::LastWeekday)
                 .ok_or(SyntaxError::UnknownFormat);
         }
+        // YYYYMMDD
         [digits] if digits.len() == 8 && is_number(digits) => (
             Some(&digits[..4]),
-            parse_small_number(&digits[4..6]),
+            parse_up_to_two_digits(&digits[4..6]),
             &digits[6..],
         ),
-        [year, month, day] if is_year(year) => (
+        [year, month, day] if is_four_digit_year(year) => (
             Some(year),
-            parse_small_number(month).or(month_number(month)),
+            parse_up_to_two_digits(month).or(month_number(month)),
             day,
         ),
         [_, _, _] if fields.iter().all(|field| is_number(field)) => {
             return Err(SyntaxError::AmbiguousDateOrder);
         }
-        [day, month, year] if is_number(day) && is_year(year) => {
+        [day, month, year] if is_number(day) && is_four_digit_year(year) => {
             (Some(year), month_number(month), day)
         }
-        [day, month, year] if is_number(day) && is_short_year(year) => {
+        [day, month, year] if is_number(day) && is_two_digit_year(year) => {
             (Some(year), month_number(month), day)
         }
-        [month, day, year] if is_year(year) || is_short_year(year) => {
+        [month, day, year] if is_four_digit_year(year) || is_two_digit_year(year) => {
             (Some(year), month_number(month), day)
         }
         [day, month] if is_number(day) => (None, month_number(month), day),
@@ -367,7 +371,7 @@ fn parse_day(words: &[&str]) -> Result<DaySpec, SyntaxError> {
         _ => return Err(SyntaxError::UnknownFormat),
     };
 
-    let (Some(month), Some(day)) = (month, parse_small_number(day)) else {
+    let (Some(month), Some(day)) = (month, parse_up_to_two_digits(day)) else {
         return Err(SyntaxError::UnknownFormat);
     };
     let year = year.and_then(parse_year);
@@ -382,7 +386,11 @@ fn parse_day(words: &[&str]) -> Result<DaySpec, SyntaxError> {
 /// Parses a year of four digits, or of two digits in the 21st century.
 fn parse_year(text: &str) -> Option<i16> {
     let year: i16 = text.parse().ok()?;
-    Some(if is_year(text) { year } else { 2000 + year })
+    Some(if is_four_digit_year(text) {
+        year
+    } else {
+        2000 + year
+    })
 }
 
 fn month_number(word: &str) -> Option<i8> {
@@ -438,8 +446,8 @@ pub(super) fn parse_offset(word: &str) -> Option<Offset> {
         None if amount.len() > 2 => amount.split_at_checked(amount.len() - 2)?,
         None => (amount, "0"),
     };
-    let hours = i32::from(parse_small_number(hours)?);
-    let minutes = i32::from(parse_small_number(minutes)?);
+    let hours = i32::from(parse_up_to_two_digits(hours)?);
+    let minutes = i32::from(parse_up_to_two_digits(minutes)?);
     if !(name.is_empty() || is_utc(name)) || hours > OFFSET_HOURS_MAX || minutes >= 60 {
         return None;
     }
@@ -464,12 +472,11 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.chars().all(is_digit)
 }
 
-fn is_year(text: &str) -> bool {
+fn is_four_digit_year(text: &str) -> bool {
     text.len() == 4 && is_number(text)
 }
 
-/// One or two digits.
-fn parse_small_number(text: &str) -> Option<i8> {
+fn parse_up_to_two_digits(text: &str) -> Option<i8> {
     if text.len() > 2 || !is_number(text) {
         return None;
     }

@@ -23,7 +23,7 @@ pub enum ErrorCode {
     NoSpace,
     DiskFull,
     PrefixQuotaExceeded,
-    // A snapshot that is being read holds up maintenance.
+    // Disk space cannot be freed while a backup or snapshot is being read.
     SnapshotRead,
     // The cluster is a standby: a replica of another cluster.
     NotPromoted,
@@ -31,7 +31,6 @@ pub enum ErrorCode {
     RequestTooLarge,
     TooManyOperations,
     DuplicateKey,
-    // A streamed range cannot be sorted.
     SortedStream,
     Compacted,
     FutureRevision,
@@ -46,6 +45,7 @@ pub enum ErrorCode {
     RootRoleNotExist,
     TooManyConnections,
     NotForLearners,
+    // etcd's error for a feature that the cluster does not support.
     NotCapable,
     NoBackend,
     NoWebApp,
@@ -57,9 +57,9 @@ pub enum ErrorCode {
     NotUpgraded,
     FutureTime,
     TimeUnknown,
-    // A key has changed after the revision to undo.
     ChangedSinceUndone,
     ChangedSincePreview,
+    // An earlier attempt has applied a part of the same undo.
     PartlyUndone,
     AlreadyUndone,
     // Concurrent writes keep conflicting with an undo, revert or import.
@@ -231,8 +231,9 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
     ),
 ];
 
-/// The cases of the REST API's `changed` and `bad_query`, which only their messages distinguish.
-const REST_CASES: &[(ErrorCode, &str)] = &[
+/// Errors of the REST API that share an identifier, `changed` or `bad_query`, and can therefore be
+/// recognized only by their messages.
+const MESSAGE_ONLY_ERRORS: &[(ErrorCode, &str)] = &[
     (
         ErrorCode::ChangedSinceUndone,
         messages::CHANGED_SINCE_UNDONE,
@@ -259,23 +260,26 @@ impl ErrorCode {
     /// The error with this identifier.
     #[must_use]
     pub fn from_name(name: &str) -> Option<ErrorCode> {
-        let row = ERRORS.iter().find(|(_, known, _)| *known == name);
+        let row = ERRORS.iter().find(|(_, row_name, _)| *row_name == name);
         row.map(|(code, ..)| *code)
     }
 
     /// The error with exactly this message.
     #[must_use]
     pub fn from_message(message: &str) -> Option<ErrorCode> {
-        let row = ERRORS.iter().find(|(_, _, known)| *known == message);
+        let row = ERRORS
+            .iter()
+            .find(|(_, _, row_message)| *row_message == message);
         row.map(|(code, ..)| *code)
     }
 
     /// The error whose message occurs in a text. This is no proof that a write was not executed.
     #[must_use]
     pub fn find_in(text: &str) -> Option<ErrorCode> {
-        // The REST cases come first, because they quote keys, which can contain any other message.
+        // `MESSAGE_ONLY_ERRORS` come first, because they quote keys, which can contain any other
+        // message.
         let errors = ERRORS.iter().map(|&(code, _, message)| (code, message));
-        let mut candidates = REST_CASES.iter().copied().chain(errors);
+        let mut candidates = MESSAGE_ONLY_ERRORS.iter().copied().chain(errors);
         candidates
             .find(|(_, message)| text.contains(message))
             .map(|(code, _)| code)
@@ -293,7 +297,7 @@ mod tests {
             assert_eq!(ErrorCode::find_in(&format!("a:1: {message}")), Some(code));
         }
 
-        for &(code, message) in REST_CASES {
+        for &(code, message) in MESSAGE_ONLY_ERRORS {
             let text = format!("key {:?} {message}", messages::NO_SPACE);
             assert_eq!(ErrorCode::find_in(&text), Some(code));
         }

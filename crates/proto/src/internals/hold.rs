@@ -34,7 +34,7 @@ const GATEWAY_REQUIRE_LEADER_HEADER: HeaderName =
     HeaderName::from_static("grpc-metadata-hasleader");
 
 /// The HTTP/2 connection window of Quorate's client and balancer in all releases, which is the
-/// largest possible. A starting node recognizes them by it before they can send a header.
+/// largest possible. A starting node uses it to recognize them before they have sent any header.
 pub const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// How long a call without a deadline is held.
@@ -46,7 +46,8 @@ const BRIEF_HOLD: Duration = Duration::from_secs(1);
 const GO_HOLD_DIVISOR: u32 = 30;
 /// The longest hold of one attempt of the Go client, which equals etcd's request timeout.
 const GO_HOLD_MAX: Duration = Duration::from_secs(7);
-/// With less time left, another attempt would only hide the cause behind "deadline exceeded".
+/// The time that a call must have left for a retry to be useful. With less, the client would report
+/// "deadline exceeded" instead of the real cause.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(250);
 /// A refusal is sent this long before the deadline, so that the client learns the outcome.
 const REFUSAL_MARGIN: Duration = Duration::from_millis(100);
@@ -129,7 +130,7 @@ impl HoldPolicy {
             || self.go_retry() != GoRetry::Never
     }
 
-    /// Whether the client repeats the call even if it breaks off with an unknown outcome.
+    /// Whether the client repeats the call even if it is interrupted with an unknown outcome.
     #[must_use]
     pub fn survives_interruption(self) -> bool {
         matches!(self.go_retry(), GoRetry::Unavailable | GoRetry::Reconnect)
@@ -154,7 +155,11 @@ impl HoldPolicy {
         match (self.go_retry(), self.timeout) {
             // This is the only attempt, so it is held until shortly before its deadline, if any.
             (GoRetry::Never, None) => DEFAULT_HOLD,
-            (GoRetry::Never, Some(remaining)) => remaining - REFUSAL_MARGIN.min(remaining / 4),
+            (GoRetry::Never, Some(remaining)) => {
+                // The margin is reduced for short deadlines, so that it never uses up their time.
+                let margin = REFUSAL_MARGIN.min(remaining / 4);
+                remaining - margin
+            }
             // The client reopens a stream any number of times, so a brief hold is enough.
             (GoRetry::Reconnect, _) => self.brief_hold_duration(),
             // The client gives up after 100 attempts, so each is held longer, to keep the client
@@ -174,7 +179,7 @@ impl HoldPolicy {
             .map_or(BRIEF_HOLD, |remaining| BRIEF_HOLD.min(remaining / 4))
     }
 
-    /// The policy once a running node has accepted the call.
+    /// Adjusts the policy for a call that a running node has accepted.
     #[must_use]
     pub fn after_admission(mut self) -> HoldPolicy {
         // A balancer cannot repeat a stream that has begun, or a lock that is already queued.
@@ -194,6 +199,7 @@ impl HoldPolicy {
         self
     }
 
+    /// Which errors make the sender retry, if it is etcd's Go client. `Never` for other clients.
     fn go_retry(self) -> GoRetry {
         match (self.client, self.method) {
             (Client::EtcdGo, Some(method)) => retry_rule(method).go_retry,
@@ -225,10 +231,10 @@ mod tests {
     use super::{super::retry::method_at, *};
 
     const GRPC: (&str, &str) = ("content-type", "application/grpc");
-    const AGENT: (&str, &str) = ("user-agent", "grpc");
-    const GO: (&str, &str) = ("client-api-version", "3.7");
-    const QUORATE: (&str, &str) = ("quorate-client", "1");
-    const BALANCER: (&str, &str) = ("quorate-balancer-retry", "true");
+    const WITH_USER_AGENT: (&str, &str) = ("user-agent", "grpc");
+    const FROM_GO: (&str, &str) = ("client-api-version", "3.7");
+    const FROM_QUORATE: (&str, &str) = ("quorate-client", "1");
+    const VIA_BALANCER: (&str, &str) = ("quorate-balancer-retry", "true");
 
     fn policy(path: &str, headers: &[(&str, &str)], timeout: Option<Duration>) -> HoldPolicy {
         let headers = headers
@@ -244,22 +250,32 @@ mod tests {
     fn calls_are_held_until_their_time_is_up_unless_they_will_be_repeated() {
         let put = Method::Put.path();
         for (path, headers, timeout_ms, hold_ms) in [
-            (put, &[GRPC, AGENT][..], Some(40_000), 39_900),
-            (put, &[GRPC, AGENT], None, 60_000),
+            (put, &[GRPC, WITH_USER_AGENT][..], Some(40_000), 39_900),
+            (put, &[GRPC, WITH_USER_AGENT], None, 60_000),
             ("/v3/kv/put", &[], None, 60_000),
-            (Method::RangeStream.path(), &[GRPC, GO], Some(5_000), 4_900),
-            (put, &[GRPC, GO], Some(5_000), 1_000),
-            (put, &[GRPC, GO], Some(4_321), 1_000),
-            (put, &[GRPC, GO], Some(400), 100),
-            (put, &[GRPC, GO], Some(60_000), 2_000),
-            (put, &[GRPC, GO], None, 7_000),
-            (Method::Watch.path(), &[GRPC, GO], None, 1_000),
-            (put, &[GRPC, AGENT, BALANCER], None, 1_000),
-            (put, &[GRPC, AGENT, QUORATE], None, 0),
+            (
+                Method::RangeStream.path(),
+                &[GRPC, FROM_GO],
+                Some(5_000),
+                4_900,
+            ),
+            (put, &[GRPC, FROM_GO], Some(5_000), 1_000),
+            (put, &[GRPC, FROM_GO], Some(4_321), 1_000),
+            (put, &[GRPC, FROM_GO], Some(400), 100),
+            (put, &[GRPC, FROM_GO], Some(60_000), 2_000),
+            (put, &[GRPC, FROM_GO], None, 7_000),
+            (Method::Watch.path(), &[GRPC, FROM_GO], None, 1_000),
+            (put, &[GRPC, WITH_USER_AGENT, VIA_BALANCER], None, 1_000),
+            (put, &[GRPC, WITH_USER_AGENT, FROM_QUORATE], None, 0),
             (put, &[GRPC], None, 0),
-            ("/v3/kv/put", &[AGENT, QUORATE], None, 0),
-            ("/v1/kv/a", &[AGENT], None, 0),
-            ("/grpc.health.v1.Health/Check", &[GRPC, AGENT], None, 0),
+            ("/v3/kv/put", &[WITH_USER_AGENT, FROM_QUORATE], None, 0),
+            ("/v1/kv/a", &[WITH_USER_AGENT], None, 0),
+            (
+                "/grpc.health.v1.Health/Check",
+                &[GRPC, WITH_USER_AGENT],
+                None,
+                0,
+            ),
         ] {
             let hold = policy(path, headers, timeout_ms.map(Duration::from_millis)).hold_duration();
             assert_eq!(
@@ -278,7 +294,8 @@ mod tests {
             for attempt in 1..=100 {
                 // Each attempt also takes 1 ms for the round trip.
                 let pause = Duration::from_millis(if attempt % 3 == 0 { 26 } else { 1 });
-                let hold = policy(Method::Put.path(), &[GRPC, GO], Some(remaining)).hold_duration();
+                let hold =
+                    policy(Method::Put.path(), &[GRPC, FROM_GO], Some(remaining)).hold_duration();
                 remaining = remaining.saturating_sub(hold + pause);
             }
             assert_eq!(remaining, Duration::ZERO, "{seconds} s");

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Previews one page of leases, or revokes those of a previewed page.
+/// A request to prune idle leases. It either previews one page of matching leases, or revokes those
+/// of a previewed page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PruneRequest {
-    /// Spares leases that were granted or renewed within this time.
+    /// Excludes leases that were granted or renewed within this time.
     pub idle_ms: u64,
-    /// Also spares leases that were granted or renewed within half of their TTL. etcd's clients
+    /// Also excludes leases that were granted or renewed within half of their TTL. etcd's clients
     /// renew a lease after a third of it.
     pub idle_for_half_ttl: bool,
     /// Includes leases that have keys.
@@ -21,7 +22,8 @@ pub struct PruneRequest {
     pub from: Option<i64>,
     /// The leases to revoke. Without them, the request is a preview.
     pub revoke: Option<Vec<i64>>,
-    /// The [`PruneReport::revision`] of their preview. A lease with a newer key is spared.
+    /// The [`PruneReport::revision`] of the preview. A lease is not revoked if it has a key that
+    /// was written after that revision.
     pub previewed: i64,
 }
 
@@ -34,11 +36,11 @@ pub struct PruneReport {
     pub revision: i64,
     /// The number of keys that are attached to the leases in `ids`.
     pub keys: u64,
-    /// The number of leases by a description of the client that granted them.
+    /// The number of leases that each client granted, keyed by a description of the client.
     pub granted_by: BTreeMap<String, u64>,
-    /// Leases that were spared because they were granted or renewed recently.
+    /// Leases that were excluded because they were granted or renewed recently.
     pub recent: u64,
-    /// Leases that were spared because the member does not know who granted them.
+    /// Leases that were excluded because the member does not know who granted them.
     pub unattributed: u64,
     /// Where the next page begins, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,14 +1,14 @@
 //! Finds and replaces an invalid `:authority` in the frames that a client sends (RFC 9113, 4.1 and
 //! 6.2; RFC 7541, 5 and 6).
 //!
-//! Header blocks are skimmed and not decoded, so this needs no copy of HPACK's dynamic table. A
-//! client spells an authority out when it first uses it, and later refers to the entry in the
-//! table, which then holds the replacement. That entry is smaller than the client assumes, so the
-//! server evicts nothing that the client can still refer to. (It is one byte larger if the
+//! Header blocks are scanned but not decoded, so this needs no copy of HPACK's dynamic table. A
+//! client sends an authority as a literal when it first uses it, and later refers to the entry in
+//! the table, which then holds the replacement. That entry is smaller than the client assumes, so
+//! the server evicts nothing that the client can still refer to. (It is one byte larger if the
 //! authority is empty. At worst, h2 then misses the oldest entry of a full table and closes the
 //! connection.)
 //!
-//! Whatever is malformed stays as it is, for h2 to reject. So does an authority that is not within
+//! Malformed input is passed on unchanged, for h2 to reject. So is an authority that is not within
 //! the first frame of its block, or whose name refers to the dynamic table instead of the static
 //! one.
 
@@ -21,6 +21,8 @@ use crate::sniff::PREFACE;
 
 /// Size of the head of a frame: three bytes of length, the type, the flags and the stream.
 const HEAD_BYTES: usize = 9;
+const TYPE_OFFSET: usize = 3;
+const FLAGS_OFFSET: usize = 4;
 /// The largest payload of a frame that every port accepts. Larger frames are not repaired.
 pub(crate) const PAYLOAD_BYTES_MAX: u32 = 16 << 10;
 /// The type of the frame that begins a header block, and its flags that add bytes around the block.
@@ -65,7 +67,8 @@ impl FrameScanner {
     /// Advances over the bytes that can be passed on as they are, and returns their number. The
     /// rest begins with a frame that is incomplete or needs a repair.
     pub(super) fn skip_passthrough_bytes(&mut self, data: &[u8]) -> usize {
-        self.scan(data).0
+        let (skipped, _repair) = self.scan(data);
+        skipped
     }
 
     /// Like [`FrameScanner::skip_passthrough_bytes`], but makes the repairs.
@@ -102,7 +105,7 @@ impl FrameScanner {
                 return (offset, None);
             };
             let payload_length = payload_bytes(head);
-            let frame_type = head[3];
+            let frame_type = head[TYPE_OFFSET];
             if frame_type == HEADERS && payload_length <= PAYLOAD_BYTES_MAX as usize {
                 let Some(frame) = data.get(offset..offset + HEAD_BYTES + payload_length) else {
                     return (offset, None);
@@ -137,7 +140,7 @@ enum HpackString<'a> {
 
 impl<'a> HeaderBlockReader<'a> {
     fn from_frame(frame: &'a [u8]) -> Option<HeaderBlockReader<'a>> {
-        let flags = frame[4];
+        let flags = frame[FLAGS_OFFSET];
         let mut block = HeaderBlockReader {
             frame,
             offset: HEAD_BYTES,
@@ -157,8 +160,10 @@ impl<'a> HeaderBlockReader<'a> {
     fn find_repair(mut self) -> Option<FrameRepair> {
         loop {
             let field_start = self.offset;
+            // The high bits of the first byte select the representation (RFC 7541, 6). The
+            // remaining bits begin an integer.
             let index = match self.frame.get(field_start)? {
-                // Name and value are in a table.
+                // 1xxxxxxx: an indexed field, whose name and value are in a table.
                 0x80.. => match self.read_integer(7)? {
                     // The static entry has an empty value, which is invalid.
                     AUTHORITY_INDEX => {
@@ -166,14 +171,14 @@ impl<'a> HeaderBlockReader<'a> {
                     }
                     _ => continue,
                 },
-                // A field that is added to the table.
+                // 01xxxxxx: a literal field that is added to the dynamic table.
                 0x40.. => self.read_integer(6)?,
-                // A new size of the table.
+                // 001xxxxx: a dynamic table size update.
                 0x20.. => {
                     self.read_integer(5)?;
                     continue;
                 }
-                // A field that is not added.
+                // 000xxxxx: a literal field that is not added to the table.
                 _ => self.read_integer(4)?,
             };
 
@@ -188,7 +193,7 @@ impl<'a> HeaderBlockReader<'a> {
             let value_start = self.offset;
             let value = self.read_string()?;
             if is_authority {
-                return is_invalid(&value)
+                return is_invalid_authority(&value)
                     .then(|| self.replace_from(value_start, REPLACEMENT_VALUE));
             }
         }
@@ -213,6 +218,7 @@ impl<'a> HeaderBlockReader<'a> {
             return Some(value);
         }
 
+        // Each further byte adds seven bits. Its high bit says whether another byte follows.
         for index in 0..INTEGER_BYTES_MAX {
             let byte = self.read_byte()?;
             value += usize::from(byte & 0x7f) << (7 * index);
@@ -224,6 +230,7 @@ impl<'a> HeaderBlockReader<'a> {
     }
 
     fn read_string(&mut self) -> Option<HpackString<'a>> {
+        // A string begins with a Huffman flag in the high bit, followed by its length.
         let is_huffman = *self.frame.get(self.offset)? >= 0x80;
         let length = self.read_integer(7)?;
         let bytes = self.frame.get(self.offset..self.offset + length)?;
@@ -238,14 +245,14 @@ impl<'a> HeaderBlockReader<'a> {
 }
 
 /// Whether the string can be decoded, but h2 would reject it as an authority.
-fn is_invalid(authority: &HpackString<'_>) -> bool {
+fn is_invalid_authority(authority: &HpackString<'_>) -> bool {
     match authority {
         HpackString::Plain(plain) => Authority::try_from(*plain).is_err(),
         HpackString::Huffman(encoded) => {
             let mut plain = Vec::new();
             let decoded = httlib_huffman::decode(encoded, &mut plain, DecoderSpeed::FourBits);
             // A malformed Huffman code is left for h2 to reject.
-            decoded.is_ok() && is_invalid(&HpackString::Plain(&plain))
+            decoded.is_ok() && is_invalid_authority(&HpackString::Plain(&plain))
         }
     }
 }

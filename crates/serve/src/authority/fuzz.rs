@@ -1,24 +1,44 @@
-//! Checks the rewriting of `:authority`, for the fuzz target and its ordinary test. h2, which
-//! decodes what the rewriting only skims, is the judge.
+//! Checks the rewriting of `:authority`, for the fuzz target and its ordinary test. h2, which fully
+//! decodes the headers, serves as the oracle.
 //!
 //! Some clients send an invalid `:authority`, such as a whole URL, which the server replaces before
-//! h2 sees it. `pieces` splits a fuzz input into parts, and `join` builds an input from parts.
+//! h2 sees it.
 
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
 use http::{HeaderMap, Method, Uri, uri::Authority};
-use quorate_fuzzing::{join, pieces};
+use quorate_fuzzing::{join as join_parts, pieces as split_into_parts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{AuthorityRewriter, PAYLOAD_BYTES_MAX};
 use crate::sniff::PREFACE;
 
+// The head of a frame consists of the payload length, the type, the flags and the stream ID.
 const HEAD_BYTES: usize = 9;
+const TYPE_OFFSET: usize = 3;
+const STREAM_ID_OFFSET: usize = 5;
+
+// Frame types.
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
-/// The flags END_STREAM and END_HEADERS.
-const END_FLAGS: u8 = 0x5;
+const CONTINUATION: u8 = 9;
+
+// Frame flags.
+const NO_FLAGS: u8 = 0;
+const END_STREAM: u8 = 0x1;
+const END_HEADERS: u8 = 0x4;
+const END_FLAGS: u8 = END_STREAM | END_HEADERS;
+const PADDED: u8 = 0x8;
+const PRIORITY: u8 = 0x20;
+
+const CONNECTION_STREAM: u32 = 0;
+const FIRST_STREAM: u32 = 1;
+const SECOND_STREAM: u32 = 3;
+
+/// Refers to the `:authority` entry of HPACK's static table, whose value is empty.
+const EMPTY_AUTHORITY_FIELD: &[u8] = b"\x81";
 /// The fields before the authority: `POST`, `http` and `/` from the static table.
 const FIELDS_BEFORE: &[u8] = b"\x83\x86\x84";
 /// The field after the authority: `te: trailers`, which is added to the dynamic table.
@@ -34,11 +54,11 @@ const AUTHORITY_BYTES_MAX: usize = 300;
 /// # Panics
 /// If anything but an invalid authority changes, or if one reaches h2.
 pub fn authority(input: &[u8]) {
-    rewrite_checked(input);
+    rewrite_and_check(input);
 
     let mut request_count = 0_u32;
     let mut frames = Vec::new();
-    for part in pieces(input) {
+    for part in split_into_parts(input) {
         let Some((&[kind, flags], payload)) = part.split_first_chunk() else {
             continue;
         };
@@ -58,8 +78,7 @@ pub fn authority(input: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let request =
         |field: &[u8]| [&[HEADERS, END_FLAGS], FIELDS_BEFORE, field, FIELDS_AFTER].concat();
-    // 0x81 refers to the `:authority` entry of the static table, whose value is empty.
-    let mut seeds = vec![join([request(b"\x81")])];
+    let mut seeds = vec![join_parts([request(EMPTY_AUTHORITY_FIELD)])];
 
     for authority in ["etcd.example:2379", "http://127.0.0.1:2379"] {
         for is_huffman in [false, true] {
@@ -73,42 +92,48 @@ pub fn seeds() -> Vec<Vec<u8>> {
                 &value,
             ]
             .concat();
-            seeds.push(join([
+            seeds.push(join_parts([
                 request(&indexed),
                 request(b"\xbf"),
                 request(&literal_name),
             ]));
 
-            // Padding, a priority and a size of the table; then a continuation, and data that looks
-            // like a request.
-            seeds.push(join([
-                [
-                    b"\x01\x28\x02\0\0\0\0\x81\x3f\xe1\x1f",
-                    FIELDS_BEFORE,
-                    &indexed,
-                    b"\0\0",
-                ]
-                .concat(),
-                [b"\x09\x04", FIELDS_AFTER].concat(),
-                [
-                    b"\x00\x01",
-                    &encode_frame(HEADERS, END_FLAGS, 1, b"\x81")[..],
-                ]
-                .concat(),
-            ]));
+            // A request whose headers span two frames, followed by data that looks like a request.
+            let padding: &[u8] = &[0, 0];
+            let priority: &[u8] = b"\0\0\0\0\x81";
+            let table_size_update: &[u8] = b"\x3f\xe1\x1f";
+            let padded_headers = [
+                &[HEADERS, PADDED | PRIORITY, padding.len() as u8][..],
+                priority,
+                table_size_update,
+                FIELDS_BEFORE,
+                &indexed[..],
+                padding,
+            ]
+            .concat();
+            let continuation = [&[CONTINUATION, END_HEADERS][..], FIELDS_AFTER].concat();
+            let fake_request =
+                encode_frame(HEADERS, END_FLAGS, FIRST_STREAM, EMPTY_AUTHORITY_FIELD);
+            let data = [&[DATA, END_STREAM][..], &fake_request[..]].concat();
+            seeds.push(join_parts([padded_headers, continuation, data]));
         }
     }
     seeds
 }
 
-/// Checks that only HEADERS frames change, and that no request which h2 accepts as sent does.
+/// Checks that only HEADERS frames change, and never those of a request that h2 already accepts.
 fn check_frames(sent: &[Vec<u8>]) {
-    let rewritten = split_frames(&rewrite_checked(&sent.concat()));
+    let rewritten = split_frames(&rewrite_and_check(&sent.concat()));
     assert_eq!(rewritten.len(), sent.len(), "no frame is lost or added");
     for (sent, rewritten) in sent.iter().zip(&rewritten) {
-        assert_eq!(sent[3..HEAD_BYTES], rewritten[3..HEAD_BYTES]);
+        assert_eq!(
+            sent[TYPE_OFFSET..HEAD_BYTES],
+            rewritten[TYPE_OFFSET..HEAD_BYTES]
+        );
         // A repair adds at most two bytes, when a whole field replaces a one-byte index.
-        assert!(sent == rewritten || sent[3] == HEADERS && rewritten.len() <= sent.len() + 2);
+        assert!(
+            sent == rewritten || sent[TYPE_OFFSET] == HEADERS && rewritten.len() <= sent.len() + 2
+        );
     }
 
     let accepted_original = accepted_requests(sent);
@@ -116,7 +141,10 @@ fn check_frames(sent: &[Vec<u8>]) {
     for (stream, request) in &accepted_original {
         let index = sent
             .iter()
-            .position(|frame| frame[3] == HEADERS && frame[5..HEAD_BYTES] == stream.to_be_bytes())
+            .position(|frame| {
+                frame[TYPE_OFFSET] == HEADERS
+                    && frame[STREAM_ID_OFFSET..HEAD_BYTES] == stream.to_be_bytes()
+            })
             .expect("a request begins with headers");
         assert_eq!(
             sent[index], rewritten[index],
@@ -134,7 +162,8 @@ fn check_frames(sent: &[Vec<u8>]) {
     }
 }
 
-/// Any bytes are accepted as an authority, also when a later request finds them in the table.
+/// Checks that h2 accepts a rewritten request with these bytes as its authority, and also a second
+/// request that refers to them in the dynamic table.
 fn check_authority(authority: &[u8]) {
     let expected = Authority::try_from(authority).unwrap_or(Authority::from_static("-"));
     for is_huffman in [false, true] {
@@ -149,11 +178,11 @@ fn check_authority(authority: &[u8]) {
         // Refers to the two entries that the first request has added: the authority and `te`.
         let second = [FIELDS_BEFORE, b"\xbf\xbe"].concat();
         let sent = [
-            encode_frame(HEADERS, END_FLAGS, 1, &first),
-            encode_frame(HEADERS, END_FLAGS, 3, &second),
+            encode_frame(HEADERS, END_FLAGS, FIRST_STREAM, &first),
+            encode_frame(HEADERS, END_FLAGS, SECOND_STREAM, &second),
         ];
 
-        let accepted = accepted_requests(&split_frames(&rewrite_checked(&sent.concat())));
+        let accepted = accepted_requests(&split_frames(&rewrite_and_check(&sent.concat())));
         assert_eq!(accepted.len(), 2);
         for (_, uri, headers) in accepted.values() {
             assert_eq!(uri.authority(), Some(&expected));
@@ -162,8 +191,9 @@ fn check_authority(authority: &[u8]) {
     }
 }
 
-/// What h2 gets to read. It does not depend on the size of the reads, and needs no second repair.
-fn rewrite_checked(sent: &[u8]) -> Vec<u8> {
+/// Returns the rewritten bytes, after checking that they do not depend on the size of the reads,
+/// and that rewriting them again changes nothing.
+fn rewrite_and_check(sent: &[u8]) -> Vec<u8> {
     let whole = read_through_rewriter(sent, PREFACE.len() + sent.len());
     // A small read size that varies with the input, so that reads end anywhere in a frame.
     assert_eq!(read_through_rewriter(sent, 1 + sent.len() % 23), whole);
@@ -189,11 +219,19 @@ fn read_through_rewriter(sent: &[u8], buffer_bytes: usize) -> Vec<u8> {
         .to_vec()
 }
 
-/// The requests that h2 accepts, by stream. It gets one frame at a time, because an error discards
-/// those that are waiting.
+/// The requests that h2 accepts, by stream. It gets one frame at a time, because a connection error
+/// discards the requests that have not been accepted yet.
 fn accepted_requests(frames: &[Vec<u8>]) -> BTreeMap<u32, (Method, Uri, HeaderMap)> {
     let (mut client, server) = tokio::io::duplex(usize::MAX);
-    expect_ready(client.write_all(&[&PREFACE[..], &encode_frame(SETTINGS, 0, 0, &[])].concat()));
+    expect_ready(
+        client.write_all(
+            &[
+                &PREFACE[..],
+                &encode_frame(SETTINGS, NO_FLAGS, CONNECTION_STREAM, &[]),
+            ]
+            .concat(),
+        ),
+    );
     let mut server = expect_ready(h2::server::handshake(server));
 
     let mut accepted = BTreeMap::new();

@@ -2,10 +2,10 @@
 //!
 //! Some of etcd's clients send a URL or a list of addresses. h2 rejects such requests before a
 //! service sees them, and has no option for it. So an invalid authority is replaced on its way to
-//! h2. Other data is only looked at, and not copied, unless a read ends inside the head of a frame
+//! h2. Other data is only inspected, and not copied, unless a read ends inside the head of a frame
 //! or inside a frame with headers.
 //!
-//! Header blocks are only skimmed, because decoding and encoding them again would slow down every
+//! Header blocks are only scanned, because decoding and encoding them again would slow down every
 //! request.
 
 mod frames;

@@ -13,6 +13,8 @@ use super::{
 };
 use crate::sniff::PREFACE;
 
+const FRAME_HEAD_BYTES: usize = 9;
+
 const DATA_FRAME: u8 = 0;
 const HEADERS_FRAME: u8 = 1;
 const SETTINGS_FRAME: u8 = 4;
@@ -27,6 +29,15 @@ const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
+
+// HPACK encodings (RFC 7541).
+/// Refers to the `:authority` entry of the static table, whose value is empty.
+const EMPTY_AUTHORITY_FIELD: &[u8] = b"\x81";
+/// `POST`, `http` and `/` from the static table.
+const METHOD_SCHEME_PATH_FIELDS: &[u8] = b"\x83\x86\x84";
+/// The string `-`, which replaces an invalid authority.
+const REPLACEMENT_VALUE: &[u8] = b"\x01-";
+const HUFFMAN_FLAG: u8 = 0x80;
 
 /// What the Go client 3.5.0, etcdctl 3.4 and gRPC's core send, an empty authority, and valid ones.
 const AUTHORITIES: [&str; 6] = [
@@ -57,7 +68,8 @@ impl AsyncRead for ChunkedReader {
     }
 }
 
-/// What h2 reads, if these frames arrive in pieces of one size and it has a buffer of another.
+/// The rewritten frames, if they arrive in pieces of `piece_bytes` and are read into a buffer of
+/// `buffer_bytes`.
 fn read_through_rewriter(frames: &[u8], piece_bytes: usize, buffer_bytes: usize) -> Vec<u8> {
     let sent = [&PREFACE, frames].concat();
     let mut stream = AuthorityRewriter::new(ChunkedReader(
@@ -68,7 +80,10 @@ fn read_through_rewriter(frames: &[u8], piece_bytes: usize, buffer_bytes: usize)
     let mut buffer = vec![0; buffer_bytes];
     while let length @ 1.. = stream.read(&mut buffer).now_or_never().unwrap().unwrap() {
         output.extend(&buffer[..length]);
-        assert!(stream.buffered.len() <= 9 + PAYLOAD_BYTES_MAX as usize + 2 * buffer_bytes);
+        assert!(
+            stream.buffered.len()
+                <= FRAME_HEAD_BYTES + PAYLOAD_BYTES_MAX as usize + 2 * buffer_bytes
+        );
     }
     output.strip_prefix(&PREFACE).unwrap().to_vec()
 }
@@ -78,7 +93,7 @@ fn read_through_rewriter(frames: &[u8], piece_bytes: usize, buffer_bytes: usize)
 struct RequestEncoding {
     /// The first bits of the authority's field: 0x40 adds it to the dynamic table, 0 does not, and
     /// 0x10 marks it as never to be added.
-    kind: u8,
+    indexing_bits: u8,
     has_literal_name: bool,
     is_huffman: bool,
     /// The number of padding bytes; `None` for a frame without the PADDED flag.
@@ -99,11 +114,11 @@ impl RequestEncoding {
         // authority.
         payload.extend(b"\x3f\xe1\x1f\x83\x86\x44\x02/\x81");
         if self.has_literal_name {
-            payload.push(self.kind);
+            payload.push(self.indexing_bits);
             payload.extend(encode_string(b":authority", self.is_huffman));
         } else {
             // Entry 1 of the static table has the name `:authority`.
-            payload.push(self.kind | 1);
+            payload.push(self.indexing_bits | 1);
         }
         payload.extend(value);
         payload.extend(b"\x40\x02te\x08trailers");
@@ -126,12 +141,14 @@ fn arb_encoding() -> impl Strategy<Value = RequestEncoding> {
         any::<(bool, bool, Option<u8>, bool)>(),
     )
         .prop_map(
-            |(kind, (has_literal_name, is_huffman, padding, has_priority))| RequestEncoding {
-                kind,
-                has_literal_name,
-                is_huffman,
-                padding,
-                has_priority,
+            |(indexing_bits, (has_literal_name, is_huffman, padding, has_priority))| {
+                RequestEncoding {
+                    indexing_bits,
+                    has_literal_name,
+                    is_huffman,
+                    padding,
+                    has_priority,
+                }
             },
         )
 }
@@ -144,7 +161,7 @@ fn arb_authority() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// Frames of any content, most of them with headers, and bytes that are no frames.
+/// Frames of any content, most of them with headers, mixed with unframed bytes.
 fn arb_noise() -> impl Strategy<Value = Vec<u8>> {
     // Half of the bytes are short lengths, or prefixes that HPACK treats specially.
     let byte = prop_oneof![
@@ -162,7 +179,7 @@ fn arb_noise() -> impl Strategy<Value = Vec<u8>> {
         .prop_map(|(kind, flags, payload)| encode_frame(kind, flags, FIRST_STREAM, &payload));
     let huffman_requests =
         (arb_encoding(), vec(any::<u8>(), 0..20)).prop_map(|(encoding, code)| {
-            encoding.encode_request(&[&[0x80 | code.len() as u8], &code[..]].concat())
+            encoding.encode_request(&[&[HUFFMAN_FLAG | code.len() as u8], &code[..]].concat())
         });
 
     vec(
@@ -187,7 +204,7 @@ proptest! {
             let data = encode_frame(DATA_FRAME, NO_FLAGS, FIRST_STREAM, &request);
             sent.extend([&request[..], &data].concat());
             let is_valid = Authority::try_from(authority).is_ok();
-            expected.extend(if is_valid { request } else { encoding.encode_request(b"\x01-") });
+            expected.extend(if is_valid { request } else { encoding.encode_request(REPLACEMENT_VALUE) });
             expected.extend(data);
         }
         prop_assert_eq!(read_through_rewriter(&sent, piece_bytes, buffer_bytes), expected);
@@ -213,8 +230,8 @@ fn oversized_frame_is_not_buffered() {
     assert_eq!(read_through_rewriter(&large[..100], 10, 10), large[..100]);
 }
 
-/// The client refers to every entry that is left in its table, while new authorities evict old
-/// ones.
+/// The client keeps referring to the oldest entry of its dynamic table, while new authorities evict
+/// old ones.
 #[tokio::test]
 async fn h2_accepts_rewritten_authorities_and_their_table_references() {
     let mut sent = [
@@ -229,12 +246,11 @@ async fn h2_accepts_rewritten_authorities_and_their_table_references() {
             HEADERS_FRAME,
             END_HEADERS | END_STREAM,
             stream,
-            &[b"\x83\x86\x84", field].concat(),
+            &[METHOD_SCHEME_PATH_FIELDS, field].concat(),
         ));
         expected.push(authority.parse().unwrap_or(Authority::from_static("-")));
     };
-    // 0x81 refers to the `:authority` entry of the static table, whose value is empty.
-    add_request(b"\x81", "");
+    add_request(EMPTY_AUTHORITY_FIELD, "");
 
     let mut table = VecDeque::new();
     for (number, authority) in AUTHORITIES.iter().cycle().take(200).enumerate() {
@@ -259,12 +275,13 @@ async fn h2_accepts_rewritten_authorities_and_their_table_references() {
             table.pop_back();
         }
 
-        // Its indexes follow the 61 entries of the static table.
-        let oldest = match 61 + table.len() as u8 {
+        // Refer to the oldest entry. Dynamic indexes follow the 61 entries of the static table, and
+        // an index of 127 or more needs a second byte.
+        let oldest_entry_field = match 61 + table.len() as u8 {
             index @ ..127 => vec![0x80 | index],
             index => vec![0xff, index - 127],
         };
-        add_request(&oldest, table.back().unwrap());
+        add_request(&oldest_entry_field, table.back().unwrap());
     }
 
     let (mut client, server) = tokio::io::duplex(1 << 20);
