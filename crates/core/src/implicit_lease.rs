@@ -4,12 +4,15 @@
 //! lower half is a hash of the upper half and the key. The client library computes the same IDs, so
 //! the hash must not change.
 
+const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+const FNV_PRIME: u32 = 0x0100_0193;
+
 /// The ID of an implicit lease for this key. `nonce` is random and positive.
 pub fn implicit_lease_id(key: &[u8], nonce: i32) -> i64 {
     // FNV-1a.
-    let mut hash = 0x811c_9dc5_u32;
+    let mut hash = FNV_OFFSET_BASIS;
     for byte in nonce.to_be_bytes().iter().chain(key) {
-        hash = (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+        hash = (hash ^ u32::from(*byte)).wrapping_mul(FNV_PRIME);
     }
     (i64::from(nonce) << 32) | i64::from(hash)
 }

@@ -15,7 +15,9 @@ use crate::{KeyRange, Revision, prefix_end};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyIndex {
     keys: KeyMap<KeyHistory, SubtreeStats>,
+    /// The size of the keys and values of all writes, most of which is on disk.
     bytes: u64,
+    /// The estimated size of the index itself.
     memory_bytes: u64,
 }
 
@@ -70,7 +72,9 @@ impl KeyIndex {
         first: &[u8],
         visit: impl FnMut(KeyParts<'_>, &KeyHistory) -> bool,
     ) {
-        self.keys.visit(KeyRange::From(first), |_| true, visit);
+        let enter_every_subtree = |_: &SubtreeStats| true;
+        self.keys
+            .visit(KeyRange::From(first), enter_every_subtree, visit);
     }
 
     /// Calls `visit` for every key of the range that exists at `revision`, in key order,
@@ -83,9 +87,12 @@ impl KeyIndex {
         mut visit: impl FnMut(KeyParts<'_>, &HistoryEntry, bool) -> bool,
     ) {
         let mut visit_history = |key: KeyParts<'_>, history: &KeyHistory| {
-            let entry = history.visible_put_at(revision);
-            entry
-                .is_none_or(|entry| visit(key, entry, history.latest().main_revision() <= revision))
+            let Some(entry) = history.visible_put_at(revision) else {
+                // The key does not exist at this revision. Continue with the next one.
+                return true;
+            };
+            let is_latest = history.latest().main_revision() <= revision;
+            visit(key, entry, is_latest)
         };
 
         if let KeyRange::One(key) = range {
@@ -96,11 +103,8 @@ impl KeyIndex {
             return;
         }
 
-        self.keys.visit(
-            range,
-            |stats| stats.live_keys_at(revision) != Some(0),
-            visit_history,
-        );
+        let may_have_live_keys = |stats: &SubtreeStats| stats.live_keys_at(revision) != Some(0);
+        self.keys.visit(range, may_have_live_keys, visit_history);
     }
 
     /// The number of keys of the range that exist at `revision`, which is not compacted.
@@ -135,7 +139,10 @@ impl KeyIndex {
             Some(current) => {
                 HistoryEntry::put(at, current.create_revision, current.version + 1, bytes)
             }
-            None => HistoryEntry::put(at, at.main, 1, bytes),
+            None => {
+                let (create_revision, version) = (at.main, 1);
+                HistoryEntry::put(at, create_revision, version, bytes)
+            }
         });
         (put.create_revision, put.version)
     }
@@ -183,7 +190,8 @@ impl KeyIndex {
         self.keys.update(range, |key, history| {
             let deletion = HistoryEntry::deletion(at, key.len());
             // The `?` skips keys that are already deleted.
-            let change = StatsDelta::from_write(Some(history.current_put()?), &deletion);
+            let deleted_put = history.current_put()?;
+            let change = StatsDelta::from_write(Some(deleted_put), &deletion);
             update_history(&mut self.memory_bytes, key.len(), history, |history| {
                 history.push(deletion)
             });
@@ -200,10 +208,10 @@ impl KeyIndex {
         self.keys.update(KeyRange::One(key), |_, history| {
             let undone = *history.latest();
             self.bytes -= undone.bytes();
-            let has_older =
+            let has_older_write =
                 update_history(&mut self.memory_bytes, key.len(), history, KeyHistory::pop);
-            key_remains = Some(has_older);
-            let previous = has_older.then(|| history.latest());
+            key_remains = Some(has_older_write);
+            let previous = has_older_write.then(|| history.latest());
             Some(StatsDelta::from_write(previous, &undone).inverse())
         });
 

@@ -1,4 +1,5 @@
-//! Scans the key index in bounded slices, to list the writes or sizes of many keys.
+//! Scans the key index a limited number of keys at a time, to list the writes or sizes of many
+//! keys.
 
 use bytes::Bytes;
 
@@ -66,6 +67,7 @@ impl State {
         mut visit: impl FnMut(&[u8], &KeyHistory),
     ) -> Option<Bytes> {
         let (KeyRange::One(first) | KeyRange::From(first) | KeyRange::Span(first, _)) = keys else {
+            // The range is empty.
             return None;
         };
 
@@ -99,7 +101,8 @@ pub struct ValueLocation {
     pub bytes: usize,
 }
 
-/// The writes of one key, including compacted ones that have not been removed yet.
+/// The writes of one key, including compacted ones that have not been removed yet. Holds `None` if
+/// the key is not in the index.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyWrites<'a>(Option<&'a KeyHistory>);
 
@@ -122,7 +125,7 @@ impl<'a> KeyWrites<'a> {
         })
     }
 
-    /// What a read at this revision sees.
+    /// The value that a read at this revision sees; `None` if the key did not exist then.
     pub fn value_at(self, revision: i64) -> Option<ValueLocation> {
         self.0?.visible_put_at(revision).map(|entry| ValueLocation {
             at: entry.revision(),

@@ -64,16 +64,23 @@ mod tests {
 
     use super::*;
 
+    /// Keys are drawn from this many consecutive bytes.
+    const LETTERS: u8 = 30;
+
     proptest! {
         #[test]
         fn contains_agrees_with_a_linear_search(
-            deletes in prop::collection::vec((0u8..30, 0u8..31), 0..12),
-            others in prop::collection::vec((0u8..30, 0u8..31), 0..4),
+            deletes in prop::collection::vec((0..LETTERS, 0..LETTERS + 1), 0..12),
+            others in prop::collection::vec((0..LETTERS, 0..LETTERS + 1), 0..4),
         ) {
-            // An end of 30 stands for an empty `range_end`, which deletes a single key.
+            // An end of `LETTERS` stands for an empty `range_end`, which deletes a single key.
             let delete = |&(start, end): &(u8, u8)| DeleteRange {
                 key: vec![b'a' + start].into(),
-                range_end: if end == 30 { bytes::Bytes::new() } else { vec![b'a' + end].into() },
+                range_end: if end == LETTERS {
+                    bytes::Bytes::new()
+                } else {
+                    vec![b'a' + end].into()
+                },
                 prev_kv: false,
             };
             let deletes: Vec<_> = deletes.iter().map(delete).collect();
@@ -85,10 +92,12 @@ mod tests {
             others.iter().for_each(|delete| other_set.insert(delete));
             set.extend(other_set);
 
-            for key in (0..30u8).flat_map(|letter| [vec![b'a' + letter], vec![b'a' + letter, 0]]) {
+            let key_and_successor = |letter: u8| [vec![b'a' + letter], vec![b'a' + letter, 0]];
+            for key in (0..LETTERS).flat_map(key_and_successor) {
                 let expected = deletes.iter().chain(&others).any(|delete| {
-                    let within = key >= delete.key && key < delete.range_end;
-                    key == delete.key && delete.range_end.is_empty() || within
+                    let is_single_key = key == delete.key && delete.range_end.is_empty();
+                    let is_in_span = key >= delete.key && key < delete.range_end;
+                    is_single_key || is_in_span
                 });
                 prop_assert_eq!(set.contains(&key), expected, "{:?}", key);
             }

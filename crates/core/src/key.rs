@@ -1,4 +1,4 @@
-//! Keys in sorted sets and maps of whole keys.
+//! A compact key type for `BTreeSet` and `BTreeMap`.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

@@ -47,9 +47,9 @@ impl<'a> KeyRange<'a> {
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     match prefix.iter().rposition(|byte| *byte < 0xff) {
         None => Bytes::from_static(&[0]),
-        Some(last) => {
-            let mut end = prefix[..=last].to_vec();
-            end[last] += 1;
+        Some(last_incrementable) => {
+            let mut end = prefix[..=last_incrementable].to_vec();
+            end[last_incrementable] += 1;
             end.into()
         }
     }

@@ -12,9 +12,9 @@ use crate::index::KeyIndex;
 use crate::lease_table::LeaseTable;
 use crate::{KeyRange, KeyValue, Range, Revision};
 
-/// Limits of the keys that are looked up at a time, while the state is locked.
-const SLICE_KEYS: usize = 512;
-const SLICE_BYTES: usize = 64 << 10;
+/// Limits on the number and total size of the keys of one lookup, during which the state is locked.
+const LOOKUP_KEYS_MAX: usize = 512;
+const LOOKUP_BYTES_MAX: usize = 64 << 10;
 
 /// How far a read has got in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) struct KeyCursor {
     /// `key` and `range_end` of the rest of the range. `None` if there will be no more lookups,
     /// because all keys were found or the index can no longer provide them.
     remaining_range: Option<(Bytes, Bytes)>,
-    /// The next pairs; `None` for those that must be fetched.
+    /// The next key-value pairs; `None` for those that must be fetched from the store.
     buffered: VecDeque<Option<KeyValue>>,
 }
 
@@ -53,7 +53,8 @@ impl KeyCursor {
         }
     }
 
-    /// The pair of the first write of `pending`; `None` if it must be fetched.
+    /// The key-value pair, with an empty value, of the first write in `pending`; `None` if it must
+    /// be fetched from the store. Calls `look_up` to refill the buffer from the index.
     pub(crate) fn next_pair(
         &mut self,
         look_up: impl Fn(&mut KeyLookup<'_>),
@@ -69,6 +70,7 @@ impl KeyCursor {
         }
 
         let Some(kv) = self.buffered.pop_front() else {
+            // The index has provided nothing, so all remaining records are fetched.
             self.remaining_range = None;
             return None;
         };
@@ -77,24 +79,24 @@ impl KeyCursor {
 }
 
 impl KeyLookup<'_> {
-    /// Fills the buffer of the cursor. `committed` goes from the compacted revision to the current
-    /// one.
+    /// Fills the buffer of the cursor. `readable_revisions` goes from the compacted revision to the
+    /// current one.
     pub(crate) fn fill_cursor(
         &mut self,
         index: &KeyIndex,
         leases: &LeaseTable,
-        committed: RangeInclusive<i64>,
+        readable_revisions: RangeInclusive<i64>,
     ) {
         let Some((first, end)) = self.cursor.remaining_range.take() else {
             return;
         };
         // After a compaction past the read's revision, the index may lack its writes. The cursor
         // stays empty, so all remaining records are fetched.
-        if self.revision < *committed.start() {
+        if self.revision < *readable_revisions.start() {
             return;
         }
 
-        let pending = &self.pending[..self.pending.len().min(SLICE_KEYS)];
+        let pending = &self.pending[..self.pending.len().min(LOOKUP_KEYS_MAX)];
         let mut key_buffer = Vec::new();
         let mut found: Vec<FoundKey> = Vec::with_capacity(pending.len());
         index.visit(
@@ -102,23 +104,25 @@ impl KeyLookup<'_> {
             self.revision,
             |key, entry, is_latest| {
                 // Skip keys that are not pending: the read's revision filters have excluded them.
-                if entry.revision() == pending[found.len()] {
+                let next_pending = pending[found.len()];
+                if entry.revision() == next_pending {
                     let start = key_buffer.len();
                     key.append_to(&mut key_buffer);
                     // The lease table has only the lease of a key's latest write. It is updated
                     // when a transaction ends, so it lacks the writes of one that is still running.
-                    let is_lease_known = is_latest && entry.main_revision() <= *committed.end();
+                    let is_lease_known =
+                        is_latest && entry.main_revision() <= *readable_revisions.end();
                     found.push(FoundKey {
                         key_span: start..key_buffer.len(),
                         entry: *entry,
                         lease: is_lease_known.then(|| leases.lease_of_key(&key_buffer[start..])),
                     });
                 }
-                found.len() < pending.len() && key_buffer.len() < SLICE_BYTES
+                found.len() < pending.len() && key_buffer.len() < LOOKUP_BYTES_MAX
             },
         );
 
-        // The next lookup continues right after the last key.
+        // The next lookup continues at the last key plus a zero byte, which is its successor.
         if found.len() < self.pending.len()
             && let Some(last) = found.last()
         {

@@ -1,8 +1,9 @@
 //! A revision that is too large for an entry of the log, as a standby applies it.
 //!
 //! Only deletions make a revision much larger than its request: those of a range, or of a lease.
-//! The standby has the same keys as its source had before that revision, so the entry names them by
-//! their places among those. That takes at most about a byte for each key of the store.
+//! The standby has the same keys as its source had before that revision, so the entry identifies
+//! the deleted keys by their positions in key order. That takes at most about a byte for each key
+//! of the store.
 //!
 //! A standby is a cluster that replicates another one, its source. It applies the source's records
 //! in batches of the type `Copied`.
@@ -12,14 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Copied, KeyRange, Record, Revision, State};
 
-/// The records of one revision. Logs keep its encoding.
+/// The records of one revision. It is stored in Raft logs, so its encoding must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LargeRevision {
-    /// The revision of the state that it was packed for. The runs refer to the keys of that state.
+    /// The revision that this one follows. The packed deletions refer to the keys that exist at it.
     after: i64,
-    /// The revision of the records.
+    /// The main revision of the records, which differ only in their sub-revisions.
     main: i64,
-    /// The encoded records, each entry with the sub-revision of its first record.
+    /// The encoded records, each piece with the sub-revision of its first record.
     pieces: Vec<(i64, PackedRecords)>,
 }
 
@@ -27,11 +28,11 @@ pub struct LargeRevision {
 enum PackedRecords {
     Record(Record),
     /// Run-length encoded deletions: the first key, and the lengths of alternating runs of deleted
-    /// and retained keys, starting with deleted ones.
+    /// and skipped keys, starting with deleted ones.
     Deletions(Bytes, Vec<u64>),
 }
 
-/// The longest run of retained keys. After a longer one, a new piece begins, so that the work grows
+/// The longest run of skipped keys. After a longer one, a new piece begins, so that the work grows
 /// with the number of records, and not with the size of the store.
 const SKIPPED_KEYS_MAX: u64 = 250;
 
@@ -52,12 +53,14 @@ impl LargeRevision {
                 _ => PackedRecords::Deletions(Bytes::copy_from_slice(record.key()), runs),
             };
             pieces.push((at.sub, piece));
-            rest = &rest[count.max(1)..];
+            let packed_records = count.max(1);
+            rest = &rest[packed_records..];
         }
 
+        let (first_at, _) = &records[0];
         LargeRevision {
             after: state.revision(),
-            main: records[0].0.main,
+            main: first_at.main,
             pieces,
         }
     }
@@ -120,7 +123,7 @@ fn encode_deletions(state: &State, records: &[(Revision, Record)]) -> (usize, Ve
             }
 
             if skipped_keys > 0 {
-                // End the run of retained keys, and begin a run of deleted ones.
+                // End the run of skipped keys, and begin a run of deleted ones.
                 runs.extend([skipped_keys, 0]);
                 skipped_keys = 0;
             }
@@ -134,6 +137,7 @@ fn encode_deletions(state: &State, records: &[(Revision, Record)]) -> (usize, Ve
 
 /// Expands the runs of [`PackedRecords::Deletions`] into one record for each deleted key.
 fn decode_deletions(state: &State, from: &[u8], runs: &[u64]) -> Vec<Record> {
+    // For each existing key from `from` on, whether it is deleted.
     let mut deletion_flags = runs
         .iter()
         .zip([true, false].into_iter().cycle())
@@ -144,13 +148,16 @@ fn decode_deletions(state: &State, from: &[u8], runs: &[u64]) -> Vec<Record> {
         KeyRange::From(from),
         state.revision(),
         |stored_key, _, _| {
-            let next = deletion_flags.next();
-            if next == Some(true) {
+            let Some(is_deleted) = deletion_flags.next() else {
+                // The runs have ended, so stop visiting keys.
+                return false;
+            };
+            if is_deleted {
                 records.push(Record::Delete {
                     key: stored_key.to_vec().into(),
                 });
             }
-            next.is_some()
+            true
         },
     );
     records
@@ -207,12 +214,15 @@ mod tests {
         #[test]
         fn deletions_round_trip(
             existing in prop::collection::btree_set(0..600_u32, 0..500),
-            runs in prop::collection::vec(prop::collection::btree_set(0..600_u32, 1..60), 1..4),
-            left_out: prop::sample::Index,
+            deleted_sets in prop::collection::vec(prop::collection::btree_set(0..600_u32, 1..60), 1..4),
+            omitted: prop::sample::Index,
         ) {
             let state = state_with_keys(existing);
-            let mut records = deletion_records(&state, runs.into_iter().flatten().chain([0]));
-            records.remove(left_out.index(records.len()));
+            // Omitting a record makes a gap in the sub-revisions. The extra key 0 ensures that at
+            // least one record remains.
+            let deleted = deleted_sets.into_iter().flatten().chain([0]);
+            let mut records = deletion_records(&state, deleted);
+            records.remove(omitted.index(records.len()));
 
             let copied = LargeRevision::pack(&state, &records).unpack(&state);
             prop_assert_eq!((copied.revision, copied.records), (state.revision() + 1, records));

@@ -124,7 +124,7 @@ impl State {
     ) -> Response {
         let mut revoked = Vec::new();
         for &id in ids {
-            // `None` is less than any revision.
+            // `None` is less than any revision, so with `None` every key counts as a later write.
             let is_in_use = self
                 .lease_keys(id)
                 .any(|key| self.last_write(key) > keys_until);

@@ -14,8 +14,8 @@ use crate::{Auth, Caller, Command};
 /// Maximum number of grantors that are told apart. The leases of further ones count as unknown.
 pub const GRANTORS_MAX: usize = 4096;
 
-/// A host can use any address in its /64 network.
-const IPV6_HOST_MASK: Ipv6Addr = Ipv6Addr::from_bits(u128::MAX << 64);
+/// A host can use any address in its /64 network, so the network identifies an IPv6 client.
+const IPV6_NETWORK_MASK: Ipv6Addr = Ipv6Addr::from_bits(u128::MAX << 64);
 
 /// The client that has granted a lease.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,14 +29,14 @@ pub enum Grantor {
 }
 
 impl Grantor {
-    /// The grantor for a caller at an address, as given to [`Command::sent`].
+    /// The grantor for a caller. `address` is the client's IP address, optionally followed by a
+    /// space and that of a proxy.
     pub fn new(auth: &Auth, caller: &Caller, address: &str) -> Grantor {
         match caller {
             // Without authentication, the name may be that of a balancer's certificate.
             Caller::User { name, .. } if auth.is_enabled() => {
                 Grantor::User(truncate_name(name).as_str().into())
             }
-            // The address of a proxy may follow that of the client.
             _ => Grantor::from_address(address.split(' ').next().unwrap_or_default()),
         }
     }
@@ -51,14 +51,14 @@ impl Grantor {
     }
 
     pub(crate) fn from_command(auth: &Auth, command: &Command) -> Grantor {
-        let (caller, _) = command.split();
+        let (caller, _inner_command) = command.split();
         let address = command.origin().map_or("", |origin| origin.address);
         Grantor::new(auth, caller, address)
     }
 
     fn from_address(text: &str) -> Grantor {
         match text.parse().map(|address: IpAddr| address.to_canonical()) {
-            Ok(IpAddr::V6(address)) => Grantor::Address(IpAddr::V6(address & IPV6_HOST_MASK)),
+            Ok(IpAddr::V6(address)) => Grantor::Address(IpAddr::V6(address & IPV6_NETWORK_MASK)),
             Ok(address) => Grantor::Address(address),
             Err(_) => Grantor::Unknown,
         }
@@ -109,7 +109,7 @@ impl LeaseGrants {
 
     /// The counts to which this grantor's next lease would be added.
     pub fn counts_for(&self, grantor: &Grantor) -> LeaseCounts {
-        let counts = self.by_grantor.get(self.tracked_as(grantor));
+        let counts = self.by_grantor.get(self.counted_grantor(grantor));
         counts.copied().unwrap_or_default()
     }
 
@@ -120,15 +120,16 @@ impl LeaseGrants {
 
     /// Counts a new lease. Returns the grantor to pass to the other methods.
     pub(crate) fn record_grant(&mut self, grantor: &Grantor) -> Arc<Grantor> {
-        let grantor = Arc::new(self.tracked_as(grantor).clone());
+        let grantor = Arc::new(self.counted_grantor(grantor).clone());
         let entry = self.by_grantor.entry(grantor);
-        let shared = entry.key().clone();
+        // If the grantor is already counted, this is the existing allocation.
+        let shared_grantor = entry.key().clone();
 
         for counts in [entry.or_default(), &mut self.total] {
             counts.count += 1;
             counts.without_keys += 1;
         }
-        shared
+        shared_grantor
     }
 
     /// Forgets a lease, which has no keys.
@@ -172,7 +173,7 @@ impl LeaseGrants {
 
     /// The grantor under which a lease is counted: `Unknown` if this one is new and `GRANTORS_MAX`
     /// is reached.
-    fn tracked_as<'a>(&self, grantor: &'a Grantor) -> &'a Grantor {
+    fn counted_grantor<'a>(&self, grantor: &'a Grantor) -> &'a Grantor {
         if self.by_grantor.len() < GRANTORS_MAX || self.by_grantor.contains_key(grantor) {
             grantor
         } else {

@@ -20,10 +20,11 @@ pub struct LeaseUsage {
 /// The number and size of all leases, in constant time.
 pub fn lease_usage(state: &State) -> LeaseUsage {
     let total = state.leases.grants().total();
+    let keyless_lease_bytes = total.without_keys * LEASE_BYTES;
     LeaseUsage {
         count: total.count,
         without_keys: total.without_keys,
-        memory_bytes: state.leases.memory_bytes() - total.without_keys * LEASE_BYTES,
+        memory_bytes: state.leases.memory_bytes() - keyless_lease_bytes,
     }
 }
 
@@ -32,7 +33,7 @@ pub fn quota_memory_bytes(state: &State) -> u64 {
     state.index.memory_bytes() + lease_usage(state).memory_bytes
 }
 
-/// What this member has seen of the grants of the live leases.
+/// The numbers of live leases by the client that granted them, as far as this member knows it.
 pub fn lease_grants(state: &State) -> &LeaseGrants {
     state.leases.grants()
 }

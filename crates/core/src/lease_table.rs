@@ -1,5 +1,5 @@
-//! The table of leases: their terms, their keys, and the order in which they expire. `lease` has
-//! the commands.
+//! The table of leases: their terms, their keys, and the order in which they expire. The lease
+//! commands are implemented in `lease.rs`.
 //!
 //! A lease's *term* is its TTL and expiry, and is unrelated to Raft's terms. `Effects` collects the
 //! changes that the store must persist.
@@ -14,6 +14,9 @@ use crate::key::Key;
 use crate::lease_grants::{Grantor, LeaseGrants};
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::{Effects, LeaseTerm, Record, RestoreError};
+
+/// The lease ID of a key that has no lease.
+const NO_LEASE: i64 = 0;
 
 /// A lease and the keys attached to it.
 #[derive(Clone, Debug)]
@@ -77,11 +80,11 @@ pub struct LeaseSummary {
 pub(crate) struct LeaseTable {
     clock_ms: u64,
     by_id: BTreeMap<i64, Lease>,
-    /// Ordered by expiry, the next one first.
+    /// The expiry in milliseconds and the ID of each lease, the next one to expire first.
     by_expiry: BTreeSet<(u64, i64)>,
     /// The lease of each attached key.
-    attached: BTreeMap<Key, i64>,
-    /// The memory that attached keys take here.
+    lease_by_key: BTreeMap<Key, i64>,
+    /// The memory that attached keys take in this table.
     attached_bytes: u64,
     grants: LeaseGrants,
 }
@@ -127,13 +130,13 @@ impl LeaseTable {
     /// The first key of a lease that is not less than `from`.
     pub(crate) fn first_key_from(&self, id: i64, from: &[u8]) -> Option<&[u8]> {
         let keys = &self.by_id.get(&id)?.keys;
-        let mut later = keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
-        later.next().map(Key::as_slice)
+        let mut later_keys = keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+        later_keys.next().map(Key::as_slice)
     }
 
-    /// The lease of a key; 0 for none.
+    /// The lease of a key; `NO_LEASE` for none.
     pub(crate) fn lease_of_key(&self, key: &[u8]) -> i64 {
-        self.attached.get(key).copied().unwrap_or(0)
+        self.lease_by_key.get(key).copied().unwrap_or(NO_LEASE)
     }
 
     /// The attached keys from `first` on, in order, each with its lease.
@@ -142,7 +145,7 @@ impl LeaseTable {
         first: &[u8],
     ) -> impl Iterator<Item = (&[u8], i64)> + use<'_> {
         let attached = self
-            .attached
+            .lease_by_key
             .range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
         attached.map(|(key, id)| (key.as_slice(), *id))
     }
@@ -189,7 +192,7 @@ impl LeaseTable {
         effects.remove_metadata(&MetadataKey::Lease(id));
     }
 
-    /// Creates a lease, or changes its TTL. Its time begins now.
+    /// Creates a lease, or changes its TTL. Either way, it expires one TTL from now.
     pub(crate) fn upsert(&mut self, id: i64, ttl_s: i64, effects: &mut Effects) {
         let term = LeaseTerm::new(ttl_s, self.clock_ms);
         match self.by_id.get_mut(&id) {
@@ -203,9 +206,11 @@ impl LeaseTable {
         effects.set_metadata(&MetadataEntry::Lease { id, term });
     }
 
-    /// Sets the TTLs of these leases, and removes all others without keys. Some bugs of etcd have
-    /// left keys behind whose lease is gone, which it then keeps forever. So their lease must not
-    /// end here, either.
+    /// Makes the table match the leases of a standby's source, given as TTLs by lease ID.
+    ///
+    /// An unlisted lease is removed, unless it has keys: it then gets the maximum TTL. Bugs in etcd
+    /// can leave keys whose lease no longer exists. etcd keeps such keys forever, so they must not
+    /// expire on the standby either.
     pub(crate) fn replace_all(&mut self, ttls_s: &BTreeMap<i64, i64>, effects: &mut Effects) {
         let unlisted = self.by_id.iter().filter(|(id, _)| !ttls_s.contains_key(id));
         let unlisted: Vec<(i64, bool)> = unlisted
@@ -220,11 +225,8 @@ impl LeaseTable {
         }
 
         for (&id, &ttl_s) in ttls_s {
-            if self
-                .by_id
-                .get(&id)
-                .is_none_or(|lease| lease.term.ttl_s != ttl_s)
-            {
+            let current_ttl_s = self.term(id).map(|term| term.ttl_s);
+            if current_ttl_s != Some(ttl_s) {
                 self.upsert(id, ttl_s, effects);
             }
         }
@@ -249,24 +251,24 @@ impl LeaseTable {
     /// Updates the lease of a key after a write.
     pub(crate) fn apply_record(&mut self, record: &Record) {
         match record {
-            Record::Put(kv) => self.attach(&kv.key, kv.lease),
-            Record::Delete { key } => self.attach(key, 0),
+            Record::Put(kv) => self.set_lease_of_key(&kv.key, kv.lease),
+            Record::Delete { key } => self.set_lease_of_key(key, NO_LEASE),
         }
     }
 
-    /// Attaches the key to this lease instead of any other; 0 for none.
-    fn attach(&mut self, key: &[u8], lease: i64) {
+    /// Attaches the key to this lease instead of any other; `NO_LEASE` for none.
+    fn set_lease_of_key(&mut self, key: &[u8], lease: i64) {
         if self.lease_of_key(key) == lease {
             return;
         }
 
         let mut detached_key = None;
-        if let Some((key, old_id)) = self.attached.remove_entry(key) {
+        if let Some((key, old_id)) = self.lease_by_key.remove_entry(key) {
             let old_lease = self.by_id.get_mut(&old_id).expect("a key's lease exists");
             self.attached_bytes -= old_lease.detach(&key);
             if old_lease.keys.is_empty() {
                 // An implicit lease is granted for a single put with a TTL. Once another such put
-                // has replaced it, nobody needs it, and the leader revokes it.
+                // has replaced it, it is no longer needed, and the leader revokes it.
                 let is_replaced = is_implicit_lease(lease, key.as_slice())
                     && is_implicit_lease(old_id, key.as_slice());
                 self.grants
@@ -275,9 +277,9 @@ impl LeaseTable {
             detached_key = Some(key);
         }
 
-        if lease != 0 {
+        if lease != NO_LEASE {
             let key = detached_key.unwrap_or_else(|| key.into());
-            self.attached.insert(key.clone(), lease);
+            self.lease_by_key.insert(key.clone(), lease);
             self.add_key(lease, key)
                 .expect("a put names a lease that exists");
         }
@@ -321,7 +323,7 @@ impl LeaseTable {
             self.add_key(*id, key.clone())
                 .ok_or(RestoreError::UnknownLease { lease: *id })?;
         }
-        self.attached = attached;
+        self.lease_by_key = attached;
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Lists one level of a hierarchy of keys, without visiting the keys below it.
+//! Lists one level of a hierarchy of keys, like a directory, without visiting the keys below it.
 
 use bytes::Bytes;
 
@@ -9,23 +9,23 @@ use crate::{Error, KeyRange, State, prefix_end};
 pub enum LevelEntry {
     /// A key that does not contain the delimiter after the prefix.
     Key(Bytes),
-    /// The common beginning of one or more other keys, up to and including the delimiter.
+    /// The common prefix of one or more other keys, up to and including the delimiter.
     Group(Bytes),
 }
 
-/// Part of a level.
+/// One page of the listing of a level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Level {
     /// The entries in the order of the keys.
     pub entries: Vec<LevelEntry>,
-    /// Where the next part begins; `None` if there are no more entries.
+    /// The `start` of the request for the next page; `None` if there are no more entries.
     pub next: Option<Bytes>,
 }
 
-/// Which part of a level to list.
+/// Which page of a level to list.
 #[derive(Clone, Copy, Debug)]
 pub struct LevelRequest<'a> {
-    /// The beginning of all keys of the level.
+    /// The prefix of all keys of the level.
     pub prefix: &'a [u8],
     /// The first key to consider, which begins with the prefix.
     pub start: &'a [u8],
@@ -62,9 +62,10 @@ impl State {
                 break;
             }
 
-            let rest = &key[request.prefix.len()..];
-            let mut parts = rest.windows(request.delimiter.len());
-            let entry = match parts.position(|part| part == request.delimiter) {
+            let delimiter_offset = key[request.prefix.len()..]
+                .windows(request.delimiter.len())
+                .position(|window| window == request.delimiter);
+            let entry = match delimiter_offset {
                 Some(offset) => {
                     let end = request.prefix.len() + offset + request.delimiter.len();
                     let group = Bytes::copy_from_slice(&key[..end]);
@@ -143,7 +144,7 @@ mod tests {
         state
     }
 
-    /// The whole level, read in parts.
+    /// The whole level, read page by page.
     fn list_level(state: &State, prefix: &[u8], limit: usize) -> Vec<LevelEntry> {
         let mut entries = Vec::new();
         let mut start = Some(Bytes::copy_from_slice(prefix));

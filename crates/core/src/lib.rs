@@ -142,8 +142,8 @@ pub use restore::Restorer;
 pub use restore_error::RestoreError;
 // A saved slice of the key index, from which a `Restorer` rebuilds it.
 pub use saved_keys::{SavedKeys, SavedKeysError};
-// `Source` is the cluster that a standby replicates, and `Copied` a part of its data. A forced
-// promotion of a standby skips to the next multiple of `ERA_REVISIONS`.
+// `Source` is the cluster that a standby replicates, and `Copied` a batch of its data. A forced
+// promotion of a standby advances the revision to the next multiple of `ERA_REVISIONS`.
 pub use standby::{Copied, ERA_REVISIONS, Source, StandbyChange, StandbyError};
 pub use state::State;
 // The result of one step of a sweep.
@@ -167,8 +167,8 @@ pub mod internals {
         LeaseUsage, lease_grants, lease_usage, leases_from, quota_memory_bytes,
     };
     pub use crate::lease_table::LeaseSummary;
-    // `Evidence` is what the data of two clusters say about their lineages. A `Fork` is where one
-    // lineage has left another, and a `PrimaryTerm` the time during which one cluster is primary.
+    // `Evidence` tells whether two clusters have the same lineage. A `Fork` is where a lineage
+    // diverged from another, and a `PrimaryTerm` the time during which one cluster is primary.
     pub use crate::lineage::{Evidence, Fork, Lineage, PrimaryTerm};
     // An `Amendment` replaces the cluster configuration together with applying a command.
     pub use crate::log_command::{Amendment, LogCommand};
@@ -186,9 +186,10 @@ pub mod internals {
         visit_key_sizes,
     };
 
-    /// Whether the secret for tokens may have been derived from a backup. Every import sets
-    /// [`crate::Settings::valid_from`]. So does disabling authentication, and the two cannot be
-    /// told apart later.
+    /// Whether the secret that signs tokens may have been derived from an imported backup.
+    ///
+    /// Every import invalidates older tokens by raising [`crate::Settings::valid_from`] above 0. So
+    /// does disabling authentication, and the two cannot be told apart later.
     pub fn may_have_imported_secret(auth: &crate::Auth) -> bool {
         auth.is_enabled() && auth.valid_from() > 0
     }

@@ -1,9 +1,9 @@
-//! The identity of a history, and its ancestry.
+//! The identity of a lineage, and its ancestry.
 //!
-//! A *history* is one sequence of revisions. A standby has that of its primary, and continues it
-//! after a planned promotion. A restore or a forced promotion begins a new one, because the old one
-//! may continue elsewhere. Cluster IDs cannot tell histories apart: they follow from the flags, so
-//! a cluster that starts again with empty disks has the same one.
+//! A *lineage*, or *history*, is one sequence of revisions. A standby has that of its primary, and
+//! continues it after a planned promotion. A restore or a forced promotion begins a new one,
+//! because the old one may continue elsewhere. Cluster IDs cannot tell lineages apart: they follow
+//! from the flags, so a cluster that starts again with empty disks has the same one.
 //!
 //! The primary is the cluster that accepts writes, and a standby replicates it. A promotion makes
 //! the standby the primary: a planned one first stops the old primary's writes with a *fence*, and
@@ -17,35 +17,35 @@ const ANCESTORS_MAX: usize = 16;
 /// Stands for an ancestor whose ID is not known, such as that of a backup file.
 const UNKNOWN_ID: u64 = 0;
 
-/// The identity of a history. It is stored as JSON.
+/// The identity of a lineage. It is stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lineage {
-    /// The history's ID: random, and not 0.
+    /// The lineage's ID: random, and not 0.
     pub id: u64,
-    /// The revision at which the history got this ID. Later revisions are always archived with the
+    /// The revision at which the lineage got this ID. Later revisions are always archived with the
     /// ID.
     pub since: i64,
     /// The number of planned promotions so far.
     pub promotions: u64,
-    /// The histories that it continues, the nearest first.
+    /// The lineages that it continues, the nearest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<Fork>,
 }
 
-/// Where a history has left another one.
+/// Where a lineage diverged from an ancestor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Fork {
-    /// The ID of the other one; 0 if that is unknown.
+    /// The ID of the ancestor; 0 if that is unknown.
     pub id: u64,
     /// The last revision that they share.
     pub revision: i64,
-    /// Whether that was a forced promotion, and not a restore.
+    /// Whether the cause was a forced promotion, and not a restore.
     pub is_forced: bool,
 }
 
-/// The time during which one cluster is the primary of a history. A fence names the term that it
+/// The time during which one cluster is the primary of a lineage. A fence names the term that it
 /// ends, so that a delayed fence cannot stop a later primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryTerm {
@@ -55,7 +55,7 @@ pub struct PrimaryTerm {
     pub promotions: u64,
 }
 
-/// What the data of two clusters say about their histories.
+/// What the data of two clusters say about whether they have the same lineage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
     /// Both clusters have the same write at the same revision.
@@ -78,7 +78,7 @@ impl Evidence {
 }
 
 impl Lineage {
-    /// A new history without ancestors.
+    /// A new lineage without ancestors.
     pub fn new(random_id: u64, since: i64) -> Lineage {
         Lineage {
             id: random_id.max(1),
@@ -87,7 +87,7 @@ impl Lineage {
         }
     }
 
-    /// Marks this history as a fork of `parent` after `revision`. `None` means that the parent is
+    /// Marks this lineage as a fork of `parent` after `revision`. `None` means that the parent is
     /// unknown.
     #[must_use]
     pub fn forked_from(
@@ -101,7 +101,7 @@ impl Lineage {
             revision,
             is_forced,
         };
-        // This history shares no more with an older ancestor than it took over from the parent.
+        // This lineage shares no more with an older ancestor than it took over from the parent.
         let earlier = parent
             .into_iter()
             .flat_map(|parent| &parent.ancestors)
@@ -117,7 +117,7 @@ impl Lineage {
         self
     }
 
-    /// Identifies the current primary by the history's ID and its number of promotions.
+    /// Identifies the current primary by the lineage's ID and its number of promotions.
     pub fn primary_term(&self) -> PrimaryTerm {
         PrimaryTerm {
             history: self.id,
@@ -125,7 +125,7 @@ impl Lineage {
         }
     }
 
-    /// The last revision that this history shares with the history `id`: `i64::MAX` if they are the
+    /// The last revision that this lineage shares with the lineage `id`: `i64::MAX` if they are the
     /// same, and `None` if `id` is not a known ancestor.
     pub fn last_shared_revision(&self, id: u64) -> Option<i64> {
         if id == self.id {
@@ -135,21 +135,23 @@ impl Lineage {
         Some(fork.revision)
     }
 
-    /// Whether it may descend from the other, or from an ancestor of that. A history that was
-    /// created empty descends from none.
+    /// Whether this lineage may descend from `other`, or from one of its ancestors. A lineage that
+    /// was created empty has no ancestors.
     pub fn may_descend_from(&self, other: &Lineage) -> bool {
-        may_intersect(&self.ancestry_ids(|_| true), &other.ancestry_ids(|_| true))
+        let any_fork = |_: &Fork| true;
+        may_intersect(&self.ancestry_ids(any_fork), &other.ancestry_ids(any_fork))
     }
 
-    /// Whether it began with a forced promotion that was meant to replace the other, or a common
-    /// ancestor. A restore replaces nothing.
+    /// Whether this lineage began with a forced promotion that was meant to replace `other`, or a
+    /// common ancestor. A restore replaces nothing.
     pub fn replaces(&self, other: &Lineage) -> bool {
         let ids = self.ancestry_ids(|fork| fork.is_forced);
-        // The first ID is this history's own. There are more only if its nearest fork was forced.
-        ids.len() > 1 && may_intersect(&ids, &other.ancestry_ids(|fork| fork.is_forced))
+        // The first ID is this lineage's own. There are more only if its nearest fork was forced.
+        let began_by_force = ids.len() > 1;
+        began_by_force && may_intersect(&ids, &other.ancestry_ids(|fork| fork.is_forced))
     }
 
-    /// The IDs of this history and of its ancestors, up to the first fork that fails `condition`.
+    /// The IDs of this lineage and of its ancestors, up to the first fork that fails `condition`.
     fn ancestry_ids(&self, condition: impl Fn(&Fork) -> bool) -> Vec<u64> {
         let forks = self.ancestors.iter().take_while(|fork| condition(fork));
         std::iter::once(self.id)
@@ -157,9 +159,9 @@ impl Lineage {
             .collect()
     }
 
-    /// Whether the history got its ID when it already had data from elsewhere, such as a standby
-    /// that was promoted while it ran release 0.1.2. Other clusters may then know the same history
-    /// by another ID. Such a history has a single, unknown ancestor, which it did not replace by
+    /// Whether the lineage got its ID when it already had data from elsewhere, such as a standby
+    /// that was promoted while it ran release 0.1.2. Other clusters may then know the same lineage
+    /// by another ID. Such a lineage has a single, unknown ancestor, which it did not replace by
     /// force.
     pub fn may_have_another_id(&self) -> bool {
         matches!(
@@ -183,6 +185,10 @@ fn may_intersect(ids: &[u64], other_ids: &[u64]) -> bool {
 mod tests {
     use super::*;
 
+    // Values of `is_forced`.
+    const FORCED_PROMOTION: bool = true;
+    const RESTORE: bool = false;
+
     fn fork(id: u64, parent: &Lineage, revision: i64, is_forced: bool) -> Lineage {
         Lineage::new(id, revision).forked_from(Some(parent), revision, is_forced)
     }
@@ -190,8 +196,8 @@ mod tests {
     #[test]
     fn forced_promotion_replaces_related_histories_but_a_restore_does_not() {
         let original = Lineage::new(1, 1);
-        let [promoted, rival] = [2, 3].map(|id| fork(id, &original, 50, true));
-        let restored = fork(4, &promoted, 70, false);
+        let [promoted, rival] = [2, 3].map(|id| fork(id, &original, 50, FORCED_PROMOTION));
+        let restored = fork(4, &promoted, 70, RESTORE);
 
         assert!(promoted.replaces(&original) && rival.replaces(&promoted));
         assert!(
@@ -201,7 +207,8 @@ mod tests {
         );
         assert!(!rival.replaces(&restored) && rival.may_descend_from(&restored));
 
-        let from_file = Lineage::new(7, 9).forked_from(None, 9, false);
+        // The parent of a backup file is unknown, so it may be any lineage.
+        let from_file = Lineage::new(7, 9).forked_from(None, 9, RESTORE);
         let empty = Lineage::new(5, 1);
         assert!(
             !empty.may_descend_from(&restored)
@@ -210,7 +217,7 @@ mod tests {
         );
         assert!(
             Lineage::new(6, 9)
-                .forked_from(None, 9, true)
+                .forked_from(None, 9, FORCED_PROMOTION)
                 .replaces(&original)
         );
     }
@@ -218,14 +225,16 @@ mod tests {
     #[test]
     fn a_restore_to_an_earlier_revision_shares_less_with_every_ancestor() {
         let first = Lineage::new(1, 1);
-        let third = fork(3, &fork(2, &first, 50, false), 40, false);
+        let third = fork(3, &fork(2, &first, 50, RESTORE), 40, RESTORE);
         let shared = [1, 2, 3, 4].map(|id| third.last_shared_revision(id));
         assert_eq!(shared, [Some(40), Some(40), Some(i64::MAX), None]);
     }
 
     #[test]
     fn only_the_nearest_ancestors_are_kept() {
-        let last = (2..100).fold(Lineage::new(1, 1), |parent, id| fork(id, &parent, 1, false));
+        let last = (2..100).fold(Lineage::new(1, 1), |parent, id| {
+            fork(id, &parent, 1, RESTORE)
+        });
         assert_eq!(
             (last.ancestors.len(), last.ancestors[0].id),
             (ANCESTORS_MAX, 98)

@@ -20,15 +20,15 @@ use crate::{
 pub enum LogCommand<'a> {
     /// Any [`Command`]. Its authors are unknown unless it has a [`Command::origin`].
     Plain(Command),
-    /// A client's write of keys. Inside the command, its origin would cost three allocations on
-    /// every node.
+    /// A client's write of keys. The origin is a separate field, because wrapping the command with
+    /// it would cost three allocations on every node.
     Write {
         /// The write, with its caller.
         command: Command,
         /// When it was sent, and from where.
         origin: Origin<'a>,
     },
-    /// A change of a standby.
+    /// A change of a standby, such as a batch of records copied from its primary.
     Copy {
         /// The change.
         command: Command,
@@ -42,8 +42,8 @@ pub enum LogCommand<'a> {
         /// The revision's author.
         authors: Vec<Authorship>,
     },
-    /// A change of the cluster's configuration. The node keeps that beside its members, so only the
-    /// command inside reaches a store.
+    /// A change of the cluster's configuration. The node stores the configuration itself, so only
+    /// the command inside reaches the store.
     Amend(Amendment),
     /// A write that prefix quotas apply to, or a change of a quota.
     WithQuotas {
@@ -56,8 +56,8 @@ pub enum LogCommand<'a> {
     RevokeLeases {
         /// A [`Command::LeaseExpire`] that lists them, with its caller. Its timestamp is ignored.
         command: Command,
-        /// Keys that were written up to this revision are deleted. Any other key spares its lease.
-        /// With `None`, no key is deleted: only leases without keys are revoked.
+        /// A lease is revoked, with its keys, only if none of them was written after this revision.
+        /// With `None`, only leases without keys are revoked.
         keys_until: Option<i64>,
     },
 }
@@ -140,6 +140,7 @@ impl LogCommand<'_> {
 
     /// Whether it contains a timestamp of the cluster clock.
     pub fn is_stamped(&self) -> bool {
+        // `RevokeLeases` wraps a `LeaseExpire` command, but ignores its timestamp.
         !matches!(self, Self::RevokeLeases { .. })
             && self.command().is_some_and(Command::is_stamped)
     }

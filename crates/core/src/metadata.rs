@@ -29,7 +29,7 @@ pub enum MetadataKey {
     Auth(AuthMetadataKey),
     /// An alarm, by its member and kind.
     Alarm(u64, AlarmKind),
-    /// The cluster that this one copies.
+    /// The cluster that this one replicates, if it is a standby.
     Source,
 }
 
@@ -47,12 +47,14 @@ impl MetadataKey {
         match self {
             MetadataKey::Clock => Bytes::from_static(&[CLOCK_TAG]),
             MetadataKey::Lease(id) => {
+                // The tag, then the ID.
                 let mut bytes = [LEASE_TAG; 9];
                 bytes[1..].copy_from_slice(&(id.cast_unsigned() ^ SIGN_BIT).to_be_bytes());
                 Bytes::copy_from_slice(&bytes)
             }
             MetadataKey::Auth(key) => [&[AUTH_TAG], &key.to_bytes()[..]].concat().into(),
             MetadataKey::Alarm(member_id, kind) => {
+                // The tag, the member ID, then the kind.
                 let mut bytes = [ALARM_TAG; 10];
                 bytes[1..9].copy_from_slice(&member_id.to_be_bytes());
                 bytes[9] = *kind as u8;
@@ -82,7 +84,7 @@ pub enum MetadataEntry {
     Auth(AuthMetadata),
     /// A raised alarm.
     Alarm(Alarm),
-    /// The cluster that this one copies, if it is a standby.
+    /// The cluster that this one replicates, if it is a standby.
     Source(Source),
 }
 

@@ -11,7 +11,7 @@ use bincode::Options;
 use serde::{Deserialize, Deserializer, de::Error};
 
 /// The maximum nesting that can be decoded. Each transaction within the outermost one counts as a
-/// level, and so does the caller.
+/// level, and so does each `Command::As`, which wraps a command with the user who sent it.
 pub const NESTING_MAX: usize = 64;
 
 thread_local! {
@@ -83,10 +83,10 @@ mod tests {
 
     /// The stack size of a runtime thread of a node.
     const STACK_BYTES: usize = 2 << 20;
-    const FRAME_BYTES: u64 = 64 << 20;
+    const ENCODED_BYTES_MAX: u64 = 64 << 20;
 
     fn bincode_options() -> impl Options {
-        bincode::DefaultOptions::new().with_limit(FRAME_BYTES)
+        bincode::DefaultOptions::new().with_limit(ENCODED_BYTES_MAX)
     }
 
     /// Decodes on a thread with the smallest stack that a node uses. Returns the text of the error,
@@ -96,7 +96,9 @@ mod tests {
     ) -> Result<T, String> {
         let thread = std::thread::Builder::new()
             .stack_size(STACK_BYTES)
-            .spawn(move || decode_limited(&bytes, FRAME_BYTES).map_err(|error| error.to_string()));
+            .spawn(move || {
+                decode_limited(&bytes, ENCODED_BYTES_MAX).map_err(|error| error.to_string())
+            });
         thread.unwrap().join().expect("no panic")
     }
 
@@ -115,6 +117,7 @@ mod tests {
         outer
     }
 
+    /// A transaction with these operations in its `failure` branch, which is encoded last.
     fn wrap_in_txn(failure: Vec<Op>) -> Op {
         Op::Txn(Txn {
             failure,
@@ -195,6 +198,7 @@ mod tests {
 
     #[test]
     fn responses_nest_up_to_the_bound() {
+        // Each response of a transaction is preceded by its revision.
         let leaf = (0_i64, Response::Compact);
         let outer = Response::Txn {
             succeeded: true,

@@ -63,7 +63,8 @@ impl Auth {
         })
     }
 
-    /// Like [`Auth::check`]. `covers_lease` tells whether a set contains all keys of a lease.
+    /// Like [`Auth::check`]. `covers_lease` tells whether a set of permitted key ranges contains
+    /// all keys of the lease with the given ID.
     pub(crate) fn check_with_lease_coverage(
         &self,
         caller: &Caller,
@@ -82,6 +83,7 @@ impl Auth {
         let (Some(user), Some(access)) = (self.user(name), self.access(name)) else {
             return Err(AuthError::PermissionDenied);
         };
+        // `revision` is the auth revision at which the caller logged in.
         if revision < self.min_login_revision(user) {
             return Err(AuthError::OldRevision);
         }
@@ -111,8 +113,8 @@ impl Auth {
 struct PermissionChecker<'a, L> {
     access: &'a UserAccess,
     covers_lease: L,
-    /// The leases whose keys have been checked. A transaction can attach very many keys to the same
-    /// one.
+    /// Caches the leases whose keys were found writable, because a transaction can attach very many
+    /// keys to the same lease.
     writable_leases: RefCell<BTreeSet<i64>>,
 }
 

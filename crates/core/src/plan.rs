@@ -4,9 +4,9 @@
 //! without a lock, because a revision never changes. Limits, filters and sorting use the index, so
 //! only the values that are returned are read, except when sorting by value.
 //!
-//! A read of keys without values can be finished from the index, too. It returns to the index for
-//! that, a slice at a time. A plan with a copy of all keys would keep the lock for longer, and
-//! would take its memory before the caller could check the size of the response.
+//! A read of keys without values is answered from the index alone. The plan does not copy the keys,
+//! but looks them up again later, a few at a time. Copying them all would hold the lock for longer,
+//! and would allocate their memory before the caller could check the size of the response.
 
 use std::cmp::Reverse;
 
@@ -28,8 +28,10 @@ pub struct Plan {
     revisions: Vec<Revision>,
     memory_bytes: usize,
     /// How many of `revisions` [`Plan::next_piece`] has fetched.
-    fetched: usize,
+    fetched_count: usize,
+    /// The number of keys in the range, regardless of the limit and the filters.
     count: i64,
+    /// Whether the limit has cut off any keys.
     more: bool,
     keys_only: bool,
     /// Provides the keys from the index, for a read without values. `None` if every pair must be
@@ -69,7 +71,7 @@ impl Plan {
         let mut count = 0;
         let mut key_bytes = 0;
         if entries_max > 0 {
-            index.visit(keys, revision, |key, entry, _| {
+            index.visit(keys, revision, |key, entry, _is_latest| {
                 count += 1;
                 if passes_filters(range, entry) {
                     // Entries beyond the limit are not returned, so their keys take no memory.
@@ -86,7 +88,7 @@ impl Plan {
             count = index.count(keys, revision);
         }
 
-        let value_sort = sort_entries(range, limit, &mut entries);
+        let value_sort = sort_or_defer(range, limit, &mut entries);
         let more = entries.len() > limit;
         // A sort by value needs all entries, and applies the limit afterwards.
         if value_sort.is_none() {
@@ -95,17 +97,18 @@ impl Plan {
 
         let cursor =
             (range.keys_only && is_in_key_order(range)).then(|| Box::new(KeyCursor::new(range)));
-        let bytes = match cursor {
+        // With a cursor only the keys are loaded. Otherwise whole records are.
+        let data_bytes = match cursor {
             Some(_) => key_bytes as u64,
             None => entries.iter().map(HistoryEntry::bytes).sum(),
         };
-        let bytes = bytes + (entries.len() * size_of::<KeyValue>()) as u64;
+        let memory_bytes = data_bytes + (entries.len() * size_of::<KeyValue>()) as u64;
 
         Plan {
             header_revision,
-            memory_bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
+            memory_bytes: usize::try_from(memory_bytes).unwrap_or(usize::MAX),
             revision,
-            fetched: 0,
+            fetched_count: 0,
             revisions: entries.iter().map(HistoryEntry::revision).collect(),
             count: i64::try_from(count).expect("a length fits into an i64"),
             more,
@@ -140,7 +143,7 @@ impl Plan {
 
     /// Whether [`Plan::next_piece`] has fetched all values.
     pub fn is_fetched(&self) -> bool {
-        self.fetched == self.revisions.len()
+        self.fetched_count == self.revisions.len()
     }
 
     /// The revision that the read sees.
@@ -163,10 +166,10 @@ impl Plan {
     ) -> Result<Vec<KeyValue>, V::Error> {
         // Pairs that are fetched without the cursor would leave it at the wrong key.
         self.cursor = None;
-        self.next_piece_with(|_| {}, values, bytes_max)
+        self.next_piece_with(no_look_up, values, bytes_max)
     }
 
-    /// Like [`Plan::next_piece`], with the index in place of the values if [`Plan::is_in_index`].
+    /// Like [`Plan::next_piece`], but takes the keys from the index if [`Plan::is_in_index`].
     /// `look_up` passes its argument to [`crate::State::look_up`] of the state that made the plan,
     /// which may have advanced since.
     ///
@@ -201,7 +204,7 @@ impl Plan {
         look_up: &impl Fn(&mut KeyLookup<'_>),
         values: &V,
     ) -> Result<KeyValue, V::Error> {
-        let pending = &self.revisions[self.fetched..];
+        let pending = &self.revisions[self.fetched_count..];
         let cursor = self.cursor.as_mut();
         let kv = match cursor.and_then(|cursor| cursor.next_pair(look_up, self.revision, pending)) {
             Some(kv) => kv,
@@ -214,7 +217,7 @@ impl Plan {
             }
         };
 
-        self.fetched += 1;
+        self.fetched_count += 1;
         Ok(kv)
     }
 
@@ -229,10 +232,10 @@ impl Plan {
     /// The error of `values` if one of [`Plan::revisions`] cannot be read.
     pub fn finish<V: Values>(mut self, values: &V) -> Result<RangeResult, V::Error> {
         self.cursor = None;
-        self.finish_with(|_| {}, values)
+        self.finish_with(no_look_up, values)
     }
 
-    /// Like [`Plan::finish`], with the index in place of the values, see [`Plan::next_piece_with`].
+    /// Like [`Plan::finish`], but can take the keys from the index, see [`Plan::next_piece_with`].
     ///
     /// # Errors
     /// As [`Plan::finish`].
@@ -242,8 +245,8 @@ impl Plan {
         values: &V,
     ) -> Result<RangeResult, V::Error> {
         // Start over if pieces were fetched already. The cursor cannot be rewound.
-        if self.fetched > 0 {
-            self.fetched = 0;
+        if self.fetched_count > 0 {
+            self.fetched_count = 0;
             self.cursor = None;
         }
 
@@ -271,6 +274,9 @@ impl Plan {
         })
     }
 }
+
+/// The `look_up` argument for a plan without a cursor, which never calls it.
+fn no_look_up(_: &mut KeyLookup<'_>) {}
 
 /// Removes the value. The key is copied, because it can share a buffer with the value and would
 /// keep that alive.
@@ -307,6 +313,7 @@ fn has_filter(range: &Range) -> bool {
         || range.max_create_revision != 0
 }
 
+/// Whether a write is within the revision bounds of a request, in which 0 means no bound.
 fn passes_filters(range: &Range, entry: &HistoryEntry) -> bool {
     let is_within = |revision: i64, min: i64, max: i64| {
         (min == 0 || revision >= min) && (max == 0 || revision <= max)
@@ -326,7 +333,7 @@ fn passes_filters(range: &Range, entry: &HistoryEntry) -> bool {
 /// order, in both directions; etcd leaves their order undefined.
 ///
 /// The index has no values, so a sort by value is returned instead, to be done later.
-fn sort_entries(range: &Range, limit: usize, entries: &mut [HistoryEntry]) -> Option<ValueSort> {
+fn sort_or_defer(range: &Range, limit: usize, entries: &mut [HistoryEntry]) -> Option<ValueSort> {
     let descending = range.sort_order == SortOrder::Descend;
     let sort_by = |entries: &mut [HistoryEntry], attribute: fn(&HistoryEntry) -> i64| {
         if descending {

@@ -16,21 +16,21 @@ pub struct Outcome {
 /// The response to a command or to an operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// To a put.
+    /// The response to a put.
     Put {
         /// The previous key-value pair, if requested and if the key existed.
         prev_kv: Option<KeyValue>,
     },
-    /// To a deletion.
+    /// The response to a deletion.
     DeleteRange {
         /// The number of deleted keys.
         deleted: i64,
         /// The deleted key-value pairs in key order, if requested.
         prev_kvs: Vec<KeyValue>,
     },
-    /// To a read.
+    /// The response to a read.
     Range(RangeResult),
-    /// To a transaction.
+    /// The response to a transaction.
     Txn {
         /// Whether all conditions held.
         succeeded: bool,
@@ -39,35 +39,35 @@ pub enum Response {
         #[serde(deserialize_with = "nesting::deserialize_nested")]
         responses: Vec<(i64, Response)>,
     },
-    /// To a compaction.
+    /// The response to a compaction.
     Compact,
-    /// To a change of users or roles.
+    /// The response to a change of users or roles.
     Auth,
-    /// To a lease grant.
+    /// The response to a lease grant.
     LeaseGrant {
         /// The lease ID.
         id: i64,
         /// The granted TTL in seconds.
         ttl_s: i64,
     },
-    /// To a lease revocation.
+    /// The response to a lease revocation.
     LeaseRevoke,
-    /// To lease renewals.
+    /// The response to lease renewals.
     LeaseRenew {
         /// The TTL of each lease in seconds; 0 if it does not exist.
         ttls_s: Vec<i64>,
     },
-    /// To a change of an alarm.
+    /// The response to a change of an alarm.
     Alarm {
         /// The alarm that is now raised or was cleared; `None` if there was none to clear.
         alarm: Option<Alarm>,
     },
-    /// To the expiry of leases.
+    /// The response to the expiry of leases.
     LeaseExpire {
         /// The leases that were ended.
         expired: Vec<i64>,
     },
-    /// To a change of a standby, a cluster that replicates another one.
+    /// The response to a change of a standby, a cluster that replicates another one.
     Standby,
 }
 

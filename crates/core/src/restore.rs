@@ -26,7 +26,7 @@ use crate::{RecordHead, RestoreError, Revision, SavedKeysError, Source, State};
 /// Saved keys ([`Restorer::push_saved`]) can take the place of the records up to some revision.
 #[derive(Debug)]
 pub struct Restorer {
-    /// The saved keys so far, until the first record moves them to `index`.
+    /// The saved keys so far. The first record moves them to `index` and leaves `None`.
     saved_keys: Option<(SavedKeysDecoder, IndexBuilder)>,
     index: KeyIndex,
     last_revision: Revision,
@@ -35,8 +35,8 @@ pub struct Restorer {
     leases: LeaseTable,
     alarms: Alarms,
     source: Option<Source>,
-    /// The lease of each key that has one.
-    attached: BTreeMap<Key, i64>,
+    /// Only keys that have a lease are listed.
+    lease_by_key: BTreeMap<Key, i64>,
 }
 
 impl Default for Restorer {
@@ -62,15 +62,15 @@ impl Restorer {
             leases: LeaseTable::default(),
             alarms: Alarms::default(),
             source: None,
-            attached: BTreeMap::new(),
+            lease_by_key: BTreeMap::new(),
         }
     }
 
     /// Adds the next slice of [`State::save_keys`]. All slices come before the records, which must
     /// then be all those above the revision through which the keys were saved.
     ///
-    /// Calls `should_keep` once for every write, and leaves out those for which it returns false:
-    /// the ones that were swept since.
+    /// Calls `should_keep` once for every write. It must return false for writes that were swept
+    /// after the keys were saved, which are then left out.
     ///
     /// # Errors
     /// If the slice is invalid or out of order. Some of its keys may have been added.
@@ -91,7 +91,7 @@ impl Restorer {
             // a lease although its history ends with a deletion. Such a key is attached to the
             // lease only when the record of the later write is restored.
             if saved.lease != 0 && history.current_put().is_some() {
-                self.attached.insert(saved.key.into(), saved.lease);
+                self.lease_by_key.insert(saved.key.into(), saved.lease);
             }
             index.push(saved.key, history);
         }
@@ -131,9 +131,9 @@ impl Restorer {
 
     fn set_lease(&mut self, key: &[u8], lease: i64) {
         if lease != 0 {
-            self.attached.insert(key.into(), lease);
-        } else if !self.attached.is_empty() {
-            self.attached.remove(key);
+            self.lease_by_key.insert(key.into(), lease);
+        } else if !self.lease_by_key.is_empty() {
+            self.lease_by_key.remove(key);
         }
     }
 
@@ -185,7 +185,7 @@ impl Restorer {
         }
 
         self.finish_saved_keys();
-        self.leases.restore_attached_keys(self.attached)?;
+        self.leases.restore_attached_keys(self.lease_by_key)?;
         let auth = self.auth.finish();
         Ok(State {
             index: self.index,
@@ -273,6 +273,8 @@ mod tests {
         Revision { main, sub }
     }
 
+    const NEVER_COMPACTED: i64 = State::NEVER_COMPACTED;
+
     fn put(create_revision: i64, version: i64) -> RecordHead<'static> {
         RecordHead::Put {
             key: b"a",
@@ -285,12 +287,12 @@ mod tests {
 
     #[test]
     fn rejects_invalid_contents() {
-        let restore = |revision, compacted, records: &[(Revision, RecordHead<'static>)]| {
-            State::restore(revision, compacted, records.iter().copied())
+        let restore_at = |revision, records: &[(Revision, RecordHead<'static>)]| {
+            State::restore(revision, NEVER_COMPACTED, records.iter().copied())
         };
-        assert!(restore(3, -1, &[(at(2, 0), put(2, 1)), (at(3, 0), put(2, 2))]).is_ok());
+        assert!(restore_at(3, &[(at(2, 0), put(2, 1)), (at(3, 0), put(2, 2))]).is_ok());
 
-        let duplicate = restore(3, -1, &[(at(2, 0), put(2, 1)), (at(2, 0), put(2, 1))]);
+        let duplicate = restore_at(3, &[(at(2, 0), put(2, 1)), (at(2, 0), put(2, 1))]);
         assert_eq!(
             duplicate,
             Err(RestoreError::OutOfOrder {
@@ -299,13 +301,13 @@ mod tests {
             })
         );
 
-        let at_initial_revision = restore(3, -1, &[(at(1, 0), put(1, 1))]);
+        let at_initial_revision = restore_at(3, &[(at(1, 0), put(1, 1))]);
         assert!(matches!(
             at_initial_revision,
             Err(RestoreError::OutOfOrder { .. })
         ));
 
-        let created_in_future = restore(3, -1, &[(at(2, 0), put(3, 1))]);
+        let created_in_future = restore_at(3, &[(at(2, 0), put(3, 1))]);
         assert_eq!(
             created_in_future,
             Err(RestoreError::Impossible {
@@ -315,20 +317,20 @@ mod tests {
             })
         );
 
-        let zero_version = restore(3, -1, &[(at(2, 0), put(2, 0))]);
+        let zero_version = restore_at(3, &[(at(2, 0), put(2, 0))]);
         assert!(matches!(zero_version, Err(RestoreError::Impossible { .. })));
 
-        let huge_version = restore(3, -1, &[(at(2, 0), put(2, i64::MAX))]);
+        let huge_version = restore_at(3, &[(at(2, 0), put(2, i64::MAX))]);
         assert!(matches!(huge_version, Err(RestoreError::Impossible { .. })));
 
         let huge_sub_revision =
-            restore(3, -1, &[(at(2, 1 << 32), RecordHead::Delete { key: b"a" })]);
+            restore_at(3, &[(at(2, 1 << 32), RecordHead::Delete { key: b"a" })]);
         assert!(matches!(
             huge_sub_revision,
             Err(RestoreError::Impossible { .. })
         ));
 
-        let above_revision = restore(2, -1, &[(at(3, 0), put(3, 1))]);
+        let above_revision = restore_at(2, &[(at(3, 0), put(3, 1))]);
         assert_eq!(
             above_revision,
             Err(RestoreError::AboveRevision {
@@ -337,8 +339,13 @@ mod tests {
             })
         );
 
-        for (revision, compacted) in [(0, -1), (1, 2), (1, -2), (i64::MAX, -1)] {
-            let result = restore(revision, compacted, &[]);
+        for (revision, compacted) in [
+            (0, NEVER_COMPACTED),
+            (1, 2),
+            (1, -2),
+            (i64::MAX, NEVER_COMPACTED),
+        ] {
+            let result = State::restore(revision, compacted, std::iter::empty());
             assert_eq!(
                 result,
                 Err(RestoreError::ImpossibleNumbers {

@@ -31,7 +31,7 @@ pub enum RestoreError {
         /// The stored revision.
         revision: i64,
     },
-    /// The stored numbers contradict each other.
+    /// The stored revision or compacted revision is out of range, or the latter is the greater.
     #[error("stored revision {revision} and compacted revision {compacted} are impossible")]
     ImpossibleNumbers {
         /// The stored revision.

@@ -3,9 +3,14 @@
 //!
 //! A standby is a cluster that replicates another one, its source. A promotion makes it the
 //! primary, and `Source::cutover` stores the promotion in progress. `ERA_REVISIONS` is the length
-//! of an epoch.
+//! of an epoch, which the public API calls an era.
 
 use crate::{ERA_REVISIONS, Source, State};
+
+/// The `Source::cutover` while no promotion is in progress.
+const NO_CUTOVER: u64 = 0;
+/// The `Source::cluster_id` of a standby that has not reached its source yet.
+const UNKNOWN_CLUSTER_ID: u64 = 0;
 
 /// The number of a span of `ERA_REVISIONS` revisions. Each forced promotion skips to the beginning
 /// of a later epoch.
@@ -70,7 +75,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Decodes the source of a cluster at a revision.
+    /// Decodes the role from the stored source and the current revision of a cluster.
     pub fn from_source(source: Option<Source>, revision: i64) -> Role {
         let Some(source) = source else {
             return Role::Primary;
@@ -81,13 +86,14 @@ impl Role {
         if source.has_diverged() {
             Role::Diverged { by: id }
         } else if source.awaits_successor() {
-            // The encodings of tokens count down from that of token 0.
-            let token = (Source::fenced(id, 0).backup_revision - backup_revision) as u32;
+            // The token is stored in `backup_revision`, counting down from the value for token 0.
+            let token_0_encoding = Source::fenced(id, 0).backup_revision;
+            let token = (token_0_encoding - backup_revision) as u32;
             Role::Fenced { by: id, token }
         } else if backup_revision < 0 {
             // The only other negative sentinel is that of `Source::succeeded`.
             Role::Succeeded { by: id }
-        } else if id == 0 {
+        } else if id == UNKNOWN_CLUSTER_ID {
             Role::Unidentified
         } else if revision < backup_revision {
             Role::Seeding {
@@ -107,12 +113,12 @@ impl Role {
         let standby = |cluster_id, backup_revision| Source {
             cluster_id,
             backup_revision,
-            cutover: 0,
+            cutover: NO_CUTOVER,
         };
 
         match self {
             Role::Primary => None,
-            Role::Unidentified => Some(standby(0, 0)),
+            Role::Unidentified => Some(standby(UNKNOWN_CLUSTER_ID, 0)),
             Role::Seeding {
                 of,
                 backup_revision,
@@ -132,7 +138,7 @@ impl Role {
     pub fn remote_cluster_id(self) -> Option<u64> {
         self.to_source()
             .map(|source| source.cluster_id)
-            .filter(|id| *id != 0)
+            .filter(|id| *id != UNKNOWN_CLUSTER_ID)
     }
 }
 
@@ -150,13 +156,13 @@ impl Promotion {
     /// The promotion that is in progress.
     pub fn from_source(source: Option<Source>) -> Option<Promotion> {
         match source?.cutover {
-            0 => None,
+            NO_CUTOVER => None,
             Source::FORCED => Some(Promotion::Forced),
             id => Some(Promotion::Planned(id)),
         }
     }
 
-    /// The stored form.
+    /// The value of `Source::cutover` for this promotion.
     pub fn id(self) -> u64 {
         match self {
             Promotion::Planned(id) => id,
@@ -204,10 +210,12 @@ mod tests {
         #[test]
         fn role_and_promotion_round_trip_through_the_source(role in roles(), id in 1..Source::FORCED) {
             for promotion in [None, Some(Promotion::Planned(id)), Some(Promotion::Forced)] {
-                let cutover = promotion.map_or(0, Promotion::id);
+                let cutover = promotion.map_or(NO_CUTOVER, Promotion::id);
                 let source = role.to_source().map(|source| Source { cutover, ..source });
                 prop_assert_eq!(Role::from_source(source, REVISION), role);
-                prop_assert_eq!(Promotion::from_source(source), promotion.filter(|_| role != Role::Primary));
+                // A primary has no source in which to store a promotion.
+                let expected = promotion.filter(|_| role != Role::Primary);
+                prop_assert_eq!(Promotion::from_source(source), expected);
             }
         }
     }

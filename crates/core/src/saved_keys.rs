@@ -1,4 +1,4 @@
-//! Saves the index of keys in slices, so that a start need not read every record.
+//! Saves the index of keys in slices, so that a node need not read every record at startup.
 //!
 //! A slice is a sequence of keys in ascending order. It is stored on disk, so this layout never
 //! changes. Numbers are unsigned LEB128.
@@ -29,7 +29,7 @@ use crate::{Revision, State};
 
 /// A slice ends with the key that makes it this large.
 const SLICE_BYTES: usize = 256 << 10;
-/// No request has room for a longer key, and the pages of the index count on that.
+/// No request has room for a longer key, and the 32-bit offsets in the index rely on that.
 const KEY_BYTES_MAX: usize = 32 << 20;
 /// The typical size of an encoded key, for the initial capacity of a slice.
 const ENCODED_KEY_BYTES_ESTIMATE: usize = 32;
@@ -63,7 +63,7 @@ pub enum SavedKeysError {
 impl State {
     /// Encodes up to `max_keys` keys, starting at `cursor`, or fewer if they take more than
     /// 256 KiB. Each has its unswept writes up to the revision `through`, and its current lease.
-    /// Keys without such writes count, but are left out.
+    /// Keys without such writes are left out, but count towards `max_keys`.
     ///
     /// Start with `None` and continue with [`SavedKeys::next`]. Writes between the slices are
     /// possible, but no sweep. A saved lease can come from a write after `through`, so restoring
@@ -75,7 +75,7 @@ impl State {
         assert!(max_keys > 0, "a slice must visit at least one key");
 
         let first = cursor.unwrap_or_default();
-        let mut attached = self.leases.attached_keys_from(&first).peekable();
+        let mut leased_keys = self.leases.attached_keys_from(&first).peekable();
         let mut bytes = Vec::with_capacity(
             max_keys
                 .min(self.keys())
@@ -83,7 +83,7 @@ impl State {
                 .min(SLICE_BYTES + LAST_KEY_SLACK_BYTES),
         );
         let mut key = Vec::new();
-        let mut previous = Vec::new();
+        let mut previous_key = Vec::new();
         let mut visited = 0;
         let mut next = None;
 
@@ -97,16 +97,16 @@ impl State {
 
             key.clear();
             parts.append_to(&mut key);
-            // Every attached key is in the index, so the two advance together.
-            let lease = attached
-                .next_if(|(attached, _)| *attached == key)
+            // Every key with a lease is in the index, and both are in key order.
+            let lease = leased_keys
+                .next_if(|(leased_key, _)| *leased_key == key)
                 .map(|(_, lease)| lease);
 
             let write_count = history.count_writes_through(through);
             if write_count > 0 {
-                encode_key(&mut bytes, &previous, &key, write_count, lease);
+                encode_key(&mut bytes, &previous_key, &key, write_count, lease);
                 encode_writes(&mut bytes, key.len(), history.iter().take(write_count));
-                std::mem::swap(&mut key, &mut previous);
+                std::mem::swap(&mut key, &mut previous_key);
             }
             true
         });
@@ -138,17 +138,17 @@ fn encode_writes<'a>(
     key_bytes: usize,
     entries: impl Iterator<Item = &'a HistoryEntry>,
 ) {
-    let mut previous = 0;
+    let mut previous_main = 0;
     for entry in entries {
         let Revision { main, sub } = entry.revision();
-        encode_varint(out, main.abs_diff(previous));
+        encode_varint(out, main.abs_diff(previous_main));
         encode_varint(out, sub.unsigned_abs());
         encode_varint(out, entry.version.unsigned_abs());
         if !entry.is_deletion() {
             encode_varint(out, main.abs_diff(entry.create_revision));
             encode_varint(out, entry.bytes() - key_bytes as u64);
         }
-        previous = main;
+        previous_main = main;
     }
 }
 
@@ -163,8 +163,9 @@ fn encode_varint(out: &mut Vec<u8>, mut number: u64) {
 /// Decodes and checks the keys of consecutive slices.
 #[derive(Debug, Default)]
 pub(crate) struct SavedKeysDecoder {
-    /// The previous key; `None` before the first one.
+    /// The key that was decoded last; `None` before the first one.
     key: Option<Vec<u8>>,
+    /// The writes of that key.
     entries: Vec<HistoryEntry>,
 }
 
@@ -198,6 +199,7 @@ impl SavedKeysDecoder {
         if prefix_len + suffix_len > KEY_BYTES_MAX {
             return Err(SavedKeysError::Malformed);
         }
+        // Both keys have the same prefix, so their suffixes decide their order.
         if self.key.is_some() && suffix <= previous_suffix {
             return Err(SavedKeysError::OutOfOrder);
         }

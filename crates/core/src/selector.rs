@@ -12,7 +12,7 @@ const WILDCARD: u8 = b'*';
 pub struct KeySelector {
     /// The key, prefix or pattern.
     pub text: Bytes,
-    /// Whether anything may follow the text.
+    /// Whether the text only has to match the beginning of a key.
     pub is_prefix: bool,
     /// Whether `*` in the text stands for any bytes, including slashes.
     pub is_glob: bool,
@@ -23,7 +23,7 @@ impl KeySelector {
     /// key.
     pub const GLOB_BYTES_MAX: usize = 256;
 
-    /// Whether all keys of its range are in the set.
+    /// Whether the set is exactly [`KeySelector::range`], because the text has no wildcard.
     pub fn is_range(&self) -> bool {
         !self.is_glob || !self.text.contains(&WILDCARD)
     }
@@ -34,9 +34,8 @@ impl KeySelector {
             return (self.text.clone(), Bytes::new());
         }
 
-        let start = self
-            .text
-            .slice_ref(self.literals().next().unwrap_or_default());
+        let before_first_wildcard = self.literals().next().unwrap_or_default();
+        let start = self.text.slice_ref(before_first_wildcard);
         let end = prefix_end(&start);
         // A request cannot have an empty key, so all keys are selected from the smallest valid one.
         if start.is_empty() {
@@ -49,13 +48,15 @@ impl KeySelector {
     /// Whether a key is in the set.
     pub fn contains(&self, key: &[u8]) -> bool {
         let mut literals = self.literals();
-        let Some(mut rest) = key.strip_prefix(literals.next().unwrap_or_default()) else {
+        let first = literals.next().unwrap_or_default();
+        let Some(mut rest) = key.strip_prefix(first) else {
             return false;
         };
 
-        // Unless anything may follow, the last literal must end the key.
+        // Unless the selector is a prefix, the last literal must end the key.
         if !self.is_prefix {
             let Some(last) = literals.next_back() else {
+                // There is no wildcard, so the key must equal the text.
                 return rest.is_empty();
             };
             let Some(middle) = rest.strip_suffix(last) else {
@@ -64,7 +65,8 @@ impl KeySelector {
             rest = middle;
         }
 
-        // The first occurrence of a literal leaves most room for the others.
+        // The remaining literals must occur in order. Matching each at its first occurrence leaves
+        // the most room for the others.
         for literal in literals.filter(|literal| !literal.is_empty()) {
             let mut windows = rest.windows(literal.len());
             let Some(offset) = windows.position(|window| window == literal) else {
@@ -81,7 +83,7 @@ impl KeySelector {
     }
 }
 
-/// The shortest beginning of `next` that is greater than `last`, which must be less than `next`. It
+/// The shortest prefix of `next` that is greater than `last`, which must be less than `next`. It
 /// marks the boundary between two batches in place of a whole key, which can be too long for a URL.
 pub fn shortest_separator(last: &[u8], next: &[u8]) -> Bytes {
     let common_len = last.iter().zip(next).take_while(|(a, b)| a == b).count();
@@ -119,6 +121,7 @@ mod tests {
 
             let (start, end) = selector.range();
             let is_in_range = KeyRange::new(&start, &end).contains(key.as_bytes());
+            // Only with a wildcard may the range contain keys that do not match.
             prop_assert!(is_in_range == expected || (is_in_range && !selector.is_range()));
         }
 

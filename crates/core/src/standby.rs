@@ -20,22 +20,24 @@ pub struct Source {
     /// missing. Negative in a cluster that has accepted writes until it was fenced, see
     /// [`Source::fenced`].
     pub backup_revision: i64,
-    /// The cutover in progress; 0 for none. Only this one can promote the standby.
+    /// The ID of the cutover in progress; 0 for none. Only that cutover can promote the standby.
     pub cutover: u64,
 }
 
-/// A forced promotion skips to the next multiple of this revision. So clients read everything
-/// again, and of two clusters that both accept writes, the revision alone tells which has replaced
-/// the other: the one in the later era.
+/// The number of revisions in an *era*. A forced promotion skips to the next multiple of it, which
+/// makes clients read everything again. If two clusters both accept writes, the one in the later
+/// era has replaced the other.
 pub const ERA_REVISIONS: i64 = 1_000_000_000_000;
 
-/// The `backup_revision` of a cluster that has diverged. The 2^32 values below it encode the tokens
-/// of fenced clusters, counting down from token 0.
+/// The `backup_revision` of a cluster that was replaced by force.
 const DIVERGED_SENTINEL: i64 = -1;
-/// The `backup_revision` of a fenced cluster whose successor is known to have taken over. It is the
-/// first value below the encodings of the tokens.
-const SUCCEEDED_SENTINEL: i64 = DIVERGED_SENTINEL - 2 - u32::MAX as i64;
-/// The `cutover` of a [`StandbyChange::Begin`] that is a redirection.
+/// The `backup_revision` of a fenced cluster with token 0. Each greater token is stored as the next
+/// lower value.
+const FIRST_TOKEN_SENTINEL: i64 = DIVERGED_SENTINEL - 1;
+const LAST_TOKEN_SENTINEL: i64 = FIRST_TOKEN_SENTINEL - u32::MAX as i64;
+/// The `backup_revision` of a fenced cluster whose successor is known to have taken over.
+const SUCCEEDED_SENTINEL: i64 = LAST_TOKEN_SENTINEL - 1;
+/// The `cutover` that marks a [`StandbyChange::Begin`] as a [`StandbyChange::redirect`].
 const REDIRECT_SENTINEL: u64 = u64::MAX;
 
 impl Source {
@@ -48,7 +50,7 @@ impl Source {
     pub fn fenced(successor: u64, token: u32) -> Source {
         Source {
             cluster_id: successor,
-            backup_revision: DIVERGED_SENTINEL - 1 - i64::from(token),
+            backup_revision: FIRST_TOKEN_SENTINEL - i64::from(token),
             cutover: 0,
         }
     }
@@ -80,7 +82,7 @@ impl Source {
     /// Whether it is [`Source::fenced`]. Such a cluster may have writes that its successor still
     /// lacks.
     pub fn awaits_successor(&self) -> bool {
-        (SUCCEEDED_SENTINEL + 1..DIVERGED_SENTINEL).contains(&self.backup_revision)
+        (LAST_TOKEN_SENTINEL..=FIRST_TOKEN_SENTINEL).contains(&self.backup_revision)
     }
 
     /// Whether it is [`Source::diverged`].
@@ -115,7 +117,7 @@ pub enum StandbyChange {
     },
 }
 
-/// A part of the source's data.
+/// A batch of data that a standby has copied from its source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
     /// Complete revisions, in order. Those that the standby already has are skipped, so a copy can

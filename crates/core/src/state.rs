@@ -103,8 +103,8 @@ impl State {
         self.plan_with_current_revision(range, self.revision)
     }
 
-    /// Like [`State::plan`], with `current_revision` as the current revision. Once a transaction
-    /// has written something, that is ahead of the revision of the state.
+    /// Like [`State::plan`], for reads within a transaction. Once that has written something,
+    /// `current_revision` is one ahead of the revision of the state.
     pub(crate) fn plan_with_current_revision(
         &self,
         range: &Range,
@@ -152,8 +152,8 @@ impl State {
         Some(self.index.get(key)?.visible_put_before(before)?.revision())
     }
 
-    /// The revision of the latest put or deletion of a key; `None` if it has none that is not
-    /// swept.
+    /// The revision of the latest put or deletion of a key; `None` if it was never written, or if
+    /// all its records were swept.
     pub fn last_write(&self, key: &[u8]) -> Option<i64> {
         Some(self.index.get(key)?.latest().main_revision())
     }
@@ -163,9 +163,9 @@ impl State {
         Some(self.index.get(key)?.current_put()?.create_revision)
     }
 
-    /// Whether the record of `key` at `at` exists and is still needed. Needed are all records from
-    /// the compacted revision on, and the put that a read at the compacted revision sees. The
-    /// others are garbage for [`State::sweep`].
+    /// Whether the record of `key` at `at` exists and is still needed. That holds for all records
+    /// from the compacted revision on, and for the put that a read at the compacted revision sees.
+    /// [`State::sweep`] removes the others.
     pub fn kept(&self, at: Revision, key: &[u8]) -> bool {
         self.index
             .get(key)

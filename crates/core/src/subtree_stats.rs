@@ -19,7 +19,7 @@ use crate::key_map::Summary;
 
 /// A subtree remembers up to one creation or deletion for this many keys, which is a byte per key
 /// on each level of the tree.
-const KEYS_PER_CHANGE: usize = 8;
+const KEYS_PER_RECORDED_CHANGE: usize = 8;
 /// Bounds on the number of changes that a subtree remembers. The upper one limits the time that a
 /// write spends discarding old ones.
 const CHANGES_MIN: usize = 256;
@@ -32,16 +32,18 @@ pub(crate) struct SubtreeStats {
     live_keys: usize,
     /// The sum of [`HistoryEntry::usage_bytes`] over all writes, including compacted ones.
     usage_bytes: u64,
-    /// The revision after which `created` and `deleted` are complete.
-    complete_after: i64,
+    /// The oldest revision at which the keys can be counted: `creations` and `deletions` list all
+    /// later changes.
+    countable_from: i64,
     /// The revisions at which keys were created, in order, once for each key.
-    created: ThinVec<i64>,
-    deleted: ThinVec<i64>,
+    creations: ThinVec<i64>,
+    /// The same for deleted keys.
+    deletions: ThinVec<i64>,
     /// A compaction below this revision leaves nothing to sweep.
     first_garbage_revision: i64,
 }
 
-/// Writes at one revision.
+/// How writes at one revision change the statistics of a subtree.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatsDelta {
     revision: i64,
@@ -109,9 +111,9 @@ impl Default for SubtreeStats {
         SubtreeStats {
             live_keys: 0,
             usage_bytes: 0,
-            complete_after: 0,
-            created: ThinVec::new(),
-            deleted: ThinVec::new(),
+            countable_from: 0,
+            creations: ThinVec::new(),
+            deletions: ThinVec::new(),
             first_garbage_revision: i64::MAX,
         }
     }
@@ -124,12 +126,12 @@ impl SubtreeStats {
 
     /// The number of keys at a revision; `None` if that is too long ago.
     pub(crate) fn live_keys_at(&self, revision: i64) -> Option<usize> {
-        if revision < self.complete_after {
+        if revision < self.countable_from {
             return None;
         }
 
-        let deleted_since = self.deleted.len() - count_through(&self.deleted, revision);
-        let created_since = self.created.len() - count_through(&self.created, revision);
+        let deleted_since = self.deletions.len() - count_through(&self.deletions, revision);
+        let created_since = self.creations.len() - count_through(&self.creations, revision);
         Some(self.live_keys + deleted_since - created_since)
     }
 
@@ -142,17 +144,18 @@ impl SubtreeStats {
         (!self.may_have_garbage(compacted)).then_some(self.usage_bytes)
     }
 
-    /// No key was created or deleted after this revision.
+    /// A revision after which no key was created or deleted.
     fn last_change_revision(&self) -> i64 {
-        let last = self.created.last().max(self.deleted.last());
-        last.map_or(self.complete_after, |last| *last)
+        let last = self.creations.last().max(self.deletions.last());
+        last.map_or(self.countable_from, |last| *last)
     }
 
-    /// Adds the change to `created` or `deleted`, and discards old changes if there are too many.
+    /// Adds the change to `creations` or `deletions`, and discards old ones if there are too many.
     fn record_change(&mut self, change: StatsDelta) {
         assert!(change.revision >= self.last_change_revision());
 
-        let changes_max = (self.live_keys / KEYS_PER_CHANGE).clamp(CHANGES_MIN, CHANGES_MAX);
+        let changes_max =
+            (self.live_keys / KEYS_PER_RECORDED_CHANGE).clamp(CHANGES_MIN, CHANGES_MAX);
         let count = change.key_delta.unsigned_abs();
         // The change alone exceeds the limit, so earlier revisions can no longer be counted here.
         if count > changes_max {
@@ -160,27 +163,29 @@ impl SubtreeStats {
         }
 
         let revisions = if change.key_delta > 0 {
-            &mut self.created
+            &mut self.creations
         } else {
-            &mut self.deleted
+            &mut self.deletions
         };
         if revisions.capacity() - revisions.len() < count {
             // Grow in small steps instead of doubling, to save memory.
-            revisions.reserve_exact(count + 8 + revisions.len() / 4);
+            let spare_capacity = 8 + revisions.len() / 4;
+            revisions.reserve_exact(count + spare_capacity);
         }
         revisions.resize(revisions.len() + count, change.revision);
 
-        if self.created.len() + self.deleted.len() > changes_max {
+        if self.creations.len() + self.deletions.len() > changes_max {
             // Make room by discarding the oldest quarter of the longer list.
-            let longer =
-                std::cmp::max_by_key(&self.created, &self.deleted, |revisions| revisions.len());
+            let longer = std::cmp::max_by_key(&self.creations, &self.deletions, |revisions| {
+                revisions.len()
+            });
             self.discard_changes_through(longer[longer.len() / 4]);
         }
     }
 
     fn discard_changes_through(&mut self, revision: i64) {
-        self.complete_after = revision;
-        for revisions in [&mut self.created, &mut self.deleted] {
+        self.countable_from = revision;
+        for revisions in [&mut self.creations, &mut self.deletions] {
             let count = count_through(revisions, revision);
             revisions.drain(..count);
         }
@@ -189,6 +194,7 @@ impl SubtreeStats {
 
 /// How many of these revisions are at or below `revision`.
 fn count_through(revisions: &[i64], revision: i64) -> usize {
+    // Most reads are at a recent revision, and need no search.
     match revisions.last() {
         Some(last) if *last > revision => revisions.partition_point(|at| *at <= revision),
         _ => revisions.len(),
@@ -202,7 +208,7 @@ impl Summary<KeyHistory> for SubtreeStats {
         SubtreeStats {
             live_keys: usize::from(history.current_put().is_some()),
             usage_bytes: history.iter().map(HistoryEntry::usage_bytes).sum(),
-            complete_after: history.latest().main_revision(),
+            countable_from: history.latest().main_revision(),
             first_garbage_revision: history.first_garbage_revision(),
             ..SubtreeStats::default()
         }
@@ -211,7 +217,7 @@ impl Summary<KeyHistory> for SubtreeStats {
     fn merge(&mut self, other: &SubtreeStats) {
         self.live_keys += other.live_keys;
         self.usage_bytes += other.usage_bytes;
-        self.complete_after = self.complete_after.max(other.last_change_revision());
+        self.countable_from = self.countable_from.max(other.last_change_revision());
         self.first_garbage_revision = self
             .first_garbage_revision
             .min(other.first_garbage_revision);
@@ -235,13 +241,13 @@ impl Summary<KeyHistory> for SubtreeStats {
             .expect("only existing keys are deleted");
         if is_leaf {
             // A leaf keeps no list of changes, because its few keys are cheap to count.
-            self.complete_after = change.revision;
+            self.countable_from = change.revision;
         } else {
             self.record_change(change);
         }
     }
 
-    fn refresh_bounds(&mut self, recomputed: &SubtreeStats) {
+    fn refresh_after_visit(&mut self, recomputed: &SubtreeStats) {
         self.first_garbage_revision = recomputed.first_garbage_revision;
         self.usage_bytes = recomputed.usage_bytes;
     }

@@ -1,4 +1,5 @@
-//! The second step of a compaction: removes records that can no longer be read, in slices.
+//! The second step of a compaction: a *sweep* removes the records that can no longer be read. It
+//! proceeds in *slices*, each of which covers a limited number of keys.
 
 use bytes::Bytes;
 
@@ -17,8 +18,8 @@ pub struct Swept {
 
 impl State {
     /// Removes records that the compaction has made unreachable from up to `max_keys` keys,
-    /// starting at `cursor`. Long runs of keys without such records are passed over, and do not
-    /// count.
+    /// starting at `cursor`. Subtrees of the index without such records are skipped, and their keys
+    /// do not count towards `max_keys`.
     ///
     /// Start with `None` and continue with [`Swept::next`]. A compaction during a sweep only
     /// affects the keys after the cursor, so start another sweep afterwards. Reads and writes

@@ -84,6 +84,7 @@ impl<'a> TxnBranch<'a> {
     pub(crate) fn check_ranges(&self, state: &State) -> Result<(), Error> {
         for step in &self.steps {
             match step {
+                // 0 stands for the current revision.
                 TxnStep::Range(range) if range.revision == 0 => {}
                 TxnStep::Range(range) if range.revision > state.revision => {
                     return Err(Error::FutureRevision);
@@ -161,9 +162,10 @@ fn evaluate_compare<V: Values>(
     state.index.visit(
         KeyRange::new(&compare.key, &compare.range_end),
         state.revision,
-        |_, entry, _| {
+        |_key, entry, _is_latest| {
             has_keys = true;
             result = compare_existing_key(values, compare, entry);
+            // Stop at the first key that fails the comparison or cannot be read.
             matches!(result, Ok(true))
         },
     );

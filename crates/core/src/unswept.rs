@@ -16,7 +16,7 @@ use crate::{RecordHead, Revision, State};
 pub struct UnsweptWrite {
     /// The key that was written.
     pub key: Bytes,
-    /// False if the write is compacted, and only waits for the sweep.
+    /// Whether a read or a watch can still need the write. If not, the next sweep removes it.
     pub is_retained: bool,
     entry: HistoryEntry,
 }
@@ -45,6 +45,7 @@ impl UnsweptWrite {
                 is_retained: history.is_retained(entry.revision(), state.compacted),
                 entry: *entry,
             }));
+            // Continue with the next key.
             true
         });
         next_key

@@ -3,8 +3,9 @@
 //! Usage depends only on replicated state. A write stops counting when a compaction makes it
 //! obsolete, rather than when a node removes it, because nodes do that at different times.
 
-/// What each put or deletion counts in addition to its key and value. The store's quota charges the
-/// same for its entry in the key index, so small writes cannot fill the store unnoticed.
+/// The bytes that a prefix quota charges for each put or deletion, in addition to its key and
+/// value. The store's quota charges the same for the write's entry in the key index, so small
+/// writes cannot fill the store unnoticed.
 pub const WRITE_OVERHEAD_BYTES: u64 = 120;
 
 /// The space that a set of keys uses.

@@ -26,23 +26,24 @@ pub fn check_quota_change(state: &State, change: &QuotaChange) -> Result<(), Quo
     state.quotas.check_change(change)
 }
 
-/// The quota behind a [`crate::Error::NoSpace`] that this state has returned for a command at
-/// `revision`. `None` if the whole store was full, or if the quota has since been removed.
+/// The quota that caused the [`crate::Error::NoSpace`] that this state has returned for a command
+/// at `revision`. `None` if the whole store was full, or if the quota has since been removed.
 pub fn quota_violation(state: &State, command: &Command, revision: i64) -> Option<QuotaViolation> {
     // If an alarm forbids the command, the alarm caused the error, and not a quota.
     state.alarms.check(command).ok()?;
-    match command.bare() {
+    let (_caller, command) = command.split();
+    match command {
         Command::Put(put) => state.quotas.violation_since(&put.key, revision),
-        Command::Txn(txn) => txn_violation(state, txn, revision),
+        Command::Txn(txn) => find_txn_violation(state, txn, revision),
         _ => None,
     }
 }
 
-fn txn_violation(state: &State, txn: &Txn, revision: i64) -> Option<QuotaViolation> {
+fn find_txn_violation(state: &State, txn: &Txn, revision: i64) -> Option<QuotaViolation> {
     let mut ops = txn.success.iter().chain(&txn.failure);
     ops.find_map(|op| match op {
         Op::Put(put) => state.quotas.violation_since(&put.key, revision),
-        Op::Txn(inner) => txn_violation(state, inner, revision),
+        Op::Txn(inner) => find_txn_violation(state, inner, revision),
         Op::Range(_) | Op::DeleteRange(_) => None,
     })
 }

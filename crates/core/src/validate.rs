@@ -15,8 +15,8 @@ const TXN_DEPTH_MAX: usize = NESTING_MAX - 1;
 /// Limits of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum length of each list of a transaction: `compare`, `success` and `failure`. A
-    /// nested transaction may use what the longest of these lists has left.
+    /// The maximum length of each list of a transaction: `compare`, `success` and `failure`. For
+    /// a nested transaction, the limit is reduced by the length of the longest of these lists.
     pub max_txn_ops: usize,
 }
 
@@ -174,9 +174,10 @@ impl<'a> WriteSet<'a> {
     }
 }
 
-/// Rejects a list that puts a key twice, or puts a key that it deletes. Keys covered by its own
-/// deletions, and by those of nested transactions, must be put neither by the list itself nor by a
-/// later nested transaction. (As in etcd, a nested put before a nested deletion is not detected.)
+/// Rejects a list that puts a key twice, or puts a key that it deletes. Returns the list's writes.
+///
+/// The passes are in etcd's order: deletions, nested transactions, puts. Each put is checked
+/// against the writes collected so far, so a nested put before a nested deletion is not detected.
 fn check_duplicate_writes(ops: &[Op]) -> Result<WriteSet<'_>, Error> {
     let mut write_set = WriteSet::default();
     for op in ops {

@@ -22,14 +22,14 @@ impl<E> From<Error> for WriteError<E> {
     }
 }
 
-/// Applies one command to the state. Finish with [`CommandWriter::commit`] or
-/// [`CommandWriter::roll_back`].
+/// Applies one command to the state, reads earlier values from `values`, and appends the records to
+/// store to `effects`. Finish with [`CommandWriter::commit`] or [`CommandWriter::roll_back`].
 pub(crate) struct CommandWriter<'a, V> {
     state: &'a mut State,
     values: &'a V,
     effects: &'a mut Effects,
     /// The position of this command's first record in `effects`.
-    first_record: usize,
+    first_record_index: usize,
 }
 
 /// The values that the command's next operation sees: its own writes, then the store.
@@ -43,6 +43,7 @@ impl<V: Values> Values for OverlayValues<'_, V> {
 
     fn get(&self, at: Revision) -> Result<KeyValue, V::Error> {
         // Sub-revisions are consecutive from 0, so they are also positions in `pending_records`.
+        // The record there is another one if `at` belongs to an earlier command.
         let pending = usize::try_from(at.sub)
             .ok()
             .and_then(|index| self.pending_records.get(index));
@@ -55,19 +56,19 @@ impl<V: Values> Values for OverlayValues<'_, V> {
 
 impl<'a, V: Values> CommandWriter<'a, V> {
     pub(crate) fn new(state: &'a mut State, values: &'a V, effects: &'a mut Effects) -> Self {
-        let first_record = effects.records.len();
+        let first_record_index = effects.records.len();
         CommandWriter {
             state,
             values,
             effects,
-            first_record,
+            first_record_index,
         }
     }
 
     /// Advances the revision if anything was written, and updates leases and prefix quotas.
     pub(crate) fn commit(self) {
         self.state.revision = self.visible_revision();
-        for (_, record) in &self.effects.records[self.first_record..] {
+        for (_, record) in &self.effects.records[self.first_record_index..] {
             self.state.leases.apply_record(record);
             self.state.quotas.count_write(record);
         }
@@ -75,7 +76,7 @@ impl<'a, V: Values> CommandWriter<'a, V> {
 
     /// Fails if the writes so far exceed a prefix quota.
     pub(crate) fn check_quotas(&mut self) -> Result<(), Error> {
-        let records = &self.effects.records[self.first_record..];
+        let records = &self.effects.records[self.first_record_index..];
         self.state
             .quotas
             .check_writes(records, &self.state.index, self.state.compacted)
@@ -83,14 +84,14 @@ impl<'a, V: Values> CommandWriter<'a, V> {
 
     /// Undoes the writes of the command.
     pub(crate) fn roll_back(self) {
-        for (_, record) in self.effects.records.drain(self.first_record..).rev() {
+        for (_, record) in self.effects.records.drain(self.first_record_index..).rev() {
             self.state.index.undo(record.key());
         }
     }
 
     /// The records that this command has written so far.
     fn pending_records(&self) -> &[(Revision, Record)] {
-        &self.effects.records[self.first_record..]
+        &self.effects.records[self.first_record_index..]
     }
 
     fn overlay(&self) -> OverlayValues<'_, V> {
@@ -223,6 +224,7 @@ impl<'a, V: Values> CommandWriter<'a, V> {
         }
     }
 
+    /// Reads the key-value pairs that a deletion is about to remove.
     fn read_for_delete(&self, delete: &DeleteRange) -> Result<Vec<KeyValue>, WriteError<V::Error>> {
         let range = Range {
             key: delete.key.clone(),

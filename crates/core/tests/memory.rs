@@ -17,8 +17,12 @@ use kv_core::{
     internals::memory_bytes,
 };
 
-/// Each state grows to this estimate.
-const ESTIMATE_BYTES: u64 = 6 << 20;
+/// Each workload runs until the estimated memory of its state reaches this size.
+const TARGET_ESTIMATE_BYTES: u64 = 6 << 20;
+
+const NO_LEASE: i64 = 0;
+/// The lease of all keys in the workload "keys of one lease".
+const SHARED_LEASE: i64 = 1;
 
 /// A store whose values are never read.
 struct NoValues;
@@ -40,16 +44,15 @@ fn resident_bytes() -> u64 {
     resident_kib << 10
 }
 
-fn sequential_key(number: i64, bytes: usize) -> Bytes {
-    number.to_be_bytes().repeat(bytes / 8).into()
+fn sequential_key(number: i64, key_len: usize) -> Bytes {
+    number.to_be_bytes().repeat(key_len / 8).into()
 }
 
 /// A pseudo-random key, so that keys arrive out of order and share no long prefixes.
-fn scrambled_key(number: i64, bytes: usize) -> Bytes {
-    sequential_key(
-        number.wrapping_pow(3).wrapping_mul(0x5851_f42d_4c95_7f2d),
-        bytes,
-    )
+fn scrambled_key(number: i64, key_len: usize) -> Bytes {
+    // Any large odd multiplier spreads the numbers over all 64 bits.
+    let scrambled = number.wrapping_pow(3).wrapping_mul(0x5851_f42d_4c95_7f2d);
+    sequential_key(scrambled, key_len)
 }
 
 fn put(key: Bytes, lease: i64) -> Command {
@@ -79,29 +82,40 @@ fn grant(id: i64) -> Command {
 type Workload = fn(i64) -> Vec<Command>;
 
 const WORKLOADS: [(&str, Workload); 8] = [
-    ("overwrites", |n| vec![put(sequential_key(n % 500, 8), 0)]),
-    ("keys of 8 B", |n| vec![put(scrambled_key(n, 8), 0)]),
-    ("keys of 64 B", |n| vec![put(scrambled_key(n, 64), 0)]),
-    ("keys of 1 kB", |n| vec![put(scrambled_key(n, 1000), 0)]),
-    ("deleted keys", |n| {
-        vec![put(scrambled_key(n, 8), 0), delete(scrambled_key(n, 8))]
+    ("overwrites", |n| {
+        vec![put(sequential_key(n % 500, 8), NO_LEASE)]
     }),
-    ("keys of one lease", |n| vec![put(sequential_key(n, 40), 1)]),
+    ("keys of 8 B", |n| vec![put(scrambled_key(n, 8), NO_LEASE)]),
+    ("keys of 64 B", |n| {
+        vec![put(scrambled_key(n, 64), NO_LEASE)]
+    }),
+    ("keys of 1 kB", |n| {
+        vec![put(scrambled_key(n, 1000), NO_LEASE)]
+    }),
+    ("deleted keys", |n| {
+        vec![
+            put(scrambled_key(n, 8), NO_LEASE),
+            delete(scrambled_key(n, 8)),
+        ]
+    }),
+    ("keys of one lease", |n| {
+        vec![put(sequential_key(n, 40), SHARED_LEASE)]
+    }),
     ("leases", |n| vec![grant(n)]),
     ("leases with a key", |n| {
         vec![grant(n), put(sequential_key(n, 8), n)]
     }),
 ];
 
-/// Runs a workload until the estimate reaches [`ESTIMATE_BYTES`]. Returns the state, and its number
-/// of items.
+/// Runs a workload until the estimate reaches [`TARGET_ESTIMATE_BYTES`]. Returns the state, and its
+/// number of items.
 fn fill_state(workload: Workload) -> (State, u64) {
     let mut state = State::new();
-    // Item 1 is always the lease that the workload "keys of one lease" needs.
-    let mut commands = vec![grant(1)];
+    // In every workload, item 1 is the shared lease.
+    let mut commands = vec![grant(SHARED_LEASE)];
     let mut items = 1;
 
-    while memory_bytes(&state) < ESTIMATE_BYTES {
+    while memory_bytes(&state) < TARGET_ESTIMATE_BYTES {
         for command in &commands {
             let outcome = state.apply(&NoValues, command, &mut Effects::default());
             outcome.unwrap().result.unwrap();
@@ -114,7 +128,7 @@ fn fill_state(workload: Workload) -> (State, u64) {
 
 #[test]
 fn the_estimate_is_close_to_the_resident_memory() {
-    // The states are kept, because the next one would reuse their memory.
+    // The states stay alive. Otherwise the next one would reuse their memory, and seem smaller.
     let measured = WORKLOADS.map(|(name, workload)| {
         let before = resident_bytes();
         let (state, items) = fill_state(workload);
@@ -122,9 +136,9 @@ fn the_estimate_is_close_to_the_resident_memory() {
         println!(
             "{name}: {} B each, estimated {}",
             bytes / items,
-            ESTIMATE_BYTES / items
+            TARGET_ESTIMATE_BYTES / items
         );
-        (name, bytes * 100 / ESTIMATE_BYTES, state)
+        (name, bytes * 100 / TARGET_ESTIMATE_BYTES, state)
     });
 
     // The estimate assumes the worst case, so it may be far too high, but only slightly too low.

@@ -48,7 +48,7 @@ pub fn read_text(path: impl AsRef<Path>, bytes_max: usize) -> io::Result<String>
 }
 
 /// Decodes UTF-8, or UTF-16 that begins with a byte order mark, as Windows PowerShell writes it.
-/// The mark is removed. Line ends stay as they are: [`str::lines`] knows both kinds.
+/// The mark is removed. Line ends stay as they are: [`str::lines`] accepts LF and CRLF.
 ///
 /// # Errors
 /// [`ErrorKind::InvalidData`] for any other encoding.
@@ -64,21 +64,21 @@ fn decode_utf8(bytes: &[u8]) -> io::Result<String> {
     std::str::from_utf8(bytes)
         .map(str::to_owned)
         .map_err(|error| {
-            let line = bytes[..error.valid_up_to()]
+            let line_number = bytes[..error.valid_up_to()]
                 .split(|byte| *byte == b'\n')
                 .count();
-            let message = format!("line {line} is not UTF-8: save the text as UTF-8");
+            let message = format!("line {line_number} is not UTF-8: save the text as UTF-8");
             io::Error::new(ErrorKind::InvalidData, message)
         })
 }
 
 fn decode_utf16(bytes: &[u8], decode_unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let (pairs, rest) = bytes.as_chunks();
+    let (pairs, odd_byte) = bytes.as_chunks();
     let text: Result<String, _> =
         char::decode_utf16(pairs.iter().copied().map(decode_unit)).collect();
 
     match text {
-        Ok(text) if rest.is_empty() => Ok(text),
+        Ok(text) if odd_byte.is_empty() => Ok(text),
         _ => {
             let message = "it begins as UTF-16 but does not continue so: save the text as UTF-8";
             Err(io::Error::new(ErrorKind::InvalidData, message))
@@ -94,11 +94,10 @@ fn decode_utf16(bytes: &[u8], decode_unit: fn([u8; 2]) -> u16) -> io::Result<Str
 pub fn read_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let bytes_max_with_crlf = (bytes_max as u64).saturating_add(2);
-    if input
+    let bytes_read = input
         .take(bytes_max_with_crlf)
-        .read_until(b'\n', &mut line)?
-        == 0
-    {
+        .read_until(b'\n', &mut line)?;
+    if bytes_read == 0 {
         return Ok(None);
     }
 
@@ -126,11 +125,12 @@ fn too_large_error(description: &str, bytes_max: usize) -> io::Error {
     )
 }
 
-/// Quotes that a shell would have removed, and those that word processors make of them.
+/// The opening and closing characters of a shell's quotes, and of the typographic quotes with which
+/// word processors replace them.
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
-/// A value without the spaces, line ends and quotes around it, and without a comment after the
-/// quotes. `docker --env-file`, for example, passes them all on.
+/// Strips the spaces, line ends and quotes around a value, and a `#` comment after the quotes.
+/// Unlike a shell, `docker --env-file`, for example, leaves all of these in the value.
 #[must_use]
 pub fn clean(value: &str) -> &str {
     // Byte order marks and zero-width spaces are invisible, too.

@@ -10,7 +10,7 @@ use super::page::{ENTRIES_MAX, Page};
 /// not split it.
 pub(super) const ENTRIES_PER_PAGE: usize = ENTRIES_MAX - ENTRIES_MAX / 8;
 
-/// The pages of one level.
+/// Collects the pages of one level of the tree, starting with the leaves.
 #[derive(Debug)]
 pub(crate) struct KeyMapBuilder<V> {
     full_pages: Vec<Page<V>>,
@@ -37,7 +37,7 @@ impl<V> KeyMapBuilder<V> {
         }
     }
 
-    /// Returns the root.
+    /// Builds the levels above the leaves, and returns the root.
     pub(super) fn finish<S: Summary<V>>(self) -> Node<V, S> {
         let mut level = self.into_parent_level(NodeEntries::Leaf);
         // Add levels until one has a single entry, which is the root. An empty map has none.
@@ -47,7 +47,8 @@ impl<V> KeyMapBuilder<V> {
         level.open_page.values.pop().unwrap_or_default()
     }
 
-    /// The next level, which has an entry for each page of this one.
+    /// The next level, which has an entry for each page of this one. `wrap_page` marks a page as a
+    /// leaf or an inner page, and `L` is the type of the values in the leaves.
     fn into_parent_level<L, S: Summary<L>>(
         mut self,
         wrap_page: fn(Page<V>) -> NodeEntries<L, S>,

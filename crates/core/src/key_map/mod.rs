@@ -15,8 +15,8 @@
 //! Every node has a [`Summary`] of the values below it, so that counting and searching can pass
 //! over whole subtrees.
 //!
-//! The index is the largest part of a node's memory, and no maintained library offers compressed
-//! keys with ordered ranges.
+//! The key index is the largest part of a server's memory, and no maintained library offers
+//! compressed keys with ordered ranges.
 
 mod build;
 mod node;
@@ -83,6 +83,8 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
     /// Adds a key, which must be new. `change` is its effect on the summaries.
     pub(crate) fn insert(&mut self, key: &[u8], value: V, change: S::Change) {
         if let Some((split_key, right)) = self.root.insert(key, value, change) {
+            // The root has split, so its halves become the children of a new root. Each child is
+            // stored under its lower bound, which is the empty key for the first one.
             let mut page = Page::default();
             page.insert(0, &[], std::mem::take(&mut self.root));
             page.insert(1, &split_key, right);
@@ -90,7 +92,8 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         }
     }
 
-    /// Removes a key, which must exist, and must no longer count in the summaries.
+    /// Removes a key, which must exist. The summaries are not adjusted, so the caller must first
+    /// subtract the key from them with [`KeyMap::update`].
     pub(crate) fn remove(&mut self, key: &[u8]) {
         self.root.remove(key);
         if let NodeEntries::Inner(page) = &mut self.root.entries
@@ -102,7 +105,7 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
     }
 
     /// Calls `update` for each entry of a range, in order. `update` returns the change to apply to
-    /// the summaries, or `None` if it has left the value alone.
+    /// the summaries, or `None` if it has not changed the value.
     pub(crate) fn update(
         &mut self,
         range: KeyRange<'_>,
@@ -122,8 +125,8 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         self.root.visit(range, &should_enter, &mut visit);
     }
 
-    /// Like [`KeyMap::visit`], but `visit` may change the values, as long as the summaries stay
-    /// correct. Their bounds are recomputed afterwards, see [`Summary::refresh_bounds`].
+    /// Like [`KeyMap::visit`], but `visit` may change the values. It must only affect those parts
+    /// of the summaries that [`Summary::refresh_after_visit`] updates afterwards.
     pub(crate) fn visit_mut(
         &mut self,
         range: KeyRange<'_>,

@@ -7,21 +7,22 @@ use crate::KeyRange;
 
 /// An aggregate of the values below a node. The default is the summary of no values.
 pub(crate) trait Summary<V>: Default {
-    /// What happened to a value. The sum of two is what happened to two values.
+    /// The effect that a change of a value has on a summary. Adding two combines their effects.
     type Change: Copy + Add<Output = Self::Change>;
 
     /// The summary of a single value.
     fn from_value(value: &V) -> Self;
 
-    /// Merges the summary of other values into one to which no change has been applied yet.
+    /// Adds the summary of other values. Only for computing a new summary: `apply_change` must not
+    /// have been called on `self`.
     fn merge(&mut self, other: &Self);
 
     /// Updates the summary after a change below the node.
     fn apply_change(&mut self, change: Self::Change, is_leaf: bool);
 
-    /// Adopts the bounds, such as the first revision with garbage, of a summary that was just
-    /// computed from the same values.
-    fn refresh_bounds(&mut self, recomputed: &Self);
+    /// Called after `visit_mut`, which changes values without reporting a `Change`. Copies the
+    /// fields that this can affect from a summary that was just computed from the new values.
+    fn refresh_after_visit(&mut self, recomputed: &Self);
 }
 
 #[derive(Clone, Debug)]
@@ -75,7 +76,8 @@ impl<V, S: Summary<V>> Node<V, S> {
             .apply_change(change, matches!(self.entries, NodeEntries::Leaf(_)));
     }
 
-    /// Adds a key. If the node was full, returns its upper half, with the lower bound.
+    /// Adds a key. If the node was full, it is split, and the result is the first key of the upper
+    /// half and a new node with that half.
     pub(super) fn insert(
         &mut self,
         key: &[u8],
@@ -85,22 +87,22 @@ impl<V, S: Summary<V>> Node<V, S> {
         let split = match &mut self.entries {
             NodeEntries::Leaf(page) => page
                 .insert_or_split(key, value)
-                .map(|(bound, upper)| (bound, NodeEntries::Leaf(upper))),
+                .map(|(split_key, upper)| (split_key, NodeEntries::Leaf(upper))),
             NodeEntries::Inner(page) => {
                 let child = page.child_index(key);
                 page.values[child]
                     .insert(key, value, change)
-                    .and_then(|(bound, upper)| page.insert_or_split(&bound, upper))
-                    .map(|(bound, upper)| (bound, NodeEntries::Inner(upper)))
+                    .and_then(|(split_key, upper)| page.insert_or_split(&split_key, upper))
+                    .map(|(split_key, upper)| (split_key, NodeEntries::Inner(upper)))
             }
         };
 
-        let Some((bound, upper)) = split else {
+        let Some((split_key, upper)) = split else {
             self.apply_change(change);
             return None;
         };
         self.summary = self.entries.compute_summary();
-        Some((bound, Node::new(upper)))
+        Some((split_key, Node::new(upper)))
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
@@ -134,8 +136,8 @@ impl<V, S: Summary<V>> Node<V, S> {
     /// Whether one of the nodes is empty, or is underfull and merging would not soon cause a split.
     fn should_merge(&self, next: &Self) -> bool {
         let smaller_len = self.len().min(next.len());
-        let leaves_room = self.len() + next.len() <= ENTRIES_MAX - ENTRIES_MIN;
-        smaller_len == 0 || (smaller_len < ENTRIES_MIN && leaves_room)
+        let has_room_after_merge = self.len() + next.len() <= ENTRIES_MAX - ENTRIES_MIN;
+        smaller_len == 0 || (smaller_len < ENTRIES_MIN && has_room_after_merge)
     }
 
     /// Adds the entries of the next node, which is on the same level.
@@ -214,7 +216,8 @@ impl<V, S: Summary<V>> Node<V, S> {
             }
         };
 
-        self.summary.refresh_bounds(&self.entries.compute_summary());
+        self.summary
+            .refresh_after_visit(&self.entries.compute_summary());
         has_reached_end
     }
 

@@ -60,7 +60,7 @@ impl<'a> KeyParts<'a> {
     }
 }
 
-/// Neighbouring entries.
+/// The entries of one node of the tree, sorted by key.
 #[derive(Clone, Debug)]
 pub(super) struct Page<V> {
     /// The common prefix of the keys, then the suffix of each key.
@@ -141,8 +141,8 @@ impl<V> Page<V> {
         }
     }
 
-    /// In an inner page, the index of the node for a key; the first one if the key belongs in an
-    /// earlier page.
+    /// In an inner page, whose keys are the lower bounds of its children: the index of the child
+    /// that covers `key`, or 0 if `key` is less than all of them.
     pub(super) fn child_index(&self, key: &[u8]) -> usize {
         self.find(key)
             .unwrap_or_else(|index| index.saturating_sub(1))
@@ -161,7 +161,8 @@ impl<V> Page<V> {
         }
     }
 
-    /// Adds an entry. If the page was full, returns its upper half and the first key there.
+    /// Adds an entry. If the page was full, splits it, and returns the first key of the upper part
+    /// and a new page with that part.
     pub(super) fn insert_or_split(&mut self, key: &[u8], value: V) -> Option<(Vec<u8>, Page<V>)> {
         let index = self.find(key).expect_err("a new key");
         let entries = self.values.len();
@@ -172,14 +173,14 @@ impl<V> Page<V> {
 
         // If the new key is the greatest, split at the end. Keys that arrive in ascending order
         // then leave nearly full pages behind, instead of half-empty ones.
-        let middle = if index == entries {
+        let split_index = if index == entries {
             entries - 1
         } else {
             entries / 2
         };
-        let mut upper = self.split(middle);
-        if index > middle {
-            upper.insert(index - middle, key, value);
+        let mut upper = self.split_and_shrink(split_index);
+        if index > split_index {
+            upper.insert(index - split_index, key, value);
         } else {
             self.insert(index, key, value);
         }
@@ -224,9 +225,9 @@ impl<V> Page<V> {
         value
     }
 
-    /// Moves the entries from `index` on to another page. Both are left with at least one, and
-    /// without spare capacity.
-    fn split(&mut self, index: usize) -> Page<V> {
+    /// Like `split_off`, but also repacks the remaining entries, of which there must be at least
+    /// one, with their longest common prefix and without spare capacity.
+    fn split_and_shrink(&mut self, index: usize) -> Page<V> {
         let upper = self.split_off(index);
         let mut values = std::mem::take(&mut self.values);
         values.shrink_to_fit();
@@ -238,10 +239,10 @@ impl<V> Page<V> {
     pub(super) fn split_off(&mut self, index: usize) -> Page<V> {
         let indexes = index..self.values.len();
         let values = self.values.drain(index..).collect();
-        let taken = self.repack(indexes.clone(), self.longest_prefix_len(indexes), values);
+        let upper = self.repack(indexes.clone(), self.longest_prefix_len(indexes), values);
         self.bytes.truncate(self.suffix_start(index));
         self.suffix_ends.truncate(index);
-        taken
+        upper
     }
 
     /// Adds an entry behind the others, in a page without a prefix.
@@ -256,7 +257,7 @@ impl<V> Page<V> {
     /// be split.
     pub(super) fn is_full(&self, entries_max: usize) -> bool {
         let entries = self.values.len();
-        entries >= entries_max || entries >= ENTRIES_MIN && self.bytes.len() > BYTES_MAX
+        entries >= entries_max || (entries >= ENTRIES_MIN && self.bytes.len() > BYTES_MAX)
     }
 
     /// Adds the entries of the next page.
@@ -290,7 +291,9 @@ impl<V> Page<V> {
     fn repack(&self, indexes: Range<usize>, prefix_len: usize, values: Vec<V>) -> Page<V> {
         let suffix_bytes = self.suffix_start(indexes.end) - self.suffix_start(indexes.start);
         let uncompressed_bytes = suffix_bytes + indexes.len() * self.prefix_len as usize;
-        let mut bytes = Vec::with_capacity(uncompressed_bytes - (indexes.len() - 1) * prefix_len);
+        // The new prefix is stored once, instead of once for each key.
+        let saved_bytes = (indexes.len() - 1) * prefix_len;
+        let mut bytes = Vec::with_capacity(uncompressed_bytes - saved_bytes);
 
         let (common_prefix, _) = self.key(indexes.start).split_at(prefix_len);
         common_prefix.append_to(&mut bytes);
@@ -309,6 +312,8 @@ impl<V> Page<V> {
     }
 }
 
+/// This and `key_parts` take single fields of a page, so that its values can be borrowed mutably at
+/// the same time.
 fn suffix_start(prefix_len: u32, suffix_ends: &[u32], index: usize) -> usize {
     if index == 0 {
         prefix_len as usize
@@ -345,16 +350,16 @@ pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
             .count()
 }
 
-/// Frees spare capacity, which the quota does not count: a page can lose most of its keys without
-/// being merged.
+/// Frees spare capacity once it exceeds a quarter of the length. A page can lose most of its keys
+/// without being merged, and the memory quota does not count the space that they occupied.
 fn release_spare_capacity<T>(items: &mut Vec<T>) {
     if items.capacity() > items.len() + items.len() / 4 + 1 {
         items.shrink_to_fit();
     }
 }
 
-/// Grows in small steps. If the capacity doubled, a quarter of the memory of a large map would be
-/// empty.
+/// Grows by an eighth at a time. If the capacity doubled, a quarter of the memory of a large map
+/// would be empty.
 fn reserve_sparingly<T>(items: &mut Vec<T>, additional: usize) {
     if items.capacity() - items.len() < additional {
         items.reserve_exact(additional + items.len() / 8);

@@ -26,22 +26,24 @@ impl Summary<usize> for OddCount {
         self.0 += other.0;
     }
 
-    fn apply_change(&mut self, change: isize, _: bool) {
+    fn apply_change(&mut self, change: isize, _is_leaf: bool) {
         self.0 = self.0.checked_add_signed(change).unwrap();
     }
 
-    fn refresh_bounds(&mut self, recomputed: &OddCount) {
+    fn refresh_after_visit(&mut self, recomputed: &OddCount) {
         assert_eq!(self.0, recomputed.0);
     }
 }
 
+/// Inserts or overwrites a key, and tells the map how that changes the number of odd values.
 fn set(map: &mut Map, key: &[u8], value: usize) {
     let odd_count = |value: usize| isize::from(value % 2 == 1);
     if map.get(key).is_none() {
         return map.insert(key, value, odd_count(value));
     }
-    map.update(KeyRange::One(key), |_, old| {
-        Some(odd_count(value) - odd_count(std::mem::replace(old, value)))
+    map.update(KeyRange::One(key), |_, stored| {
+        let old_value = std::mem::replace(stored, value);
+        Some(odd_count(value) - odd_count(old_value))
     });
 }
 
@@ -59,7 +61,7 @@ fn bulk_load(model: &BTreeMap<Vec<u8>, usize>) -> Map {
     builder.into()
 }
 
-/// Keys with common beginnings of all lengths, some of which begin other keys.
+/// Keys with common prefixes of all lengths, some of which are prefixes of other keys.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let part = prop::sample::select(vec![
         "",
@@ -72,6 +74,8 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(part, 0..5).prop_map(|parts| parts.concat().into_bytes())
 }
 
+/// A `key` and a `range_end` as in etcd: a zero byte means no upper bound, and an empty end selects
+/// a single key.
 fn range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     (key(), prop_oneof![key(), Just(vec![0]), Just(Vec::new())])
 }
@@ -88,7 +92,7 @@ fn insert_all(keys: impl IntoIterator<Item = Vec<u8>>) -> (Map, BTreeMap<Vec<u8>
 }
 
 /// Checks the order and the sizes of all pages. Returns the number of leaves.
-fn check_invariants(node: &Node<usize, OddCount>, lower_bound: &[u8]) -> usize {
+fn check_and_count_leaves(node: &Node<usize, OddCount>, lower_bound: &[u8]) -> usize {
     let count = node.len();
     assert!(count <= ENTRIES_MAX);
     assert_eq!(node.summary.0, node.entries.compute_summary().0);
@@ -102,7 +106,7 @@ fn check_invariants(node: &Node<usize, OddCount>, lower_bound: &[u8]) -> usize {
             assert!(count > 0 && page.key(0).to_vec() == lower_bound);
             let children = page.values.iter().enumerate();
             children
-                .map(|(index, node)| check_invariants(node, &page.key(index).to_vec()))
+                .map(|(index, node)| check_and_count_leaves(node, &page.key(index).to_vec()))
                 .sum()
         }
     }
@@ -123,8 +127,8 @@ proptest! {
             model.remove(&key);
         }
 
-        check_invariants(&map.root, &[]);
-        check_invariants(&bulk_load(&model).root, &[]);
+        check_and_count_leaves(&map.root, &[]);
+        check_and_count_leaves(&bulk_load(&model).root, &[]);
         prop_assert_eq!(&map, &bulk_load(&model));
         for (key, value) in &model {
             prop_assert_eq!(map.get(key), Some(value));
@@ -166,16 +170,17 @@ fn bulk_loaded_map_has_room_in_its_leaves_and_can_be_emptied() {
         .map(|number| (key(number * 10), number))
         .collect();
     let mut map = bulk_load(&model);
-    let leaves = check_invariants(&map.root, &[]);
+    let leaves = check_and_count_leaves(&map.root, &[]);
 
+    // Inserting a key after every tenth one must not split any leaf.
     for number in (0..count).step_by(10) {
         set(&mut map, &key(number * 10 + 1), 1);
         model.insert(key(number * 10 + 1), 1);
     }
-    assert_eq!(check_invariants(&map.root, &[]), leaves);
+    assert_eq!(check_and_count_leaves(&map.root, &[]), leaves);
 
     model.keys().rev().for_each(|key| remove(&mut map, key));
-    check_invariants(&map.root, &[]);
+    check_and_count_leaves(&map.root, &[]);
     assert_eq!(map, Map::default());
 }
 
@@ -186,7 +191,7 @@ fn keys_in_order_fill_the_leaves() {
     let (map, _) = insert_all(keys);
     // A split at the end of a full leaf moves one of its entries to the new leaf.
     assert_eq!(
-        check_invariants(&map.root, &[]),
+        check_and_count_leaves(&map.root, &[]),
         10_000_usize.div_ceil(ENTRIES_MAX - 1)
     );
 }
@@ -207,7 +212,7 @@ fn few_leaves_are_left_after_most_keys_are_removed() {
             .map(|(key, value)| (key, *value))
             .eq(remaining)
     );
-    let leaves = check_invariants(&map.root, &[]);
+    let leaves = check_and_count_leaves(&map.root, &[]);
     // The 200 remaining keys must fill each leaf to half of `ENTRIES_MIN` on average.
     assert!(leaves <= 200 / (ENTRIES_MIN / 2), "{leaves}");
 }
@@ -221,12 +226,13 @@ fn large_keys_do_not_make_the_tree_high() {
         }
     }
 
-    // Each key alone exceeds the 64 KiB that a page is meant to hold.
+    // Each key alone exceeds the 64 KiB that a page is meant to hold. The keys are written in
+    // ascending order, and then in descending order.
     let numbers = (0..200_u8).chain((0..200).rev().map(|number| number + 1));
     let (map, model) =
         insert_all(numbers.map(|number| [&vec![b'a'; 70_000][..], &[number]].concat()));
 
-    check_invariants(&map.root, &[]);
+    check_and_count_leaves(&map.root, &[]);
     assert!(
         map.entries()
             .into_iter()

@@ -27,7 +27,8 @@ pub struct Quota {
 
 impl Quota {
     /// Encodes the quota as the range from `jobs/` to `jobs/ bytes=100 keys=none`, for example.
-    /// The end repeats the prefix, so that the range is valid if etcd restores a backup.
+    /// The end repeats the prefix, so that it sorts after the start. The range is then also valid
+    /// for etcd, should it restore a backup.
     pub(crate) fn to_permission(&self) -> Permission {
         let limits = format!(
             " bytes={} keys={}",
@@ -96,7 +97,8 @@ impl QuotaChange {
 
     /// Decodes the result of [`QuotaChange::to_command`], with or without a caller.
     pub fn from_command(command: &Command) -> Option<QuotaChange> {
-        match command.bare() {
+        let (_caller, command) = command.split();
+        match command {
             Command::Auth(AuthCommand::RoleGrant { role, permission }) if role == QUOTA_ROLE => {
                 Quota::from_permission(permission.as_ref()?).map(QuotaChange::Set)
             }

@@ -10,7 +10,6 @@
 mod definition;
 mod table;
 
-// `names_quota_role` tells whether an auth command concerns the reserved role, `QUOTA_ROLE`.
 pub use definition::{
     PREFIX_BYTES_MAX, QUOTA_ROLE, QUOTAS_MAX, Quota, QuotaChange, QuotaChangeError,
     names_quota_role,

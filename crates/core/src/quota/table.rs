@@ -106,6 +106,7 @@ impl QuotaTable {
 
     /// The position of the quota that applies to a key.
     fn position_for_key(&self, key: &[u8]) -> Option<usize> {
+        // Prefixes are not nested, so only the last one that is not greater than the key can match.
         let position = match self.search(key) {
             Ok(position) => position,
             Err(next) => next.checked_sub(1)?,
@@ -120,7 +121,8 @@ impl QuotaTable {
             return Err(QuotaChangeError::InvalidPrefix);
         }
         if let QuotaChange::Set(quota) = change
-            && quota.bytes_max.or(quota.keys_max).is_none()
+            && quota.bytes_max.is_none()
+            && quota.keys_max.is_none()
         {
             return Err(QuotaChangeError::NoLimit);
         }
@@ -169,22 +171,26 @@ impl QuotaTable {
         index: &KeyIndex,
         compacted: i64,
     ) -> Result<(), Error> {
-        let mut deltas: BTreeMap<usize, UsageDelta> = BTreeMap::new();
+        let mut deltas_by_position: BTreeMap<usize, UsageDelta> = BTreeMap::new();
         for (_, record) in records {
             if let Some(position) = self.position_for_key(record.key()) {
-                deltas.entry(position).or_default().include(record);
+                deltas_by_position
+                    .entry(position)
+                    .or_default()
+                    .add_record(record);
             }
         }
 
-        for (position, delta) in deltas {
+        for (position, delta) in deltas_by_position {
             let tracked = &mut self.0[position];
             // Deletions alone are always allowed, so that a full prefix can be cleaned up.
             if delta.has_put
-                && let Some(limit) = tracked.check(delta, index, compacted)
+                && let Some(limit) = tracked.find_exceeded_limit(delta, index, compacted)
             {
                 // The command is rolled back, so the store stays at the revision before its
                 // records.
-                let store_revision = records[0].0.main - 1;
+                let (first_at, _) = &records[0];
+                let store_revision = first_at.main - 1;
                 tracked.rejected_writes += 1;
                 tracked.last_rejection = Some((store_revision, limit));
                 return Err(Error::NoSpace);
@@ -199,7 +205,7 @@ impl QuotaTable {
             && let Some(cache) = &mut self.0[position].cache
         {
             let mut delta = UsageDelta::default();
-            delta.include(record);
+            delta.add_record(record);
             cache.usage = delta.add_to(cache.usage);
         }
     }
@@ -247,14 +253,14 @@ impl TrackedQuota {
 
     /// Returns the limit that a change exceeds. `index` contains the change, but the cache does
     /// not.
-    fn check(
+    fn find_exceeded_limit(
         &mut self,
         delta: UsageDelta,
         index: &KeyIndex,
         compacted: i64,
     ) -> Option<ExceededLimit> {
         if let Some(cache) = self.cache {
-            let exceeded = self.exceeded_limit(delta.add_to(cache.usage), delta);
+            let exceeded = self.compare_with_limits(delta.add_to(cache.usage), delta);
             // A deliberate bug that test builds can enable, to prove that the tests detect it.
             test_only_bug!("quota-ignores-compaction" => return exceeded);
             // The cache is an upper bound, and is exact if there was no compaction since.
@@ -268,10 +274,14 @@ impl TrackedQuota {
             usage: delta.subtract_from(usage_after),
             compacted,
         });
-        self.exceeded_limit(usage_after, delta)
+        self.compare_with_limits(usage_after, delta)
     }
 
-    fn exceeded_limit(&self, usage_after: KeyUsage, delta: UsageDelta) -> Option<ExceededLimit> {
+    fn compare_with_limits(
+        &self,
+        usage_after: KeyUsage,
+        delta: UsageDelta,
+    ) -> Option<ExceededLimit> {
         // Existing keys remain writable after the key limit was lowered.
         if let Some(keys_max) = self.quota.keys_max
             && delta.keys > 0
@@ -295,12 +305,13 @@ impl PartialEq for TrackedQuota {
 impl Eq for TrackedQuota {}
 
 impl UsageDelta {
-    fn include(&mut self, record: &Record) {
+    fn add_record(&mut self, record: &Record) {
         self.bytes += WRITE_OVERHEAD_BYTES + record.key().len() as u64;
         match record {
             Record::Put(kv) => {
                 self.bytes += kv.value.len() as u64;
-                self.keys += i64::from(kv.version == 1);
+                let creates_key = kv.version == 1;
+                self.keys += i64::from(creates_key);
                 self.has_put = true;
             }
             Record::Delete { .. } => self.keys -= 1,

@@ -16,19 +16,20 @@ use crate::memory_store::MemoryStore;
 /// A state machine and its store.
 struct Fixture {
     state: State,
-    disk: MemoryStore,
+    store: MemoryStore,
 }
 
 impl Fixture {
     fn new() -> Fixture {
         Fixture {
             state: State::new(),
-            disk: MemoryStore::default(),
+            store: MemoryStore::default(),
         }
     }
 
     fn apply(&mut self, caller: Caller, command: Command) -> Result<(), Error> {
-        let Outcome { result, .. } = self.disk.apply(&mut self.state, &command.by(caller));
+        let command_with_caller = command.by(caller);
+        let Outcome { result, .. } = self.store.apply(&mut self.state, &command_with_caller);
         result.map(|_| ())
     }
 
@@ -60,7 +61,7 @@ impl Fixture {
             role: "r".into(),
             permission: Some(permission.clone()),
         }));
-        commands.push(enable());
+        commands.push(enable_auth());
 
         for command in commands {
             fixture.apply_auth(command).expect("accepted");
@@ -88,6 +89,7 @@ fn change_password(name: &str) -> AuthCommand {
     }
 }
 
+/// Replaces the user's password hash with "new", if it is still `old`.
 fn rehash(name: &str, old: &str) -> AuthCommand {
     AuthCommand::UserRehash {
         name: name.into(),
@@ -118,7 +120,7 @@ fn role_delete(name: &str) -> AuthCommand {
     AuthCommand::RoleDelete { name: name.into() }
 }
 
-fn enable() -> AuthCommand {
+fn enable_auth() -> AuthCommand {
     AuthCommand::Enable {
         secret: Secret([1; 32]),
     }
@@ -138,14 +140,14 @@ fn range(key: &'static [u8], range_end: &'static [u8]) -> PermissionRange {
     }
 }
 
-fn grant(role: &str, permission: Option<Permission>) -> AuthCommand {
+fn grant_permission(role: &str, permission: Option<Permission>) -> AuthCommand {
     AuthCommand::RoleGrant {
         role: role.into(),
         permission,
     }
 }
 
-fn revoke(role: &str, range: PermissionRange) -> AuthCommand {
+fn revoke_permission(role: &str, range: PermissionRange) -> AuthCommand {
     AuthCommand::RoleRevoke {
         role: role.into(),
         range,
@@ -163,9 +165,12 @@ fn changes_have_the_same_results_as_in_etcd() {
         (user_add("u"), "ok 2"),
         (user_add("u"), "etcdserver: user name already exists"),
         (user_delete("nobody"), "etcdserver: user name not found"),
-        (enable(), "etcdserver: root user does not exist"),
+        (enable_auth(), "etcdserver: root user does not exist"),
         (user_add("root"), "ok 3"),
-        (enable(), "etcdserver: root user does not have root role"),
+        (
+            enable_auth(),
+            "etcdserver: root user does not have root role",
+        ),
         (grant_role("root", "root"), "ok 4"),
         (grant_role("root", "root"), "ok 4"),
         (
@@ -191,33 +196,42 @@ fn changes_have_the_same_results_as_in_etcd() {
         (role_add("r"), "ok 6"),
         (role_add("r"), "etcdserver: role name already exists"),
         (role_delete("none"), "etcdserver: role name not found"),
-        (grant("none", None), "etcdserver: permission not given"),
         (
-            grant("none", Some(permission(Read, b"a", b""))),
+            grant_permission("none", None),
+            "etcdserver: permission not given",
+        ),
+        (
+            grant_permission("none", Some(permission(Read, b"a", b""))),
             "etcdserver: role name not found",
         ),
         (
-            grant("r", Some(permission(Read, b"b", b"a"))),
+            grant_permission("r", Some(permission(Read, b"b", b"a"))),
             "etcdserver: invalid auth management",
         ),
         (
-            grant("r", Some(permission(Read, b"", b"\0"))),
+            grant_permission("r", Some(permission(Read, b"", b"\0"))),
             "etcdserver: invalid auth management",
         ),
-        (grant("r", Some(permission(Read, b"a", b"b"))), "ok 7"),
-        (grant("r", Some(permission(Write, b"a", b"b"))), "ok 8"),
         (
-            revoke("none", range(b"a", b"")),
+            grant_permission("r", Some(permission(Read, b"a", b"b"))),
+            "ok 7",
+        ),
+        (
+            grant_permission("r", Some(permission(Write, b"a", b"b"))),
+            "ok 8",
+        ),
+        (
+            revoke_permission("none", range(b"a", b"")),
             "etcdserver: role name not found",
         ),
         (
-            revoke("r", range(b"a", b"")),
+            revoke_permission("r", range(b"a", b"")),
             "etcdserver: permission is not granted to the role",
         ),
-        (revoke("r", range(b"a", b"b")), "ok 9"),
+        (revoke_permission("r", range(b"a", b"b")), "ok 9"),
         (AuthCommand::Disable, "ok 9"),
-        (enable(), "ok 9"),
-        (enable(), "ok 9"),
+        (enable_auth(), "ok 9"),
+        (enable_auth(), "ok 9"),
         (user_delete("root"), "etcdserver: invalid auth management"),
         (role_add("root"), "ok 10"),
         (role_delete("root"), "etcdserver: invalid auth management"),
@@ -233,7 +247,7 @@ fn changes_have_the_same_results_as_in_etcd() {
         ),
         (AuthCommand::Disable, "ok 13"),
         (user_delete("root"), "ok 14"),
-        (enable(), "etcdserver: root user does not exist"),
+        (enable_auth(), "etcdserver: root user does not exist"),
     ];
 
     let mut fixture = Fixture::new();
@@ -330,10 +344,11 @@ fn changed_credentials_invalidate_earlier_logins() {
         assert_eq!(result, Err(Error::Auth(AuthError::OldRevision)));
     }
 
+    // Disabling authentication invalidates all logins, even if it is enabled again.
     let mut fixture = Fixture::with_auth_enabled(&[everything]);
     let alice = fixture.log_in("alice");
     fixture.apply_auth(AuthCommand::Disable).unwrap();
-    fixture.apply_auth(enable()).unwrap();
+    fixture.apply_auth(enable_auth()).unwrap();
     assert_eq!(
         fixture.apply(alice, put()),
         Err(Error::Auth(AuthError::OldRevision))
@@ -358,8 +373,8 @@ fn a_hash_is_replaced_only_if_the_password_is_the_same() {
         panic!("a user")
     };
 
-    // `rehash` replaces the given hash with "new". Alice's hash is "hash", so a rehash of another
-    // hash has no effect, like one for an unknown user.
+    // Alice's hash is "hash", so a rehash of another hash has no effect, like one for an unknown
+    // user.
     fixture.apply_auth(rehash("alice", "old")).unwrap();
     fixture.apply_auth(rehash("nobody", "hash")).unwrap();
     assert_eq!(stored_hash(&fixture), "hash");
@@ -386,7 +401,7 @@ impl LeaseKeys for Leases {
     }
 }
 
-fn leases() -> Leases {
+fn sample_leases() -> Leases {
     Leases(BTreeMap::from([
         (1, vec![b"a".into()]),
         (2, vec![b"a".into(), b"b\0".into()]),
@@ -433,7 +448,8 @@ fn op() -> impl Strategy<Value = Op> {
         )),
     ];
 
-    leaf.prop_recursive(3, 12, 3, |inner| {
+    let (depth, total_ops, ops_per_txn) = (3, 12, 3);
+    leaf.prop_recursive(depth, total_ops, ops_per_txn, |inner| {
         let ops = || prop::collection::vec(inner.clone(), 0..3);
         (
             prop::collection::vec((key(), range_end()), 0..2),
@@ -543,7 +559,8 @@ fn is_allowed_by_model(granted: &[Permission], access: &KeyAccess) -> bool {
         .map(|permission| (&permission.range.key, &permission.range.range_end))
         .chain([(&access.key, &access.range_end)])
     {
-        boundary_keys.extend([key.to_vec(), end.to_vec(), [&key[..], &[0]].concat()]);
+        let successor = [&key[..], &[0]].concat();
+        boundary_keys.extend([key.to_vec(), end.to_vec(), successor]);
     }
     boundary_keys.retain(|key| requested.contains(key));
 
@@ -560,8 +577,8 @@ fn is_allowed_by_model(granted: &[Permission], access: &KeyAccess) -> bool {
     })
 }
 
-/// A state in which `alice` has these permissions. Removes those that cannot be granted from the
-/// list.
+/// Grants the permissions to `alice`, and returns the auth state and her login. First reduces
+/// `granted` to the permissions that a role can hold.
 fn auth_with_permissions(granted: &mut Vec<Permission>) -> (Auth, Caller) {
     granted.retain(|permission| permission.range.keys() != KeyRange::Nothing);
     // A role has only one permission for each range: the last one.
@@ -584,7 +601,7 @@ fn name() -> impl Strategy<Value = String> {
 fn auth_command() -> impl Strategy<Value = AuthCommand> {
     let role_and_permission = (name(), permissions());
     prop_oneof![
-        Just(enable()),
+        Just(enable_auth()),
         Just(AuthCommand::Disable),
         (name(), any::<bool>()).prop_map(|(name, no_password)| AuthCommand::UserAdd {
             name,
@@ -598,9 +615,12 @@ fn auth_command() -> impl Strategy<Value = AuthCommand> {
         (name(), name()).prop_map(|(user, role)| revoke_role(&user, &role)),
         name().prop_map(|name| role_add(&name)),
         name().prop_map(|name| role_delete(&name)),
-        role_and_permission.prop_map(|(role, granted)| grant(&role, granted.into_iter().next())),
-        (name(), key(), range_end())
-            .prop_map(|(role, key, range_end)| revoke(&role, PermissionRange { key, range_end })),
+        role_and_permission
+            .prop_map(|(role, granted)| grant_permission(&role, granted.into_iter().next())),
+        (name(), key(), range_end()).prop_map(|(role, key, range_end)| revoke_permission(
+            &role,
+            PermissionRange { key, range_end }
+        )),
     ]
 }
 
@@ -618,10 +638,10 @@ proptest! {
             }
             prop_assert!(fixture.state.auth().revision() >= before.auth().revision());
 
-            let restored = fixture.disk.restore(&fixture.state);
+            let restored = fixture.store.restore(&fixture.state);
             prop_assert_eq!(&restored, &fixture.state);
             let metadata: Vec<_> = fixture.state.metadata().map(|entry| entry.key().to_bytes()).collect();
-            prop_assert_eq!(metadata, fixture.disk.metadata.keys().cloned().collect::<Vec<_>>());
+            prop_assert_eq!(metadata, fixture.store.metadata.keys().cloned().collect::<Vec<_>>());
         }
     }
 }
@@ -634,7 +654,7 @@ proptest! {
     fn a_request_is_allowed_when_each_key_it_touches_is(mut granted in permissions(), op in op()) {
         let (auth, alice) = auth_with_permissions(&mut granted);
         let mut accesses = Vec::new();
-        collect_accesses(&op, &leases(), &mut accesses);
+        collect_accesses(&op, &sample_leases(), &mut accesses);
         let expected = accesses.iter().all(|access| is_allowed_by_model(&granted, access));
 
         let command = match op {
@@ -643,7 +663,8 @@ proptest! {
             Op::Txn(txn) => Command::Txn(txn),
             range @ Op::Range(_) => Command::Txn(Txn { success: vec![range], ..Txn::default() }),
         };
-        let authorize = |caller: &Caller| auth.check(caller, Request::Command(&command), &leases());
+        let authorize =
+            |caller: &Caller| auth.check(caller, Request::Command(&command), &sample_leases());
 
         prop_assert_eq!(authorize(&alice).is_ok(), expected, "{:?}", command);
         prop_assert_eq!(authorize(&Caller::Anonymous), Err(AuthError::UserEmpty));
@@ -666,6 +687,7 @@ proptest! {
         let denied = Err(Error::Auth(AuthError::PermissionDenied));
         let mut accesses = Vec::new();
         collect_accesses(&txn.success[0], &Leases(BTreeMap::new()), &mut accesses);
+        // While she had the role, only an empty range was denied.
         let has_no_empty_range =
             accesses.iter().all(|access| access.key_range() != KeyRange::Nothing);
         prop_assert_eq!(before.is_ok(), has_no_empty_range);

@@ -12,11 +12,14 @@ use proptest::prelude::*;
 pub(crate) enum Step {
     Apply(Command),
     Read(Range),
-    /// One slice of a sweep, which removes compacted writes, with the maximum number of keys.
+    /// One slice of a sweep: removes compacted writes from at most this many keys.
     Sweep(usize),
-    /// One slice of a sweep, with the maximum number of keys, and the number of records that the
-    /// disk deletes before a restart interrupts it.
-    InterruptedSweep(usize, usize),
+    /// One slice of a sweep, which a restart interrupts.
+    InterruptedSweep {
+        max_keys: usize,
+        /// The number of records that the store deletes before the restart.
+        deleted_records: usize,
+    },
     /// The state is discarded and restored from the records.
     Restart,
 }
@@ -26,7 +29,9 @@ pub(crate) fn steps(len_max: usize) -> impl Strategy<Value = Vec<Step>> {
         10 => command().prop_map(Step::Apply),
         6 => range().prop_map(Step::Read),
         3 => (1usize..5).prop_map(Step::Sweep),
-        1 => (1usize..9, 0usize..6).prop_map(|(max_keys, deleted)| Step::InterruptedSweep(max_keys, deleted)),
+        1 => (1usize..9, 0usize..6).prop_map(|(max_keys, deleted_records)| {
+            Step::InterruptedSweep { max_keys, deleted_records }
+        }),
         1 => Just(Step::Restart),
     ];
     prop::collection::vec(step, 1..len_max)
@@ -70,10 +75,12 @@ fn value() -> impl Strategy<Value = Bytes> {
     prop::sample::select(values.to_vec()).prop_map(Bytes::from_static)
 }
 
+/// The lease of a put: mostly 0 for none, or one of the IDs that `lease_command` grants.
 fn lease() -> impl Strategy<Value = i64> {
     prop_oneof![8 => Just(0), 2 => Just(7), 2 => Just(8), 1 => Just(-3)]
 }
 
+/// Mostly a revision that a test case can reach, and sometimes 0 or a negative one.
 fn revision() -> impl Strategy<Value = i64> {
     prop_oneof![1 => -2..1i64, 9 => 1..40i64]
 }
@@ -115,12 +122,13 @@ pub(crate) fn range() -> impl Strategy<Value = Range> {
     let filter = || prop_oneof![6 => Just(0), 1 => 1..20i64];
     let end = prop_oneof![1 => range_end(), 1 => Just(Bytes::from_static(b"\0"))];
     let read_revision = prop_oneof![1 => Just(0), 1 => revision()];
+    let limit = -1..6i64;
     let filters = (filter(), filter(), filter(), filter());
 
     (
         key(),
         end,
-        -1..6i64,
+        limit,
         read_revision,
         order,
         target,
@@ -136,7 +144,7 @@ pub(crate) fn range() -> impl Strategy<Value = Range> {
                 sort_order,
                 sort_target,
                 (keys_only, count_only),
-                filters,
+                (min_mod_revision, max_mod_revision, min_create_revision, max_create_revision),
             )| {
                 Range {
                     key,
@@ -147,10 +155,10 @@ pub(crate) fn range() -> impl Strategy<Value = Range> {
                     sort_target,
                     keys_only,
                     count_only,
-                    min_mod_revision: filters.0,
-                    max_mod_revision: filters.1,
-                    min_create_revision: filters.2,
-                    max_create_revision: filters.3,
+                    min_mod_revision,
+                    max_mod_revision,
+                    min_create_revision,
+                    max_create_revision,
                 }
             },
         )
@@ -186,7 +194,8 @@ pub(crate) fn txn() -> impl Strategy<Value = Txn> {
         2 => delete().prop_map(Op::DeleteRange),
     ];
 
-    let ops = leaf.prop_recursive(3, 12, 3, |op| {
+    let (depth, total_ops, ops_per_txn) = (3, 12, 3);
+    let ops = leaf.prop_recursive(depth, total_ops, ops_per_txn, |op| {
         let list = || prop::collection::vec(op.clone(), 0..3);
         (prop::collection::vec(compare(), 0..2), list(), list()).prop_map(
             |(compare, success, failure)| {

@@ -3,7 +3,6 @@
 //!
 //! A sweep removes the records that a compaction has made unreachable. `State::plan` selects the
 //! records of a read from the index, and the plan then fetches them, at once or in pieces.
-//! `MemoryStore::reads_left` is the number of reads that succeed before one fails.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +30,7 @@ fn put(number: u32) -> Put {
     }
 }
 
-fn delete(first: u32, count: u32) -> DeleteRange {
+fn delete_keys(first: u32, count: u32) -> DeleteRange {
     DeleteRange {
         key: key(first),
         range_end: key(first + count),
@@ -41,7 +40,7 @@ fn delete(first: u32, count: u32) -> DeleteRange {
 
 struct Fixture {
     state: State,
-    disk: MemoryStore,
+    store: MemoryStore,
     rng: TestRng,
 }
 
@@ -52,13 +51,14 @@ impl Fixture {
 
     fn apply_random_write(&mut self) {
         let number = self.random_below(KEY_COUNT);
+        // Mostly puts, some deletions of one key, and rarely a large deletion or a rollback.
         let command = match self.random_below(2000) {
-            0 => Command::DeleteRange(delete(number, 700)),
+            0 => Command::DeleteRange(delete_keys(number, 700)),
             1..10 => return self.apply_failing_txn(number),
-            10..300 => Command::DeleteRange(delete(number, 1)),
+            10..300 => Command::DeleteRange(delete_keys(number, 1)),
             _ => Command::Put(put(number)),
         };
-        self.disk.apply(&mut self.state, &command);
+        self.store.apply(&mut self.state, &command);
     }
 
     /// Applies a transaction that deletes and creates keys, and is then rolled back because its
@@ -71,7 +71,7 @@ impl Fixture {
             limit: 1,
             ..Range::default()
         };
-        let mut success = vec![Op::DeleteRange(delete(number, 100))];
+        let mut success = vec![Op::DeleteRange(delete_keys(number, 100))];
         success.extend((100..200).map(|offset| Op::Put(put(number + offset))));
         success.push(Op::Range(read));
         let command = Command::Txn(Txn {
@@ -79,22 +79,23 @@ impl Fixture {
             ..Txn::default()
         });
 
-        self.disk.reads_left.set(Some(0));
+        self.store.reads_before_failure.set(Some(0));
         assert!(
             self.state
-                .apply(&self.disk, &command, &mut Effects::default())
+                .apply(&self.store, &command, &mut Effects::default())
                 .is_err()
         );
-        self.disk.reads_left.set(None);
+        self.store.reads_before_failure.set(None);
     }
 
     /// Reads the first page of random ranges at a revision, and compares each with the records.
-    fn check_pages(&mut self, revision: i64) {
+    fn check_paginated_reads(&mut self, revision: i64) {
         let records = self
-            .disk
+            .store
             .records
             .iter()
             .take_while(|(at, _)| at.main <= revision);
+        // For each key, the revision of its last write, and whether that was a put.
         let last_writes: BTreeMap<_, _> = records
             .map(|(at, record)| {
                 (
@@ -135,16 +136,16 @@ impl Fixture {
 
     /// Compacts and sweeps, and checks the remaining records. Returns the number of sweep slices.
     fn compact_and_sweep(&mut self, revision: i64) -> usize {
-        self.disk
+        self.store
             .apply(&mut self.state, &Command::Compact(Compact { revision }));
-        let records = self.disk.records.iter();
-        let kept: Vec<_> = records
+        let records = self.store.records.iter();
+        let retained: Vec<_> = records
             .filter(|(at, record)| self.state.kept(**at, record.key()))
             .map(|(at, _)| *at)
             .collect();
 
-        let slices = self.disk.sweep(&mut self.state, KEYS_PER_SWEEP_SLICE);
-        assert!(self.disk.records.keys().eq(&kept));
+        let slices = self.store.sweep(&mut self.state, KEYS_PER_SWEEP_SLICE);
+        assert!(self.store.records.keys().eq(&retained));
         slices
     }
 }
@@ -152,7 +153,7 @@ impl Fixture {
 fn new_fixture() -> Fixture {
     Fixture {
         state: State::new(),
-        disk: MemoryStore::default(),
+        store: MemoryStore::default(),
         rng: TestRng::from_seed(RngAlgorithm::XorShift, &[7; 16]),
     }
 }
@@ -171,16 +172,17 @@ fn pages_and_sweeps_agree_with_the_records() {
         if round == 7 {
             let keys_per_slice = 1000;
             let slices = save_all_keys(&mut fixture.state, revision - 500, keys_per_slice, |_| {});
-            let restored = fixture
-                .disk
-                .restore_from(&fixture.state, &slices, revision - 500);
+            let restored =
+                fixture
+                    .store
+                    .restore_with_saved_keys(&fixture.state, &slices, revision - 500);
             assert!(restored == fixture.state);
             fixture.state = restored;
         }
 
         // The oldest of these revisions is the first one that the compaction above keeps.
         for age in [0, 20, 300, 2000] {
-            fixture.check_pages(revision - age);
+            fixture.check_paginated_reads(revision - age);
         }
     }
 }
@@ -188,9 +190,10 @@ fn pages_and_sweeps_agree_with_the_records() {
 #[test]
 fn sweep_skips_keys_without_garbage() {
     let mut fixture = new_fixture();
+    // Each key is written twice, so each has a record to remove and the sweep visits them all.
     for number in (0..KEY_COUNT).chain(0..KEY_COUNT) {
         fixture
-            .disk
+            .store
             .apply(&mut fixture.state, &Command::Put(put(number)));
     }
     assert_eq!(
@@ -198,9 +201,10 @@ fn sweep_skips_keys_without_garbage() {
         KEY_COUNT as usize / KEYS_PER_SWEEP_SLICE
     );
 
+    // With only two overwritten keys, one slice is enough, however far apart they are.
     for number in [5, KEY_COUNT - 5] {
         fixture
-            .disk
+            .store
             .apply(&mut fixture.state, &Command::Put(put(number)));
     }
     assert_eq!(fixture.compact_and_sweep(fixture.state.revision()), 1);
@@ -210,10 +214,10 @@ fn sweep_skips_keys_without_garbage() {
 fn keys_only_read_fetches_only_keys_that_were_written_again() {
     let Fixture {
         mut state,
-        mut disk,
+        mut store,
         ..
     } = new_fixture();
-    disk.apply(
+    store.apply(
         &mut state,
         &Command::LeaseGrant(LeaseGrant {
             id: 7,
@@ -221,9 +225,10 @@ fn keys_only_read_fetches_only_keys_that_were_written_again() {
             now_ms: 0,
         }),
     );
+    // Only keys with even numbers exist, and every third one has a lease.
     for number in 0..3000 {
         let lease = if number % 3 == 0 { 7 } else { 0 };
-        disk.apply(
+        store.apply(
             &mut state,
             &Command::Put(Put {
                 lease,
@@ -242,43 +247,46 @@ fn keys_only_read_fetches_only_keys_that_were_written_again() {
         ..Range::default()
     };
     let mut plan = state.plan(&range).unwrap();
-    let expected = plan.clone().finish(&disk).unwrap().kvs;
+    let expected = plan.clone().finish(&store).unwrap().kvs;
     assert_eq!(
         plan.memory_bytes(),
         2900 * (key(0).len() + size_of::<KeyValue>())
     );
 
-    disk.reads_left.set(Some(0));
+    // The first piece comes from the index alone: any read of the store would fail.
+    store.reads_before_failure.set(Some(0));
     let bytes_max = 100;
     let mut actual = plan
-        .next_piece_with(|lookup| state.look_up(lookup), &disk, bytes_max)
+        .next_piece_with(|lookup| state.look_up(lookup), &store, bytes_max)
         .unwrap();
 
+    // In the middle of the read, overwrite one key, create one and delete one.
     for command in [
         Command::Put(put(4002)),
         Command::Put(put(4003)),
-        Command::DeleteRange(delete(4008, 1)),
+        Command::DeleteRange(delete_keys(4008, 1)),
     ] {
-        disk.apply(&mut state, &command);
+        store.apply(&mut state, &command);
     }
 
     // The leases of the overwritten and the deleted key are no longer known, so only these two
     // records must be fetched.
     let mut stale_plan = plan.clone();
-    disk.reads_left.set(Some(2));
+    store.reads_before_failure.set(Some(2));
     actual.extend(
-        plan.next_piece_with(|lookup| state.look_up(lookup), &disk, usize::MAX)
+        plan.next_piece_with(|lookup| state.look_up(lookup), &store, usize::MAX)
             .unwrap(),
     );
     assert!(actual == expected);
 
-    // After a compaction the index may lack keys of that revision, so only the values can tell.
+    // After a compaction the index may lack keys of the read's revision, so the plan must fetch the
+    // remaining records from the store.
     let revision = state.revision();
-    disk.apply(&mut state, &Command::Compact(Compact { revision }));
+    store.apply(&mut state, &Command::Compact(Compact { revision }));
     state.sweep(None, usize::MAX);
-    disk.reads_left.set(None);
+    store.reads_before_failure.set(None);
     let rest = stale_plan
-        .next_piece_with(|lookup| state.look_up(lookup), &disk, usize::MAX)
+        .next_piece_with(|lookup| state.look_up(lookup), &store, usize::MAX)
         .unwrap();
     assert!(rest.len() > 2800 && expected.ends_with(&rest));
 }

@@ -13,19 +13,21 @@ use kv_core::{Caller, Command, Effects, LeaseExpire, LeaseGrant, Put, State};
 
 use crate::memory_store::MemoryStore;
 
+const NO_ADDRESS: &str = "";
+
 #[derive(Default)]
 struct Fixture {
     state: State,
-    disk: MemoryStore,
+    store: MemoryStore,
 }
 
 impl Fixture {
     fn apply(&mut self, entry: &LogCommand<'_>) {
         let command = entry.command().expect("the entry has a command");
         let mut effects = Effects::default();
-        let outcome = entry.apply_resolved(&mut self.state, &self.disk, command, &mut effects);
+        let outcome = entry.apply_resolved(&mut self.state, &self.store, command, &mut effects);
 
-        self.disk.store(effects);
+        self.store.save_effects(effects);
         outcome.expect("no read fails").result.expect("it is valid");
     }
 
@@ -35,11 +37,9 @@ impl Fixture {
             ttl_s: 60,
             now_ms: 0,
         });
-        self.apply(&LogCommand::Plain(grant.sent(
-            Caller::Anonymous,
-            0,
-            address.into(),
-        )));
+        let unix_ms = 0;
+        let grant_with_origin = grant.sent(Caller::Anonymous, unix_ms, address.into());
+        self.apply(&LogCommand::Plain(grant_with_origin));
     }
 
     fn put(&mut self, key: &'static str, lease: i64) {
@@ -50,8 +50,8 @@ impl Fixture {
         })));
     }
 
-    /// Tries to revoke all leases, and returns those that are left. A key that was written after
-    /// `keys_until` spares its lease. With `None`, any key does.
+    /// Tries to revoke all leases, and returns those that remain. A lease is not revoked if it has
+    /// a key that was written after the revision `keys_until`, or with `None`, any key.
     fn revoke_all(&mut self, keys_until: Option<i64>) -> Vec<i64> {
         let ids = self.state.leases().collect();
         let command = Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 });
@@ -67,12 +67,14 @@ impl Fixture {
 fn only_an_empty_implicit_lease_counts_as_replaced() {
     let mut fixture = Fixture::default();
     let explicit = 7;
-    let [shared, replaced, current, in_flight] =
+    let [shared, replaced, current, never_used] =
         [1, 2, 3, 4].map(|nonce| implicit_lease_id(b"k", nonce));
-    for id in [explicit, shared, replaced, current, in_flight] {
-        fixture.grant(id, "");
+    for id in [explicit, shared, replaced, current, never_used] {
+        fixture.grant(id, NO_ADDRESS);
     }
 
+    // The key "k" moves through four leases. `explicit` is not implicit, and `shared` keeps another
+    // key, so only `replaced` counts.
     fixture.put("other", shared);
     for id in [explicit, shared, replaced, current] {
         fixture.put("k", id);
@@ -80,6 +82,7 @@ fn only_an_empty_implicit_lease_counts_as_replaced() {
     assert!(lease_grants(&fixture.state).replaced().eq([replaced]));
     assert_eq!(lease_usage(&fixture.state).without_keys, 3);
 
+    // A lease that receives a key again no longer counts as replaced.
     fixture.put("late", replaced);
     assert_eq!(lease_grants(&fixture.state).replaced().count(), 0);
     assert_eq!(lease_grants(&fixture.state).total().replaced, 0);
@@ -89,10 +92,11 @@ fn only_an_empty_implicit_lease_counts_as_replaced() {
 fn bulk_revocation_spares_keys_written_after_the_preview() {
     let mut fixture = Fixture::default();
     for id in 1..=3 {
-        fixture.grant(id, "");
+        fixture.grant(id, NO_ADDRESS);
     }
     fixture.put("a", 2);
     fixture.put("b", 3);
+    // The revision at which an operator has seen the list of leases to revoke.
     let previewed = fixture.state.revision();
     fixture.put("c", 3);
 

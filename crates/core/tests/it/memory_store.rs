@@ -17,8 +17,8 @@ use kv_core::{
 pub(crate) struct MemoryStore {
     pub(crate) records: BTreeMap<Revision, Record>,
     pub(crate) metadata: BTreeMap<Bytes, Bytes>,
-    /// How many reads succeed before one fails; `None` for all.
-    pub(crate) reads_left: Cell<Option<u32>>,
+    /// `None` if no read is to fail.
+    pub(crate) reads_before_failure: Cell<Option<u32>>,
 }
 
 /// A read that was made to fail.
@@ -29,9 +29,9 @@ impl Values for MemoryStore {
     type Error = InjectedReadError;
 
     fn get(&self, at: Revision) -> Result<KeyValue, InjectedReadError> {
-        match self.reads_left.get() {
+        match self.reads_before_failure.get() {
             Some(0) => return Err(InjectedReadError(at)),
-            Some(left) => self.reads_left.set(Some(left - 1)),
+            Some(remaining) => self.reads_before_failure.set(Some(remaining - 1)),
             None => {}
         }
 
@@ -50,11 +50,11 @@ impl MemoryStore {
             .apply(self, command, &mut effects)
             .expect("no read fails");
 
-        self.store(effects);
+        self.save_effects(effects);
         outcome
     }
 
-    pub(crate) fn store(&mut self, effects: Effects) {
+    pub(crate) fn save_effects(&mut self, effects: Effects) {
         for (at, record) in effects.records {
             assert!(
                 self.records.insert(at, record).is_none(),
@@ -93,14 +93,21 @@ impl MemoryStore {
         slices
     }
 
-    /// The state after a restart.
+    /// The state after a restart, rebuilt from the stored data. `state` provides only the current
+    /// and the compacted revision.
     pub(crate) fn restore(&self, state: &State) -> State {
         let saved_through = 0;
-        self.restore_from(state, &[], saved_through)
+        self.restore_with_saved_keys(state, &[], saved_through)
     }
 
-    /// The state after a restart with keys that were saved through a revision.
-    pub(crate) fn restore_from(&self, state: &State, slices: &[Vec<u8>], through: i64) -> State {
+    /// Like `restore`, but the saved key index in `slices` replaces the records up to the revision
+    /// `through`.
+    pub(crate) fn restore_with_saved_keys(
+        &self,
+        state: &State,
+        slices: &[Vec<u8>],
+        through: i64,
+    ) -> State {
         let mut restorer = Restorer::new();
         for slice in slices {
             restorer
@@ -127,7 +134,8 @@ impl MemoryStore {
     }
 }
 
-/// Saves all keys, and calls `after_slice` after each slice.
+/// Saves the key index with its writes up to the revision `through`, and calls `after_slice` after
+/// each slice.
 pub(crate) fn save_all_keys(
     state: &mut State,
     through: i64,

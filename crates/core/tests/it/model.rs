@@ -22,7 +22,7 @@ pub(crate) struct Model {
     /// The compacted revision; -1 before the first compaction, as in etcd.
     pub(crate) compacted: i64,
     pub(crate) clock_ms: u64,
-    /// TTL in seconds, and expiry on the cluster clock in milliseconds.
+    /// By lease ID: the TTL in seconds, and the expiry on the cluster clock in milliseconds.
     pub(crate) leases: BTreeMap<i64, (i64, u64)>,
 }
 
@@ -44,6 +44,7 @@ struct PendingTxn {
 }
 
 impl PendingTxn {
+    /// The revision that the next operation sees as the current one.
     fn visible_revision(&self) -> i64 {
         if self.has_writes {
             self.next_revision
@@ -150,6 +151,7 @@ impl Model {
                     *expiry_ms = now_ms + *ttl_s as u64 * 1000;
                     ttls_s.push(*ttl_s);
                 }
+                // A TTL of 0 reports that the lease does not exist.
                 None => ttls_s.push(0),
             }
         }
@@ -205,6 +207,7 @@ impl Model {
             return Err(Error::KeyNotFound);
         }
 
+        // A new key starts from version 0, and is created at this revision.
         let old = previous.clone().unwrap_or(KeyValue {
             create_revision: pending.next_revision,
             ..KeyValue::default()
@@ -409,7 +412,8 @@ fn read_range(content: &Snapshot, range: &Range) -> RangeResult {
     }
     // Without a sort order or a filter, etcd applies the limit before it sorts. It keeps one extra
     // key to tell whether there are more.
-    if range.sort_order == SortOrder::None && filters == [0; 4] {
+    let has_filter = filters.iter().any(|bound| *bound != 0);
+    if range.sort_order == SortOrder::None && !has_filter {
         kvs.truncate(limit.saturating_add(1));
     }
 

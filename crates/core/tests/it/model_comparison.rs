@@ -25,7 +25,7 @@ fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
 
 struct Fixture {
     state: State,
-    disk: MemoryStore,
+    store: MemoryStore,
     model: Model,
     sweep_cursor: Option<Bytes>,
 }
@@ -34,7 +34,7 @@ impl Fixture {
     fn new() -> Fixture {
         Fixture {
             state: State::new(),
-            disk: MemoryStore::default(),
+            store: MemoryStore::default(),
             model: Model::new(),
             sweep_cursor: None,
         }
@@ -46,17 +46,20 @@ impl Fixture {
             Step::Read(range) => self.check_read(range)?,
             Step::Sweep(max_keys) => {
                 let swept = self.state.sweep(self.sweep_cursor.take(), *max_keys);
-                self.disk.delete_swept(&swept);
+                self.store.delete_swept(&swept);
                 self.sweep_cursor = swept.next;
             }
-            Step::InterruptedSweep(max_keys, deleted) => {
+            Step::InterruptedSweep {
+                max_keys,
+                deleted_records,
+            } => {
                 let mut swept = self.state.sweep(self.sweep_cursor.take(), *max_keys);
-                swept.dropped.truncate(*deleted);
-                self.disk.delete_swept(&swept);
-                self.state = self.disk.restore(&self.state);
+                swept.dropped.truncate(*deleted_records);
+                self.store.delete_swept(&swept);
+                self.state = self.store.restore(&self.state);
             }
             Step::Restart => {
-                let restored = self.disk.restore(&self.state);
+                let restored = self.store.restore(&self.state);
                 prop_assert_eq!(&restored, &self.state);
                 self.state = restored;
                 self.sweep_cursor = None;
@@ -71,17 +74,20 @@ impl Fixture {
         if let Command::Txn(txn) = command
             && txn.is_read_only()
         {
-            let outcome = self.state.read_txn(&self.disk, txn).expect("no read fails");
+            let outcome = self
+                .state
+                .read_txn(&self.store, txn)
+                .expect("no read fails");
             prop_assert_eq!(outcome, self.model.clone().apply(command));
         }
 
-        let last_revision = self.disk.records.last_key_value().map(|(at, _)| *at);
+        let last_revision = self.store.records.last_key_value().map(|(at, _)| *at);
         let before = self.model.current().clone();
-        let outcome = self.disk.apply(&mut self.state, command);
+        let outcome = self.store.apply(&mut self.state, command);
         prop_assert_eq!(&outcome, &self.model.apply(command));
 
         let written = self
-            .disk
+            .store
             .records
             .iter()
             .filter(|(at, _)| Some(**at) > last_revision);
@@ -95,7 +101,8 @@ impl Fixture {
         Ok(())
     }
 
-    /// Applying the written records to the previous content must result in the new content.
+    /// Applying the written records, each given with its revision, to the previous content must
+    /// result in the new content.
     fn check_writes(
         &self,
         mut content: crate::model::Snapshot,
@@ -128,12 +135,12 @@ impl Fixture {
 
     /// Whichever read fails, the command must not change anything.
     fn check_read_failures(&self, command: &Command) -> TestCaseResult {
-        for reads in 0.. {
+        for successful_reads in 0.. {
             let mut state = self.state.clone();
             let mut effects = Effects::default();
-            self.disk.reads_left.set(Some(reads));
-            let outcome = state.apply(&self.disk, command, &mut effects);
-            self.disk.reads_left.set(None);
+            self.store.reads_before_failure.set(Some(successful_reads));
+            let outcome = state.apply(&self.store, command, &mut effects);
+            self.store.reads_before_failure.set(None);
 
             match outcome {
                 Ok(_) => break,
@@ -149,8 +156,9 @@ impl Fixture {
     fn check_read(&self, range: &Range) -> TestCaseResult {
         let actual = self.state.plan(range).map(|plan| {
             let header_revision = plan.header_revision;
-            let result = plan.clone().finish(&self.disk).expect("no read fails");
-            let with_index = plan.finish_with(|lookup| self.state.look_up(lookup), &self.disk);
+            let result = plan.clone().finish(&self.store).expect("no read fails");
+            // Taking the keys from the index, where possible, must give the same result.
+            let with_index = plan.finish_with(|lookup| self.state.look_up(lookup), &self.store);
             assert_eq!(with_index.as_ref(), Ok(&result));
             (header_revision, result)
         });
@@ -163,7 +171,7 @@ impl Fixture {
         prop_assert_eq!(self.state.compacted(), self.model.compacted);
         prop_assert_eq!(self.state.keys(), self.model.current().len());
 
-        let record_sizes = self.disk.records.values().map(|record| match record {
+        let record_sizes = self.store.records.values().map(|record| match record {
             Record::Put(kv) => kv.key.len() + kv.value.len(),
             Record::Delete { key } => key.len(),
         });
@@ -178,7 +186,7 @@ impl Fixture {
     /// restored from the same records.
     fn check_memory(&self) -> TestCaseResult {
         let mut restorer = kv_core::Restorer::new();
-        for (at, record) in &self.disk.records {
+        for (at, record) in &self.store.records {
             restorer.push(*at, record.head())?;
         }
         for entry in self.state.metadata() {
@@ -203,8 +211,8 @@ impl Fixture {
 
         let mut expiries = Vec::new();
         for (&id, &(ttl_s, expiry_ms)) in &model.leases {
-            let term = state.lease(id).expect("the lease exists");
-            prop_assert_eq!((term.ttl_s, term.expires_at_ms), (ttl_s, expiry_ms));
+            let lease = state.lease(id).expect("the lease exists");
+            prop_assert_eq!((lease.ttl_s, lease.expires_at_ms), (ttl_s, expiry_ms));
             prop_assert_eq!(
                 state.lease_keys(id).collect::<Vec<_>>(),
                 model.lease_keys(id)
@@ -226,7 +234,7 @@ impl Fixture {
             .map(|entry: MetadataEntry| (entry.key().to_bytes(), entry.to_bytes()));
         prop_assert_eq!(
             listed.collect::<BTreeMap<_, _>>(),
-            self.disk.metadata.clone()
+            self.store.metadata.clone()
         );
         Ok(())
     }
@@ -235,7 +243,7 @@ impl Fixture {
     /// the records that [`State::kept`] reports. Previous values must be those of the previous
     /// revision.
     fn check_history(&mut self) -> TestCaseResult {
-        for revision in self.model.compacted.max(1)..=self.model.revision() {
+        for revision in self.model.compacted.max(State::FIRST_REVISION)..=self.model.revision() {
             self.check_read(&Range {
                 key: "\0".into(),
                 range_end: "\0".into(),
@@ -244,38 +252,41 @@ impl Fixture {
             })?;
         }
 
-        let kept: Vec<_> = self
-            .disk
+        let retained: Vec<_> = self
+            .store
             .records
             .iter()
             .filter(|(at, record)| self.state.kept(**at, record.key()))
             .map(|(at, _)| *at)
             .collect();
-        self.check_kept_records(&kept)?;
+        self.check_retained_records(&retained)?;
         self.check_previous_values()?;
 
         let keys_per_step = 3;
-        self.disk.sweep(&mut self.state, keys_per_step);
-        prop_assert_eq!(self.disk.records.keys().copied().collect::<Vec<_>>(), kept);
+        self.store.sweep(&mut self.state, keys_per_step);
+        prop_assert_eq!(
+            self.store.records.keys().copied().collect::<Vec<_>>(),
+            retained
+        );
         Ok(())
     }
 
-    /// Exactly the records from the compacted revision on, and those visible at it, must be kept.
-    fn check_kept_records(&self, kept: &[kv_core::Revision]) -> TestCaseResult {
+    /// Exactly the records from the compacted revision on, and those visible at it, must remain.
+    fn check_retained_records(&self, retained: &[kv_core::Revision]) -> TestCaseResult {
         let compacted = self.model.compacted;
         let at_compacted = usize::try_from(compacted)
             .ok()
             .map(|revision| &self.model.snapshots[revision]);
 
-        for (at, record) in &self.disk.records {
+        for (at, record) in &self.store.records {
             let visible = at_compacted.and_then(|content| content.get(record.key()));
-            let needed = at.main >= compacted
-                || visible.is_some_and(|visible| {
-                    *record == Record::Put(visible.clone())
-                        && !self.is_overwritten_in_same_txn(*at, record)
-                });
+            let is_visible_at_compacted = visible.is_some_and(|visible| {
+                *record == Record::Put(visible.clone())
+                    && !self.is_overwritten_in_same_txn(*at, record)
+            });
+            let needed = at.main >= compacted || is_visible_at_compacted;
             prop_assert_eq!(
-                kept.contains(at),
+                retained.contains(at),
                 needed,
                 "{:?} {:?}, compacted at {}",
                 at,
@@ -288,7 +299,7 @@ impl Fixture {
 
     /// Whether the same transaction wrote the key again (which no validated one does).
     fn is_overwritten_in_same_txn(&self, at: kv_core::Revision, record: &Record) -> bool {
-        self.disk
+        self.store
             .records
             .range(at..)
             .skip(1)
@@ -297,10 +308,10 @@ impl Fixture {
     }
 
     fn check_previous_values(&self) -> TestCaseResult {
-        for (at, record) in &self.disk.records {
+        for (at, record) in &self.store.records {
             // Skip writes for which the model has no valid expectation: the previous revision is
             // compacted, or the previous value comes from the same transaction.
-            if at.main <= self.model.compacted.max(1)
+            if at.main <= self.model.compacted.max(State::FIRST_REVISION)
                 || self.has_earlier_write_in_same_txn(*at, record)
             {
                 continue;
@@ -308,7 +319,7 @@ impl Fixture {
 
             let previous = self.state.previous(record.key(), *at);
             let expected = self.model.snapshots[at.main as usize - 1].get(record.key());
-            let stored = previous.map(|previous| self.disk.records[&previous].clone());
+            let stored = previous.map(|previous| self.store.records[&previous].clone());
             prop_assert_eq!(stored, expected.map(|kv| Record::Put(kv.clone())));
         }
         Ok(())
@@ -319,7 +330,7 @@ impl Fixture {
             main: at.main,
             sub: 0,
         };
-        self.disk
+        self.store
             .records
             .range(txn_start..at)
             .any(|(_, earlier)| earlier.key() == record.key())
@@ -356,7 +367,7 @@ proptest! {
             let revision = fixture.state.revision();
             fixture.apply(command)?;
 
-            let written = fixture.disk.records.iter().filter(|(at, _)| at.main > revision);
+            let written = fixture.store.records.iter().filter(|(at, _)| at.main > revision);
             let mut puts = BTreeSet::new();
             for (_, record) in written {
                 if let Record::Put(kv) = record {

@@ -22,7 +22,7 @@ use crate::memory_store::MemoryStore;
 #[derive(Clone, Default)]
 struct Fixture {
     state: State,
-    disk: MemoryStore,
+    store: MemoryStore,
 }
 
 impl Fixture {
@@ -32,13 +32,14 @@ impl Fixture {
             origin: None,
         };
         let mut effects = Effects::default();
-        let outcome = entry.apply_resolved(&mut self.state, &self.disk, command, &mut effects);
+        let outcome = entry.apply_resolved(&mut self.state, &self.store, command, &mut effects);
 
-        self.disk.store(effects);
+        self.store.save_effects(effects);
         outcome.expect("no read fails")
     }
 
-    fn change(&mut self, change: &QuotaChange) -> Result<(), QuotaChangeError> {
+    /// Applies a change, and asserts that `check_quota_change` has predicted whether it succeeds.
+    fn change_quota(&mut self, change: &QuotaChange) -> Result<(), QuotaChangeError> {
         let expected = check_quota_change(&self.state, change);
         let outcome = self.apply_with_quotas(&change.to_command());
         assert_eq!(outcome.result.is_ok(), expected.is_ok());
@@ -53,21 +54,21 @@ impl Fixture {
     /// Computes the usage from the records, without the key index.
     fn recount(&self, prefix: &[u8]) -> KeyUsage {
         let mut by_key: BTreeMap<&Bytes, KeyUsage> = BTreeMap::new();
-        for (at, record) in &self.disk.records {
+        for (at, record) in &self.store.records {
             if !record.key().starts_with(prefix) {
                 continue;
             }
 
-            let (keys, value_bytes) = match record {
-                Record::Put(kv) => (1, kv.value.len()),
-                Record::Delete { .. } => (0, 0),
+            let (is_put, value_bytes) = match record {
+                Record::Put(kv) => (true, kv.value.len()),
+                Record::Delete { .. } => (false, 0),
             };
             let bytes = (record.key().len() + value_bytes) as u64 + WRITE_OVERHEAD_BYTES;
             let usage = by_key.entry(record.key()).or_default();
-            usage.keys = keys;
+            usage.keys = u64::from(is_put);
             // Of a key's compacted writes, only the last one counts, and only if it is a put.
             if at.main <= self.state.compacted() {
-                usage.bytes = bytes * keys;
+                usage.bytes = if is_put { bytes } else { 0 };
             } else {
                 usage.bytes += bytes;
             }
@@ -87,8 +88,8 @@ impl Fixture {
     }
 
     /// Whether a quota forbids the writes that lead from `self` to `after`.
-    fn forbids(&self, quota: &Quota, after: &Fixture) -> bool {
-        let has_put = after.disk.records.iter().any(|(at, record)| {
+    fn quota_forbids(&self, quota: &Quota, after: &Fixture) -> bool {
+        let has_put = after.store.records.iter().any(|(at, record)| {
             at.main > self.state.revision()
                 && matches!(record, Record::Put(kv) if kv.key.starts_with(&quota.prefix))
         });
@@ -99,21 +100,21 @@ impl Fixture {
             || (adds_keys && quota.keys_max.is_some_and(|max| usage.keys > max))
     }
 
-    /// Applies a command with quotas. It must either be rejected without any change, if `forbids`
-    /// says so, or have the same result as without quotas.
+    /// Applies a command with quotas. It must be rejected without any change if `quota_forbids`
+    /// says so, and otherwise have the same result as without quotas.
     fn apply_and_verify(&mut self, command: &Command) {
         let before = self.clone();
         let mut unlimited = self.clone();
-        let unlimited_outcome = unlimited.disk.apply(&mut unlimited.state, command);
+        let unlimited_outcome = unlimited.store.apply(&mut unlimited.state, command);
         let is_forbidden = quota_statuses(&self.state)
             .iter()
-            .any(|status| before.forbids(&status.quota, &unlimited));
+            .any(|status| before.quota_forbids(&status.quota, &unlimited));
 
         let outcome = self.apply_with_quotas(command);
         if is_forbidden {
             assert_eq!(outcome.result, Err(Error::NoSpace));
             assert_eq!(self.state, before.state);
-            assert_eq!(self.disk.records, before.disk.records);
+            assert_eq!(self.store.records, before.store.records);
             assert!(quota_violation(&self.state, command, outcome.revision).is_some());
         } else {
             assert_eq!(outcome, unlimited_outcome);
@@ -122,7 +123,7 @@ impl Fixture {
     }
 
     fn restart(&mut self) {
-        let restored = self.disk.restore(&self.state);
+        let restored = self.store.restore(&self.state);
         assert_eq!(restored, self.state);
         self.state = restored;
     }
@@ -177,19 +178,19 @@ proptest! {
     ) {
         let mut fixture = Fixture::default();
         for (change, steps) in rounds {
-            let _ = fixture.change(&change);
+            let _ = fixture.change_quota(&change);
             for step in steps {
                 match step {
                     Step::Apply(command) => fixture.apply_and_verify(&command),
-                    // Reads cannot change the usage, so they stand for more frequent compactions.
-                    // Their small random `limit` serves as the distance from the current revision.
+                    // Reads cannot change the usage, so each is replaced by a compaction. Its small
+                    // random `limit` serves as the distance from the current revision.
                     Step::Read(range) => {
                         let revision = fixture.state.revision() - range.limit;
                         fixture.apply_and_verify(&Command::Compact(Compact { revision }));
                     }
-                    Step::Sweep(max_keys) | Step::InterruptedSweep(max_keys, _) => {
+                    Step::Sweep(max_keys) | Step::InterruptedSweep { max_keys, .. } => {
                         let swept = fixture.state.sweep(None, max_keys);
-                        fixture.disk.delete_swept(&swept);
+                        fixture.store.delete_swept(&swept);
                     }
                     Step::Restart => fixture.restart(),
                 }
@@ -202,7 +203,7 @@ proptest! {
 #[test]
 fn counters_stay_exact_while_index_pages_split_and_merge() {
     let mut fixture = Fixture::default();
-    fixture.change(&limit_keys("b/", 6000)).unwrap();
+    fixture.change_quota(&limit_keys("b/", 6000)).unwrap();
     let commands = [
         put_numbered_keys("a/", 0..300),
         put_numbered_keys("c/", 0..300),
@@ -226,7 +227,7 @@ fn counters_stay_exact_while_index_pages_split_and_merge() {
         fixture.assert_counters_match_recount();
 
         let keys_per_slice = 100;
-        fixture.disk.sweep(&mut fixture.state, keys_per_slice);
+        fixture.store.sweep(&mut fixture.state, keys_per_slice);
         fixture.assert_counters_match_recount();
     }
     assert_eq!(quota_statuses(&fixture.state)[0].rejected_writes, 1);
@@ -242,7 +243,7 @@ fn rewriting_one_key_fills_the_quota_until_a_compaction() {
         bytes_max: Some(bytes_max),
         keys_max: None,
     };
-    fixture.change(&QuotaChange::Set(quota)).unwrap();
+    fixture.change_quota(&QuotaChange::Set(quota)).unwrap();
 
     for _ in 0..3 {
         fixture.apply_with_quotas(&write).result.unwrap();
@@ -260,28 +261,29 @@ fn rewriting_one_key_fills_the_quota_until_a_compaction() {
 #[test]
 fn invalid_changes_are_rejected() {
     let mut fixture = Fixture::default();
-    fixture.change(&limit_keys("a/b/", 1)).unwrap();
+    fixture.change_quota(&limit_keys("a/b/", 1)).unwrap();
 
     for nested in ["a/", "a/b/c"] {
         let expected = QuotaChangeError::Nested("a/b/".into());
-        assert_eq!(fixture.change(&limit_keys(nested, 1)), Err(expected));
+        assert_eq!(fixture.change_quota(&limit_keys(nested, 1)), Err(expected));
     }
     for invalid in [String::new(), "x".repeat(PREFIX_BYTES_MAX + 1)] {
-        let result = fixture.change(&limit_keys(&invalid, 1));
+        let result = fixture.change_quota(&limit_keys(&invalid, 1));
         assert_eq!(result, Err(QuotaChangeError::InvalidPrefix));
     }
-    let result = fixture.change(&QuotaChange::Remove("a/".into()));
+    let result = fixture.change_quota(&QuotaChange::Remove("a/".into()));
     assert_eq!(result, Err(QuotaChangeError::NotFound));
 
+    // A full table rejects a new quota, but still accepts a change of an existing one.
     for number in 1..QUOTAS_MAX {
         fixture
-            .change(&limit_keys(&format!("{number}/"), 1))
+            .change_quota(&limit_keys(&format!("{number}/"), 1))
             .unwrap();
     }
     assert_eq!(
-        fixture.change(&limit_keys("z", 1)),
+        fixture.change_quota(&limit_keys("z", 1)),
         Err(QuotaChangeError::TooMany)
     );
-    fixture.change(&limit_keys("a/b/", 2)).unwrap();
+    fixture.change_quota(&limit_keys("a/b/", 2)).unwrap();
     fixture.restart();
 }

@@ -30,6 +30,9 @@ use crate::memory_store::MemoryStore;
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;
 
+const DEFAULT_TTL_S: i64 = 60;
+const NO_INDENT: &str = "";
+
 #[test]
 fn responses_match_the_transcripts() -> std::io::Result<()> {
     let mut scripts: Vec<_> =
@@ -50,7 +53,7 @@ fn responses_match_the_transcripts() -> std::io::Result<()> {
 #[derive(Default)]
 struct ScriptRunner {
     state: State,
-    disk: MemoryStore,
+    store: MemoryStore,
     sweep_cursor: Option<Bytes>,
     /// The timestamp of commands that have one.
     now_ms: u64,
@@ -95,7 +98,7 @@ impl ScriptRunner {
             }
             "sweep" => self.sweep(required_arg(args)?.parse()?),
             "restart" => {
-                self.state = self.disk.restore(&self.state);
+                self.state = self.store.restore(&self.state);
                 self.sweep_cursor = None;
                 Ok(String::new())
             }
@@ -129,9 +132,13 @@ impl ScriptRunner {
                 Ok(plan) => {
                     let revision = plan.header_revision;
                     let result = plan
-                        .finish(&self.disk)
-                        .map_err(|fault| format!("{fault:?}"))?;
-                    Ok(format_response(revision, &Response::Range(result), ""))
+                        .finish(&self.store)
+                        .map_err(|read_error| format!("{read_error:?}"))?;
+                    Ok(format_response(
+                        revision,
+                        &Response::Range(result),
+                        NO_INDENT,
+                    ))
                 }
             },
         }
@@ -142,9 +149,9 @@ impl ScriptRunner {
             return Ok(format!("error: {error}\n"));
         }
 
-        let Outcome { revision, result } = self.disk.apply(&mut self.state, command);
+        let Outcome { revision, result } = self.store.apply(&mut self.state, command);
         Ok(match result {
-            Ok(response) => format_response(revision, &response, ""),
+            Ok(response) => format_response(revision, &response, NO_INDENT),
             Err(error) => format!("error: {error}\n"),
         })
     }
@@ -175,7 +182,7 @@ impl ScriptRunner {
 
     fn sweep(&mut self, max_keys: usize) -> ScriptResult<String> {
         let swept = self.state.sweep(self.sweep_cursor.take(), max_keys);
-        self.disk.delete_swept(&swept);
+        self.store.delete_swept(&swept);
 
         let mut text = String::new();
         for at in swept.dropped {
@@ -203,7 +210,9 @@ impl ScriptRunner {
             "leases" => return self.format_leases(),
             "grant" => {
                 let id = required_arg(args)?.parse()?;
-                let ttl_s = args.next_pos().map_or(Ok(60), |ttl| ttl.parse())?;
+                let ttl_s = args
+                    .next_pos()
+                    .map_or(Ok(DEFAULT_TTL_S), |ttl| ttl.parse())?;
                 Command::LeaseGrant(LeaseGrant { id, ttl_s, now_ms })
             }
             "revoke" => Command::LeaseRevoke(LeaseRevoke {
@@ -225,9 +234,12 @@ impl ScriptRunner {
     fn format_leases(&self) -> ScriptResult<String> {
         let mut text = format!("clock {}\n", self.state.clock_ms());
         for id in self.state.leases() {
-            // The lease's TTL and expiry.
-            let term = self.state.lease(id).ok_or("it is listed")?;
-            write!(text, "{id} ttl={} ends {}", term.ttl_s, term.expires_at_ms)?;
+            let lease = self.state.lease(id).ok_or("it is listed")?;
+            write!(
+                text,
+                "{id} ttl={} ends {}",
+                lease.ttl_s, lease.expires_at_ms
+            )?;
             for key in self.state.lease_keys(id) {
                 write!(text, " {}", key.escape_ascii())?;
             }
@@ -238,16 +250,13 @@ impl ScriptRunner {
 
     fn format_records(&self) -> ScriptResult<String> {
         let mut text = String::new();
-        for (at, record) in &self.disk.records {
-            let garbage = if self.state.kept(*at, record.key()) {
-                ""
-            } else {
-                " (to be swept)"
-            };
+        for (at, record) in &self.store.records {
+            let is_retained = self.state.kept(*at, record.key());
+            let sweep_note = if is_retained { "" } else { " (to be swept)" };
             match record {
                 Record::Put(kv) => writeln!(
                     text,
-                    "{}.{} put {}{garbage}",
+                    "{}.{} put {}{sweep_note}",
                     at.main,
                     at.sub,
                     format_pair(kv)
@@ -255,7 +264,7 @@ impl ScriptRunner {
                 Record::Delete { key } => {
                     writeln!(
                         text,
-                        "{}.{} delete {}{garbage}",
+                        "{}.{} delete {}{sweep_note}",
                         at.main,
                         at.sub,
                         key.escape_ascii()

@@ -22,12 +22,12 @@ use crate::memory_store::MemoryStore;
 #[derive(Default)]
 struct TestCluster {
     state: State,
-    disk: MemoryStore,
+    store: MemoryStore,
 }
 
 impl TestCluster {
     fn apply(&mut self, command: Command) -> Result<Response, Error> {
-        self.disk.apply(&mut self.state, &command).result
+        self.store.apply(&mut self.state, &command).result
     }
 
     fn apply_standby(&mut self, change: StandbyChange) -> Result<Response, Error> {
@@ -42,9 +42,9 @@ impl TestCluster {
                 Step::Sweep(max_keys) => {
                     let cursor = None;
                     let swept = self.state.sweep(cursor, *max_keys);
-                    self.disk.delete_swept(&swept);
+                    self.store.delete_swept(&swept);
                 }
-                Step::Read(_) | Step::InterruptedSweep(..) | Step::Restart => {}
+                Step::Read(_) | Step::InterruptedSweep { .. } | Step::Restart => {}
             }
         }
     }
@@ -55,16 +55,18 @@ impl TestCluster {
         let from = standby.state.revision();
         let compacted = self.state.compacted();
         let missing: Vec<(Revision, Record)> = self
-            .disk
+            .store
             .records
             .iter()
             .filter(|(at, _)| at.main > from)
             .map(|(at, record)| (*at, record.clone()))
             .collect();
 
-        let by_revision: Vec<_> = missing.chunk_by(|a, b| a.0.main == b.0.main).collect();
-        for part in by_revision.chunks(revisions_per_copy) {
-            let records = part.concat();
+        let by_revision: Vec<_> = missing
+            .chunk_by(|(a, _), (b, _)| a.main == b.main)
+            .collect();
+        for batch in by_revision.chunks(revisions_per_copy) {
+            let records = batch.concat();
             let copied = Copied {
                 records,
                 compacted,
@@ -75,7 +77,7 @@ impl TestCluster {
                 .apply_standby(StandbyChange::Copy(copied.clone()))
                 .unwrap();
             standby.apply_standby(StandbyChange::Copy(copied)).unwrap();
-            let restored = standby.disk.restore(&standby.state);
+            let restored = standby.store.restore(&standby.state);
             assert_eq!(restored, standby.state);
         }
 
@@ -94,7 +96,8 @@ impl TestCluster {
             .unwrap();
     }
 
-    /// Applies commands, and passes them on to a standby as one piece of the stream of changes.
+    /// Applies commands, collects their records and metadata changes in one `Changes` message, as a
+    /// primary does for replication, and applies that to the standby.
     fn stream_to(&mut self, standby: &mut TestCluster, commands: &[Command]) {
         let mut changes = Changes::default();
         for command in commands {
@@ -103,7 +106,7 @@ impl TestCluster {
             let outcome = self
                 .state
                 .clone()
-                .apply(&self.disk, command, &mut effects)
+                .apply(&self.store, command, &mut effects)
                 .unwrap();
             drop(self.apply(command.clone()));
 
@@ -111,24 +114,22 @@ impl TestCluster {
                 revision: outcome.revision,
                 index: 0,
             };
-            changes
-                .metadata
-                .extend(MetadataStep::of(changes.to, command, &effects.metadata));
+            let metadata_changes = MetadataStep::of(changes.to, command, &effects.metadata);
+            changes.metadata.extend(metadata_changes);
             changes.records.append(&mut effects.records);
         }
 
         changes.compacted = self.state.compacted();
         let standby_metadata = SharedMetadata::of(standby.state.metadata());
-        let (copied, _) = changes
-            .into_copy(standby_metadata, Secret([9; 32]))
-            .unwrap();
+        let token_secret = Secret([9; 32]);
+        let (copied, _authors) = changes.into_copy(standby_metadata, token_secret).unwrap();
         standby.apply_standby(StandbyChange::Copy(copied)).unwrap();
     }
 
     /// Everything that clients can see.
     fn client_view(&self) -> impl PartialEq + std::fmt::Debug {
         let mut contents = Vec::new();
-        for revision in self.state.compacted().max(1)..=self.state.revision() {
+        for revision in self.state.compacted().max(State::FIRST_REVISION)..=self.state.revision() {
             let all_keys = Range {
                 key: "\0".into(),
                 range_end: "\0".into(),
@@ -136,7 +137,7 @@ impl TestCluster {
                 ..Range::default()
             };
             let plan = self.state.plan(&all_keys).unwrap();
-            contents.push(plan.finish(&self.disk).unwrap());
+            contents.push(plan.finish(&self.store).unwrap());
         }
 
         let mut leases = Vec::new();
@@ -159,7 +160,6 @@ const SOURCE: Source = Source {
     backup_revision: 3,
     cutover: 0,
 };
-/// The ID of the cutover.
 const CUTOVER_ID: u64 = 9;
 
 proptest! {
@@ -193,7 +193,7 @@ proptest! {
         prop_assert_eq!(wrong_revision, Err(StandbyError::OtherRevision.into()));
         standby.apply_standby(promote(CUTOVER_ID, revision)).unwrap();
 
-        prop_assert_eq!(standby.disk.restore(&standby.state), standby.state.clone());
+        prop_assert_eq!(standby.store.restore(&standby.state), standby.state.clone());
         prop_assert_eq!(standby.client_view(), source.client_view());
         prop_assert_eq!(standby.state.source(), None);
     }
@@ -276,11 +276,12 @@ fn a_standby_accepts_nothing_but_copies() {
         standby.apply(Command::Compact(Compact { revision: 1 })),
         Ok(Response::Compact)
     );
-    assert_eq!(standby.disk.restore(&standby.state), standby.state);
+    assert_eq!(standby.store.restore(&standby.state), standby.state);
 }
 
-/// `redirect` replaces a cluster's source. A fenced primary has stopped accepting writes for its
-/// successor, and is succeeded once that has taken over, or diverged if it did so by force.
+/// `redirect` replaces a cluster's source, which also records the stage of a failover: `fenced` if
+/// the cluster has stopped its writes for a successor, `succeeded` once the successor has taken
+/// over, and `diverged` if it took over by force.
 #[test]
 fn redirect_to_succeeded_is_rejected_by_a_primary_and_preserves_a_cutover() {
     let mut cluster = TestCluster::default();
@@ -291,6 +292,7 @@ fn redirect_to_succeeded_is_rejected_by_a_primary_and_preserves_a_cutover() {
         Err(StandbyError::NotStandby.into())
     );
 
+    // A primary can be fenced, with any token to identify the successor's attempt.
     for token in [0, u32::MAX] {
         cluster
             .apply_standby(StandbyChange::redirect(Source::fenced(
@@ -301,6 +303,7 @@ fn redirect_to_succeeded_is_rejected_by_a_primary_and_preserves_a_cutover() {
         assert!(cluster.state.source().unwrap().awaits_successor());
     }
 
+    // Now the change to `succeeded` is accepted, and keeps the cutover in progress.
     cluster
         .apply_standby(StandbyChange::Cutover { id: CUTOVER_ID })
         .unwrap();
@@ -312,17 +315,17 @@ fn redirect_to_succeeded_is_rejected_by_a_primary_and_preserves_a_cutover() {
 
 #[test]
 fn only_an_empty_cluster_becomes_a_standby() {
-    let mut used = TestCluster::default();
-    used.apply(put()).unwrap();
+    let mut non_empty = TestCluster::default();
+    non_empty.apply(put()).unwrap();
 
     assert_eq!(
-        used.apply_standby(StandbyChange::Begin(SOURCE)),
+        non_empty.apply_standby(StandbyChange::Begin(SOURCE)),
         Err(StandbyError::NotEmpty.into())
     );
 
     let copied = Copied::default();
     assert_eq!(
-        used.apply_standby(StandbyChange::Copy(copied)),
+        non_empty.apply_standby(StandbyChange::Copy(copied)),
         Err(StandbyError::NotStandby.into())
     );
 
@@ -331,13 +334,13 @@ fn only_an_empty_cluster_becomes_a_standby() {
         revision: 2,
     };
     assert_eq!(
-        used.apply_standby(promote),
+        non_empty.apply_standby(promote),
         Err(StandbyError::NotStandby.into())
     );
 }
 
-/// Abandoning a cutover first ensures that the standby stays one. Only then may the source accept
-/// writes again.
+/// An abandoned cutover can no longer promote the standby. The source relies on that before it
+/// accepts writes again.
 #[test]
 fn only_the_last_cutover_can_promote_or_be_abandoned() {
     let mut standby = TestCluster::default();
@@ -409,7 +412,7 @@ fn copied_users_survive_a_restart() {
             };
             standby.apply_standby(StandbyChange::Copy(copied)).unwrap();
             assert_eq!(
-                standby.disk.restore(&standby.state),
+                standby.store.restore(&standby.state),
                 standby.state,
                 "{auth:?}"
             );

@@ -106,6 +106,7 @@ fn validate_ops(success: Vec<Op>) -> Result<(), Error> {
     validate(Command::Txn(txn(vec![], success, vec![])))
 }
 
+/// A transaction without comparisons, as an operation of another one.
 fn nested_txn(success: Vec<Op>, failure: Vec<Op>) -> Op {
     Op::Txn(txn(vec![], success, failure))
 }
@@ -221,7 +222,7 @@ fn operations_are_counted_by_the_longest_list_of_each_level() {
         assert_eq!(validate(Command::Txn(too_long)), Err(Error::TooManyOps));
     }
 
-    // A nested transaction may use what the outer list leaves of the 128 operations.
+    // The limit for a nested transaction is 128 minus the length of the outer list.
     assert_eq!(validate_ops(vec![nested_txn(reads(127), vec![])]), Ok(()));
     assert_eq!(
         validate_ops(vec![nested_txn(reads(128), vec![])]),
