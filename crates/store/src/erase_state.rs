@@ -4,9 +4,10 @@
 //! Key::Erasure   erased varint, pending since varint, [ compacted varint, { dictionary varint }* ]
 //! ```
 //!
-//! If this ledger is missing or damaged, nothing counts as erased. That is right for a store of an
-//! earlier release, and for a snapshot, whose dictionaries may be old. It stays true while an
-//! earlier release runs, which cannot bring back what was compacted.
+//! This record is the [`EraseLedger`]. If it is missing or damaged, nothing counts as erased. That
+//! is correct for a store of an earlier release, and for a snapshot, whose dictionaries may be old.
+//! An earlier release does not update the ledger, but cannot invalidate it either, because it never
+//! restores compacted values.
 //!
 //! To *erase* is to remove every trace of those values from the files. Records are stored in
 //! *blocks* of compressed *frames*. The compression dictionaries are trained on values and can
@@ -32,13 +33,13 @@ pub(crate) struct EraseState {
     pub(crate) has_dictionary_replicas: bool,
 }
 
-/// One run through the stages.
+/// One erasure in progress, which runs through the [`EraseStage`]s in order.
 #[derive(Debug)]
 pub(crate) struct ErasePass {
-    /// The compaction whose garbage it erases.
+    /// The revision of the compaction whose removed values this pass erases.
     pub(crate) compacted: i64,
     pub(crate) stage: EraseStage,
-    /// Why it had to skip stages.
+    /// The first failure, which made the pass skip stages.
     pub(crate) fault: Option<StoreFault>,
 }
 
@@ -47,6 +48,7 @@ pub(crate) struct ErasePass {
 pub(crate) enum EraseStage {
     /// Removes the compacted records from their blocks.
     Sweep,
+    /// Trains a new dictionary on the remaining values.
     TrainDictionary,
     /// Recompresses the frames from `from` to `last_revision`, the last revision that may use a
     /// retiring dictionary.
@@ -54,9 +56,12 @@ pub(crate) enum EraseStage {
         from: Revision,
         last_revision: i64,
     },
+    /// Deletes the old dictionaries.
     RetireDictionaries,
+    /// Starts to save the key index again, because the old copy may contain compacted keys.
     BeginIndexSave,
     SaveIndex,
+    /// Starts to rewrite the engine's files, which still contain deleted data.
     BeginFileRewrite,
     RewriteFiles,
     Finished,
@@ -86,7 +91,7 @@ impl ErasePass {
 /// The persistent state of erasure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EraseLedger {
-    /// The last compaction of whose garbage nothing is left.
+    /// The revision of the last compaction whose removed values are completely erased.
     pub(crate) erased_revision: i64,
     /// When a later compaction was first noticed, in seconds since 1970; `None` if the delay before
     /// the next pass has not begun.
@@ -96,10 +101,11 @@ pub(crate) struct EraseLedger {
     pub(crate) retirement: Option<DictionaryRetirement>,
 }
 
-/// The dictionaries that may contain garbage of a compaction. All others were learned after its
-/// sweep.
+/// The dictionaries that may contain parts of the values that a compaction removed. All others were
+/// trained after those values were swept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DictionaryRetirement {
+    /// The revision of the compaction.
     pub(crate) compacted: i64,
     pub(crate) dictionaries: BTreeSet<u32>,
 }

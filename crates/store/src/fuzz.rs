@@ -37,6 +37,7 @@ pub use crate::{
 /// Approximate size of a chunk. Small, so that there are several.
 const CHUNK_BYTES: usize = 200;
 const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
+const NO_LEASE: i64 = 0;
 
 fn options() -> Options {
     Options {
@@ -190,11 +191,11 @@ fn sample_stores() -> [(Store, SimDir); 4] {
     });
 
     let keys = vec![
-        put("a", "1", 0),
-        put("b", "two", 0),
+        put("a", "1", NO_LEASE),
+        put("b", "two", NO_LEASE),
         two_puts,
         delete("a"),
-        put("a", "again", 0),
+        put("a", "again", NO_LEASE),
     ];
     let metadata = vec![
         grant(7),
@@ -268,8 +269,9 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
 
     let mut record_tally = RecordTally::default();
     let mut metadata_tally = MetadataTally::default();
-    let mut meta = None;
+    let mut meta_record = None;
     for (key, value) in &mut pairs {
+        // The envelope precedes the payload: a layout byte and the checksum.
         let payload = value.slice(codec::ENVELOPE_BYTES.min(value.len())..);
         let is_framed = value.first() == Some(&(Layout::Frames as u8));
         let layout = if is_framed {
@@ -285,15 +287,18 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
                 let Ok(block) = UnpackedBlock::decode(key, value, &Dictionaries::default()) else {
                     continue;
                 };
-                let revisions = block.records().map_while(|entry| Some(entry.ok()?.0));
-                revisions.for_each(|revision| record_tally.add(revision));
+                for (revision, _) in block.records().map_while(Result::ok) {
+                    record_tally.add(revision);
+                }
             }
-            Ok(Key::Meta) => meta = Some(value),
+            // Unlike `Key::Metadata` (leases, users and so on), this is the store's own summary
+            // record. It contains the tallies, so it is updated last.
+            Ok(Key::Meta) => meta_record = Some(value),
             Ok(_) | Err(_) => {}
         }
     }
 
-    if let Some(value) = meta
+    if let Some(value) = meta_record
         && let Ok(decoded) = MetaRecord::decode(value)
     {
         *value = MetaRecord {
@@ -359,10 +364,10 @@ fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
         }
 
         if kind == METADATA_CHUNK {
-            metadata_count += count_items(payload, take_metadata_entry);
+            metadata_count += count_items(payload, skip_metadata_entry);
         }
         record_count += match kind {
-            RECORDS_CHUNK => count_items(payload, take_record),
+            RECORDS_CHUNK => count_items(payload, skip_record),
             PACKED_CHUNK => {
                 crate::block::packed::decode_items(&Bytes::copy_from_slice(payload)).count() as u64
             }
@@ -382,15 +387,15 @@ fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
     sealed
 }
 
-fn count_items(mut payload: &[u8], take_item: fn(&mut &[u8]) -> Result<(), codec::Damage>) -> u64 {
+fn count_items(mut payload: &[u8], skip_item: fn(&mut &[u8]) -> Result<(), codec::Damage>) -> u64 {
     let mut count = 0;
-    while !payload.is_empty() && take_item(&mut payload).is_ok() {
+    while !payload.is_empty() && skip_item(&mut payload).is_ok() {
         count += 1;
     }
     count
 }
 
-fn take_metadata_entry(payload: &mut &[u8]) -> Result<(), codec::Damage> {
+fn skip_metadata_entry(payload: &mut &[u8]) -> Result<(), codec::Damage> {
     for _ in ["key", "value"] {
         let length = take_varint(payload)?;
         take_bytes(payload, length)?;
@@ -399,7 +404,7 @@ fn take_metadata_entry(payload: &mut &[u8]) -> Result<(), codec::Damage> {
 }
 
 /// Skips a record: its main and sub revision, its length, and its bytes.
-fn take_record(payload: &mut &[u8]) -> Result<(), codec::Damage> {
+fn skip_record(payload: &mut &[u8]) -> Result<(), codec::Damage> {
     take_i64(payload)?;
     take_i64(payload)?;
     let length = take_varint(payload)?;
@@ -448,7 +453,10 @@ fn exercise(store: &Store) {
 
 /// The revision, the compacted revision, and the hash of the history between them.
 fn fingerprint(store: &Store) -> (i64, i64, Option<u32>) {
-    let hashed = store.hash_kv(0).expect("the store is intact");
+    let current_revision = 0;
+    let hashed = store
+        .hash_kv(current_revision)
+        .expect("the store is intact");
     (hashed.revision, hashed.compacted, Some(hashed.hash))
 }
 

@@ -1,6 +1,6 @@
-//! What a store of format 4 contains must stay readable. `golden/format-4` has the pairs of its
-//! engine after [`write_golden_history`]: blocks with and without a dictionary, a saved index, and
-//! what was swept and written since. It never changes.
+//! Checks that a store of format 4 stays readable. The file `golden/format-4` never changes. It has
+//! the engine's keys and values after [`write_golden_history`]: blocks with and without a
+//! compression dictionary, a saved key index, and the writes and sweeps that followed the save.
 //!
 //! The engine is the ordered key-value storage below the store. Sweeping removes compacted records
 //! from it. With `Drive::Caller`, the store has no writer thread, and `Store::drive` writes the
@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, ops::Bound};
 
 use bytes::Bytes;
 use kv_core::{Command, Compact, DeleteRange, LeaseGrant, Put, Range};
-use quorate_fuzzing::pieces;
+use quorate_fuzzing::pieces as split_parts;
 
 use crate::{
     Batch, Drive, Options, Store, SweepStep,
@@ -36,10 +36,12 @@ fn write_golden_history(store: &Store) {
         store.drive().unwrap();
     };
     let put = |number: i64| {
+        // All values share this random-looking text, so only a dictionary compresses it well.
         let words = (0..40_u8).map(|word| blake3::hash(&[word]).to_hex()[..12].to_owned());
         Command::Put(Put {
             key: format!("/objects/{}", number % 60).into(),
             value: format!("{number} {}", words.collect::<Vec<_>>().join(" ")).into(),
+            // Odd puts use lease 1, and even ones no lease.
             lease: number % 2,
             ..Put::default()
         })
@@ -68,7 +70,7 @@ fn write_golden_history(store: &Store) {
 fn golden_store_of_format_4_opens_with_all_its_data() {
     let dir = SimDir::new();
     let mut batch = Batch::default();
-    let keys_and_values = pieces(include_bytes!("golden/format-4"));
+    let keys_and_values = split_parts(include_bytes!("golden/format-4"));
     for pair in keys_and_values.chunks(2) {
         batch.put(Bytes::from_static(pair[0]), Bytes::from_static(pair[1]));
     }
@@ -77,8 +79,10 @@ fn golden_store_of_format_4_opens_with_all_its_data() {
 
     let key_prefixes = engine
         .scan((Bound::Unbounded, Bound::Unbounded))
-        .map(|pair| pair.unwrap().0[0]);
-    // The meta record, dictionaries, index parts, dropped revisions, metadata and blocks.
+        .map(Result::unwrap)
+        .map(|(key, _)| key[0]);
+    // The first byte of a key gives its kind: the store's summary record, a dictionary, a part of
+    // the saved index, revisions swept since the save, metadata such as a lease, or a block.
     assert_eq!(
         key_prefixes.collect::<BTreeSet<_>>().len(),
         6,
@@ -91,12 +95,17 @@ fn golden_store_of_format_4_opens_with_all_its_data() {
         "the saved index is used"
     );
 
+    // The old store must match one that this release builds from the same commands.
     let store = open_store(&dir);
     let reference = open_store(&SimDir::new());
     write_golden_history(&reference);
 
     assert!(reference.with_state(|state| *state == contents.state));
-    assert_eq!(store.hash_kv(0).unwrap(), reference.hash_kv(0).unwrap());
+    let current_revision = 0;
+    assert_eq!(
+        store.hash_kv(current_revision).unwrap(),
+        reference.hash_kv(current_revision).unwrap()
+    );
     let all_keys = Range {
         key: "/".into(),
         range_end: "0".into(),

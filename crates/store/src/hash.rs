@@ -112,6 +112,7 @@ impl Store {
             return Err(Error::FutureRevision.into());
         }
 
+        // Applied records wait in a queue, and the scan sees only those that reached the engine.
         live.wait_written(queue_position)?;
         let (from, to) = hasher.block_key_range(&*live.engine)?;
         let mut blocks = Vec::with_capacity(BLOCKS_PER_LOCK);
@@ -128,7 +129,8 @@ impl Store {
             blocks.push(block);
 
             if blocks.len() == BLOCKS_PER_LOCK || bytes >= BYTES_PER_LOCK {
-                if !hasher.add_blocks(pin.live(), &mut blocks)? {
+                let is_valid = hasher.add_blocks(pin.live(), &mut blocks)?;
+                if !is_valid {
                     return Ok(None);
                 }
                 if hasher.is_past_end {
@@ -138,10 +140,8 @@ impl Store {
             }
         }
 
-        if !hasher.add_blocks(pin.live(), &mut blocks)? {
-            return Ok(None);
-        }
-        Ok(Some(hasher.finish()))
+        let is_valid = hasher.add_blocks(pin.live(), &mut blocks)?;
+        Ok(is_valid.then(|| hasher.finish()))
     }
 }
 
@@ -152,7 +152,7 @@ struct HistoryHasher {
     /// The first and the last revision to hash.
     first_revision: i64,
     last_revision: i64,
-    /// Once so many more bytes have been read, the revision reached is the last one.
+    /// Bytes of records that may still be read. At 0, the hash ends with the revision being read.
     bytes_left: u64,
     /// Whether a record after the last revision has been seen.
     is_past_end: bool,
@@ -173,12 +173,13 @@ impl HistoryHasher {
     /// The keys of the first and the last block that may be needed.
     fn block_key_range(&self, engine: &dyn Engine) -> Result<(Bytes, Bytes), StoreFault> {
         let key = |main, sub| Key::Block(Revision { main, sub }).to_bytes();
-        let lowest = Key::FIRST_BLOCK.to_bytes();
+        let lowest_key = Key::FIRST_BLOCK.to_bytes();
         // The minimum keeps the two keys in order if the range of revisions is empty.
         let start = key(self.first_revision.min(self.last_revision), 0);
-        let first = engine.last((Bound::Included(&lowest), Bound::Included(&start)))?;
+        // A block's key is its first revision, so `start` is in the last block at or before it.
+        let first_block = engine.last((Bound::Included(&lowest_key), Bound::Included(&start)))?;
         Ok((
-            first.map_or(start, |(key, _)| key),
+            first_block.map_or(start, |(key, _)| key),
             key(self.last_revision, i64::MAX),
         ))
     }
@@ -205,8 +206,8 @@ impl HistoryHasher {
         }
     }
 
-    /// Adds the records of some blocks that the compaction keeps; false if there was another
-    /// compaction meanwhile.
+    /// Empties `blocks`, and hashes those of their records that the compaction keeps. Returns false
+    /// if there was another compaction meanwhile, which invalidates the hash.
     fn add_blocks(
         &mut self,
         live: &LiveGeneration,
@@ -221,11 +222,13 @@ impl HistoryHasher {
             for entry in block.records() {
                 let (revision, encoded) = entry?;
                 let in_range = self.visit_record(revision, encoded.len());
-                if in_range
-                    && core
-                        .state
-                        .kept(revision, RecordView::decode(encoded)?.key())
-                {
+                if !in_range {
+                    continue;
+                }
+
+                let key = RecordView::decode(encoded)?.key();
+                let survives_compaction = core.state.kept(revision, key);
+                if survives_compaction {
                     self.hash = crc32c::crc32c_append(self.hash, &revision.to_bytes());
                     self.hash =
                         crc32c::crc32c_append(self.hash, &(encoded.len() as u64).to_le_bytes());

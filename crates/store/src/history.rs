@@ -93,7 +93,10 @@ impl Store {
         let start = revision_start(from);
         let end = revision_start(current.saturating_add(1));
         // The engine is read only up to the first queued record, so that none is returned twice.
-        let engine_end = queued.first().map_or(end, |records| records[0].0.min(end));
+        let engine_end = queued.first().map_or(end, |records| {
+            let (first_queued, _) = records[0];
+            first_queued.min(end)
+        });
         reader
             .read_from_engine(&live, start..engine_end, &is_wanted)
             .map_err(|fault| live.record_damage(fault))?;
@@ -117,10 +120,10 @@ impl Store {
     ) -> Result<i64, HistoryError> {
         let core = live.core.read();
         let compacted = match role(&core.state) {
-            // While a standby copies a full backup, its history is not one that the source ever
-            // had. It has only what the source retained of compacted revisions, besides its own
-            // earlier revisions, which it keeps as a fallback. So all past revisions count as
-            // compacted.
+            // A seeding standby is copying a full backup of its source. Meanwhile its history mixes
+            // the records that survived the source's compaction with its own earlier revisions,
+            // which it keeps as a fallback. The source never had that history, so all past
+            // revisions count as compacted.
             Role::Seeding { .. } => core.state.revision(),
             _ => core.oldest_revision(visibility),
         };
@@ -145,9 +148,9 @@ impl Store {
             let core = live.core.read();
             writes
                 .into_iter()
-                .map(|(key, main)| {
-                    if main > core.state.compacted() {
-                        core.state.previous(key, revision_start(main))
+                .map(|(key, write_revision)| {
+                    if write_revision > core.state.compacted() {
+                        core.state.previous(key, revision_start(write_revision))
                     } else {
                         None
                     }
@@ -167,8 +170,8 @@ impl Store {
         values.map_err(|fault| live.record_damage(fault))
     }
 
-    /// The put at a revision taken from the key index; `None` if it has been compacted since. The
-    /// value is not added to the cache.
+    /// Reads the put at a revision taken from the key index; `None` if it has been compacted since.
+    /// The value is not added to the cache.
     ///
     /// # Errors
     /// [`StoreFault`] if it cannot be read.
@@ -229,9 +232,9 @@ impl HistoryReader {
         revisions: Range<Revision>,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<(), StoreFault> {
-        let first = Block::find(&*live.engine, revisions.start)?;
-        let first =
-            Key::Block(first.map_or(revisions.start, |block| block.first_revision())).to_bytes();
+        let first_block = Block::find(&*live.engine, revisions.start)?;
+        let first = Key::Block(first_block.map_or(revisions.start, |block| block.first_revision()))
+            .to_bytes();
         let end = Key::Block(revisions.end).to_bytes();
         let range = (Bound::Included(&first[..]), Bound::Excluded(&end[..]));
 

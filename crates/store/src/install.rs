@@ -52,7 +52,7 @@ pub struct Install {
     cluster_id: Option<u64>,
     hasher: blake3::Hasher,
     next_chunk_number: u64,
-    /// Number of records or items received.
+    /// Number of plain records and `PackedItem`s received. The trailer states the expected number.
     item_count: u64,
     /// The dictionaries of a packed snapshot.
     dictionaries: Dictionaries,
@@ -68,7 +68,7 @@ pub struct Install {
     /// Set once the trailer has arrived, or from the start for an import, which has no chunks.
     has_all_chunks: bool,
     engine: Arc<dyn Engine>,
-    /// Dropped last, see `LiveGeneration`.
+    /// Dropped last, so that the engine is closed before its files are removed.
     generation: Generation,
 }
 
@@ -178,7 +178,6 @@ impl Store {
             bytes_estimate: 0,
         })?;
 
-        // There are no chunks.
         Ok(Install {
             has_all_chunks: true,
             ..install
@@ -253,7 +252,7 @@ impl Install {
         &self.header
     }
 
-    /// How much has been received.
+    /// How much has been received, so that an interrupted transfer can be resumed.
     pub fn progress(&self) -> SnapshotProgress {
         SnapshotProgress {
             chunks: self.next_chunk_number,
@@ -346,6 +345,7 @@ impl Install {
     /// [`SnapshotError::Damaged`] if they are not of one group, or of revisions that the import
     /// does not have.
     pub fn import_authors(&mut self, group: &[Authorship]) -> Result<(), SnapshotError> {
+        // Authors are stored by groups of consecutive revisions. `group()` is the group's number.
         let is_valid = group.iter().all(|authorship| {
             authorship.group() == group[0].group() && authorship.revision <= self.header.revision
         });
@@ -416,7 +416,8 @@ impl Install {
 
     /// Stores a frame without recompressing it, if possible. `finish` validates its contents.
     fn put_frame(&mut self, mut frame: Frame) -> Result<(), SnapshotError> {
-        // `None` if the frame cannot be stored as it is, because this store's format has no
+        // A frame's coding says how it is compressed, and refers to a dictionary by the sender's
+        // number. `None` if the frame cannot be stored as it is, because this store's format has no
         // compression or the dictionary is unknown. Its records are then added one by one.
         let local_coding = match frame.coding {
             _ if self.block_builder.layout() == Layout::Plain => None,
@@ -426,7 +427,7 @@ impl Install {
                 .copied()
                 .flatten()
                 .map(Coding::Dictionary),
-            local_coding => Some(local_coding),
+            without_dictionary => Some(without_dictionary),
         };
 
         let Some(local_coding) = local_coding else {
@@ -527,6 +528,7 @@ impl Install {
             compacted,
             ..
         } = self.header.clone();
+        // The store's own summary record, as opposed to metadata such as leases and users.
         let meta = MetaRecord {
             applied: Some(AppliedPoint { index, raft }),
             revision,
@@ -583,6 +585,7 @@ impl Install {
             self.flush_batch()?;
         }
 
+        // Make the meta record refer to the parts that were just written.
         saved_index::publish(
             &*self.engine,
             index_save.last_revision,

@@ -17,14 +17,14 @@ use crate::{
     sim::SimDir,
 };
 
-/// Reads what is left of a damaged store.
+/// Extracts the readable data from a damaged store.
 pub mod salvage {
     // A `Candidate` is a state of a damaged store from which a `Salvage` can start.
     pub use crate::salvage::{Candidate, CandidateSearch, LossReport, Salvage, SalvageError};
 }
 
-/// Like [`Store::open`]. If there is no store yet, it is created in `new_format`, which is 3 or
-/// later.
+/// Like [`Store::open`]. If there is no store yet, it is created with the on-disk format version
+/// `new_format`, which must be at least 3.
 pub fn open(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
     Store::open_dir(
         StoreDir::open(dir, options.sled.clone(), new_format)?,
@@ -43,8 +43,8 @@ pub mod repair {
     pub use crate::repair::*;
 }
 
-/// Like [`open`], but a store whose state cannot be built opens empty, with a
-/// [`repair::load_error`].
+/// Like [`open`], but a store that is too damaged to load opens empty instead of failing.
+/// [`repair::load_error`] then returns the reason.
 pub fn open_for_repair(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
     crate::repair::open(
         StoreDir::open(dir, options.sled.clone(), new_format)?,
@@ -53,15 +53,15 @@ pub fn open_for_repair(dir: &Path, options: Options, new_format: u32) -> Result<
     )
 }
 
-/// Flips a bit in one of the intact blocks of a simulated directory, which is chosen by `number`.
-/// False if there is none.
-pub fn damage_simulated_block(dir: &SimDir, number: usize) -> bool {
+/// Flips a bit in an intact block of a simulated directory. `choice` selects the block, and may be
+/// any number. Returns false if there is no intact block.
+pub fn damage_simulated_block(dir: &SimDir, choice: usize) -> bool {
     let blocks = dir.intact_block_keys();
     if blocks.is_empty() {
         return false;
     }
 
-    dir.flip_bit(&blocks[number % blocks.len()]);
+    dir.flip_bit(&blocks[choice % blocks.len()]);
     true
 }
 
@@ -96,15 +96,17 @@ pub fn is_driven_by_caller(store: &Store) -> bool {
     store.inner.options.drive == Drive::Caller
 }
 
-/// [`Store::apply`] for every kind of command. `raft` is Raft's encoded state after these entries.
+/// Like [`Store::apply`], but also accepts the internal commands that the public `Command` type
+/// lacks. `raft` is Raft's encoded state after these entries.
 pub fn apply(store: &Store, entries: &[LogEntry<'_>], raft: Bytes) -> Result<Applied, StoreFault> {
     store.apply_entries(entries, raft)
 }
 
-/// [`Store::apply_may_block`] for every kind of command.
+/// Whether [`apply`] may take long for these entries, and so must not run on an async worker
+/// thread. See [`Store::apply_may_block`].
 pub fn apply_may_block(store: &Store, entries: &[LogEntry<'_>]) -> bool {
-    // `CopyLarge` carries a large revision that a standby cluster replicates from its primary. It
-    // always takes long, and `commands` omits it because it contains no `Command`.
+    // `commands` yields only the public `Command`s of the entries, so it omits `CopyLarge`. That
+    // carries a large revision that a standby replicates from its primary, and always takes long.
     let has_large_copy = entries
         .iter()
         .any(|(_, command)| matches!(command, Some(LogCommand::CopyLarge { .. })));

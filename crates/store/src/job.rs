@@ -1,5 +1,5 @@
-//! Jobs that modify stored blocks or dictionaries. They run on the writer's thread between two
-//! batches, because no other thread may write.
+//! Jobs that modify stored blocks of records or compression dictionaries. Only the store's writer
+//! thread may write to the storage engine, so it runs them between two of its write batches.
 
 use std::{fmt, sync::Arc};
 
@@ -9,12 +9,13 @@ use crate::{
     meta::MetaRecord,
 };
 
-/// A batch that is being prepared. The engine has everything that was queued before it.
+/// What a job needs to prepare a write batch. All writes queued before the job are in the engine.
 pub(crate) struct BatchEdit<'a> {
     pub(crate) engine: &'a dyn Engine,
-    /// Empty before and after a job.
+    /// Packs records into blocks. It holds no records before or after a job.
     pub(crate) builder: &'a mut BlockBuilder,
-    /// The meta record, which is written with the batch.
+    /// The store's summary record, with the applied log position and counts of the stored data. It
+    /// is written with the batch.
     pub(crate) meta: &'a mut MetaRecord,
     pub(crate) batch: &'a mut Batch,
 }

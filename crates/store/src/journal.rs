@@ -1,15 +1,16 @@
-//! An in-memory journal of recent changes to leases, users and roles, which `changes` reads.
+//! An in-memory journal of recent changes to metadata: leases, users and roles. The archive and
+//! standbys read it through the `changes` module.
 //!
-//! A `MetadataStep` is what one entry of the Raft log did to them.
+//! A `MetadataStep` holds the metadata changes of one entry of the Raft log.
 
 use std::collections::VecDeque;
 
 use kv_core::MetadataStep;
 
-/// Memory for steps: about 20,000 grants or ends of leases.
+/// The journal's memory limit, which suffices for about 20,000 lease grants or revocations.
 const JOURNAL_BYTES_MAX: usize = 4 << 20;
 
-/// The latest steps of metadata.
+/// The metadata changes of the most recent log entries, oldest first.
 #[derive(Debug)]
 pub(crate) struct MetadataJournal {
     /// The journal has all steps after this log index.
@@ -39,10 +40,10 @@ impl MetadataJournal {
         }
     }
 
-    /// The steps after an entry; `None` if some are missing.
+    /// The steps after the log entry at `index`; `None` if the journal does not have them all.
     pub(crate) fn steps_after(&self, index: u64) -> Option<Vec<MetadataStep>> {
         // A reader passes index 0 to ask for all metadata, which the journal cannot provide.
-        if index < self.base_index.max(1) {
+        if index == 0 || index < self.base_index {
             return None;
         }
 

@@ -1,10 +1,10 @@
-//! Records that a sweep has removed from the index and the tally, but could not take out of their
-//! damaged block.
+//! Markers for leftover records: those that a sweep has removed from the key index and the tally,
+//! but could not remove from their block, because the block is damaged.
 //!
 //! The block may become readable again, and a put that outlived its deletion would resurrect the
 //! key. Each such record therefore has a marker until the block is repaired: loading skips marked
-//! records, and no snapshot is sent. A marker is only a key, which the engine stores in both its
-//! index and its manifest.
+//! records, and no snapshot is sent. A marker has an empty value, so the engine keeps it in both
+//! sled and the manifest.
 //!
 //! A *sweep* removes compacted records, a *block* is an engine value with several records, and the
 //! *tally* is a running total against which the stored records are checked. `codec::seal` adds a
@@ -51,7 +51,8 @@ pub(crate) fn unmark(
 
 /// Returns the revisions of all marked records.
 pub(crate) fn list_all(engine: &dyn Engine) -> Result<BTreeSet<Revision>, EngineError> {
-    list_in_span(engine, &(Revision::default()..REVISION_END))
+    let all_revisions = Revision::default()..REVISION_END;
+    list_in_span(engine, &all_revisions)
 }
 
 /// Returns the revisions of the marked records in a span.
@@ -65,7 +66,8 @@ pub(crate) fn list_in_span(
     engine.lengths(
         (Bound::Included(&from), Bound::Excluded(&to)),
         &mut |key, _| {
-            revisions.extend(Revision::from_bytes(&key[1..]));
+            let after_prefix = &key[1..];
+            revisions.extend(Revision::from_bytes(after_prefix));
         },
     )?;
     Ok(revisions)

@@ -7,7 +7,7 @@
 //!
 //! The engine is the ordered key-value storage beneath the store. It holds the records in *blocks*,
 //! which are compressed with `dictionaries`. A *sweep* removes compacted records from their blocks,
-//! and *erasure* removes what is left of them in the files.
+//! and *erasure* removes their remaining traces from the files.
 
 use std::{
     sync::{
@@ -52,8 +52,8 @@ pub(crate) struct CoreState {
     pub(crate) applied: Option<AppliedPoint>,
     /// The latest changes of metadata, such as leases and users.
     pub(crate) journal: MetadataJournal,
-    /// All records and authors from this revision on are present. It is at most the compacted
-    /// revision.
+    /// From this revision on, all records are still stored, with the information on who wrote them.
+    /// It is at most the compacted revision.
     pub(crate) history_complete_from: i64,
 }
 
@@ -127,7 +127,8 @@ pub(crate) struct LiveGeneration {
     /// Why the generation on disk could not be loaded, in which case this is an empty placeholder
     /// for it. `None` for a normal generation.
     pub(crate) load_error: Option<String>,
-    /// Whether the previous run requested a full verification, see [`crate::Store::distrust`].
+    /// Whether the previous process called [`crate::Store::distrust`], which makes the next start
+    /// read and verify all blocks.
     pub(crate) was_distrusted: bool,
     writer: WriterHandle,
     pub(crate) cluster_id: Option<u64>,
@@ -139,9 +140,9 @@ pub(crate) struct LiveGeneration {
 /// Expected size of a value, from which the cache derives the size of its tables.
 const TYPICAL_VALUE_BYTES: u64 = 512;
 /// A read bypasses the cache if it would take more than 1/N of it.
-const READ_CACHE_SHARE: u64 = 4;
+const READ_CACHE_DIVISOR: u64 = 4;
 /// A page of a paginated read bypasses the cache if it would take more than 1/N of it.
-const PAGE_CACHE_SHARE: u64 = 512;
+const PAGE_CACHE_DIVISOR: u64 = 512;
 
 impl LiveGeneration {
     /// Opens a generation with its loaded contents, and starts its writer.
@@ -222,8 +223,8 @@ impl LiveGeneration {
         })
     }
 
-    /// Plans a read for a caller, whose permission is checked in the same state. Also returns the
-    /// compacted revision of that state.
+    /// Checks the caller's permission, and selects the revisions that a range read returns, both in
+    /// the same state. Returns that plan and the compacted revision of the state.
     pub(crate) fn plan_read(
         &self,
         caller: &Caller,
@@ -241,17 +242,18 @@ impl LiveGeneration {
         self.read_value(revision, should_cache)
     }
 
-    /// The values for a plan. Those of a long list bypass the cache: they would only replace the
-    /// values that are read often.
+    /// Returns the source of the values for a planned range read. The values of a large read bypass
+    /// the cache, where they would only evict values that are read often.
     pub(crate) fn values_for_plan(&self, plan: &Plan) -> PlanValues<'_> {
-        let share = if plan.more() {
-            PAGE_CACHE_SHARE
+        let has_more_pages = plan.more();
+        let divisor = if has_more_pages {
+            PAGE_CACHE_DIVISOR
         } else {
-            READ_CACHE_SHARE
+            READ_CACHE_DIVISOR
         };
         PlanValues {
             live: self,
-            should_cache: plan.memory_bytes() as u64 <= self.cache.capacity() / share,
+            should_cache: plan.memory_bytes() as u64 <= self.cache.capacity() / divisor,
         }
     }
 
@@ -310,8 +312,8 @@ impl LiveGeneration {
         }
     }
 
-    /// Lets [`crate::Store::trouble`] report a fault after which the store must be reopened. The
-    /// writer may only notice it later.
+    /// Marks the store as failed, so that its health check, [`crate::Store::trouble`], reports the
+    /// fault before the writer runs into it. Returns the fault.
     pub(crate) fn record_fault(&self, fault: StoreFault) -> StoreFault {
         // A full disk is not fatal: the writer retries until there is space.
         if !matches!(fault, StoreFault::NoSpace { .. }) {
@@ -320,7 +322,7 @@ impl LiveGeneration {
         fault
     }
 
-    /// Waits until the first `item_count` items are in the engine.
+    /// Waits until the first `item_count` items that were ever queued are in the engine.
     ///
     /// # Errors
     /// If the disk is full, or the writer has failed.
@@ -338,9 +340,9 @@ impl LiveGeneration {
             .map_err(|error| self.record_fault(error.into()))
     }
 
-    /// Lets `prepare` prepare a batch, and waits until that is in the engine. If `prepare` fails,
-    /// nothing is written, and the store continues. On a full disk this returns early, and
-    /// `prepare` runs again until there is space.
+    /// Has the writer call `prepare` to fill a batch, and waits until that batch is in the engine.
+    /// If `prepare` fails, nothing is written, and the store stays usable. On a full disk this
+    /// returns an error, but the job stays queued, and the writer retries it until there is space.
     pub(crate) fn run_job<T: Send + 'static>(
         &self,
         prepare: impl Fn(BatchEdit<'_>) -> Result<T, StoreFault> + Send + Sync + 'static,
@@ -353,6 +355,7 @@ impl LiveGeneration {
         let result = Arc::new(Mutex::new(None));
         let result_slot = result.clone();
         let job = WriterJob(Arc::new(move |edit| {
+            // The batch is written only if `prepare` succeeded.
             result_slot.lock().insert(prepare(edit)).is_ok()
         }));
         self.queue

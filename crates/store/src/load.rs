@@ -51,7 +51,7 @@ pub(crate) const SCHEMA: EngineSchema = EngineSchema {
     is_critical: |key| matches!(Key::from_bytes(key), Ok(Key::Meta | Key::Metadata(_))),
 };
 
-/// The last log index that an engine claims to have; 0 if it does not say.
+/// The applied log index in an engine's meta record; 0 if that record is missing or unreadable.
 pub(crate) fn applied_index(engine: &dyn Engine) -> u64 {
     let durable_index = 0;
     let applied = load_meta(engine, durable_index)
@@ -76,11 +76,11 @@ pub(crate) struct StoreContents {
     pub(crate) state: State,
     pub(crate) meta: MetaRecord,
     pub(crate) dictionaries: Arc<Dictionaries>,
-    /// The startup time that an up-to-date saved index would have saved, see
+    /// The estimated startup time spent on changes that the saved index does not cover, see
     /// [`estimate_replay_ns`].
     pub(crate) replay_ns: u64,
     pub(crate) stats: Loaded,
-    /// The damaged blocks that were met.
+    /// The damaged blocks that were found.
     pub(crate) damage: DamageTracker,
     /// Pending deletions of unusable data, see [`StoreContents::delete_discarded`].
     discarded: Batch,
@@ -281,7 +281,8 @@ struct VerifiedState {
 }
 
 impl StateLoader<'_> {
-    /// Restores the state, and verifies it against the tally.
+    /// Restores the state, and verifies it against the tally. Sets `gaps` to the revisions that are
+    /// in damaged blocks, even if the verification fails.
     fn build_state(
         &self,
         saved_index: Option<SavedIndex>,
@@ -290,8 +291,9 @@ impl StateLoader<'_> {
     ) -> Result<VerifiedState, StoreFault> {
         let mut partial = self.restore_records(saved_index, peer_records)?;
         gaps.clone_from(&partial.gaps);
-        if partial.tally.records > self.meta.record_tally.records && peer_records.count() > 0 {
-            let unswept = self.drop_swept_records(partial, peer_records)?;
+        let has_surplus_records = partial.tally.records > self.meta.record_tally.records;
+        if has_surplus_records && peer_records.count() > 0 {
+            let unswept = self.without_swept_records(partial, peer_records)?;
             partial = self.restore_records(saved_index, &unswept)?;
         }
 
@@ -305,6 +307,7 @@ impl StateLoader<'_> {
             }));
         }
 
+        // A leftover means that its block has not been repaired yet, so report the damage again.
         if let Some(&revision) = self.leftovers.first() {
             partial
                 .damage
@@ -317,22 +320,26 @@ impl StateLoader<'_> {
         })
     }
 
-    /// Peers may have sent records that this store had swept. Guesses that these are the oldest
-    /// garbage, because sweeps remove in revision order, and drops them.
-    fn drop_swept_records(
+    /// Returns `peer_records` without those that this store had already swept. The tally gives only
+    /// their number. They are assumed to be the oldest compacted records, because sweeps remove
+    /// records in revision order.
+    fn without_swept_records(
         &self,
         partial: PartialState,
         peer_records: &RepairRecords,
     ) -> Result<RepairRecords, StoreFault> {
         let surplus = partial.tally.records - self.meta.record_tally.records;
         let state = self.finish(partial.restorer)?;
+        // A record's head is the record without its value.
         let heads = partial
             .gaps
             .into_iter()
             .flat_map(|gap| peer_records.record_heads(gap));
         let garbage = heads.filter(
             |(revision, RecordHead::Put { key, .. } | RecordHead::Delete { key })| {
-                !self.leftovers.contains(revision) && !state.kept(*revision, key)
+                let is_in_tally = !self.leftovers.contains(revision);
+                let survives_compaction = state.kept(*revision, key);
+                is_in_tally && !survives_compaction
             },
         );
 
@@ -400,6 +407,7 @@ impl StateLoader<'_> {
             let verified = value.and_then(|value| {
                 Ok(Block::decode(&key, &value)?.verify(&mut last_revision, self.dictionaries)?)
             });
+            // `catch_damage` turns damage into the inner error, and propagates all other faults.
             let block = match catch_damage(verified)? {
                 Ok(block) => block,
                 Err(reason) if self.mode == LoadMode::Full => return Err(damage_fault(reason)),
@@ -463,6 +471,7 @@ impl StateLoader<'_> {
         partial.restorer.push(revision, head).map_err(damage_fault)
     }
 
+    /// Adds the metadata to the restored records, and builds the state.
     fn finish(&self, mut restorer: Restorer) -> Result<State, StoreFault> {
         load_metadata(self.engine, self.meta, &mut restorer)?;
         restorer

@@ -1,8 +1,9 @@
-//! Background work that the caller asks for in small steps: sweeping, and saving the index. Only
-//! one of them is under way at a time.
+//! Background work that the caller asks for in small steps: sweeping, and saving the key index.
+//! Only one of them is under way at a time.
 //!
 //! A sweep removes compacted records, first from the key index and then from the storage engine.
-//! Its backlog is what only the engine still has. An open snapshot pins these records.
+//! Its backlog is the records that it has removed from the index, but not yet from the engine. An
+//! open snapshot pins the compacted records, which pauses the sweep.
 
 use kv_core::Effects;
 
@@ -37,6 +38,7 @@ impl Store {
     pub fn save_index_step(&self) -> Result<bool, StoreFault> {
         let live = self.live();
         let mut maintenance = live.maintenance.lock();
+        // Earlier on-disk formats have no saved index.
         if live.index_staleness.is_save_due() && self.format_is_current() {
             begin_index_save(&live, &mut maintenance);
         }
@@ -62,8 +64,9 @@ impl Store {
     }
 }
 
-/// Saves the index before a stop, unless that takes long. The next start then knows all keys,
-/// whichever block is damaged by then. If damage is already known, it is saved at any cost.
+/// Saves the index before a shutdown, unless that takes long. The next start then knows all keys,
+/// even if stored records are damaged by then. If the store is already known to be damaged, the
+/// index is saved however long that takes.
 ///
 /// # Errors
 /// As [`Store::save_index_step`].
@@ -83,8 +86,8 @@ pub(crate) fn save_index_durably(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
 ) -> Result<(), StoreFault> {
-    // Finish any save that is in progress. It must reach the engine before the next one completes,
-    // which looks there for the old parts to delete.
+    // Finish any save that is in progress, and wait until it is in the engine, because the next
+    // save searches the engine for the old parts that it must delete.
     while continue_index_save(live, maintenance)? {}
     live.wait_written(live.queue.pushed_count())?;
 
@@ -113,15 +116,17 @@ fn sweep_step_without_limit(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
 ) -> Result<SweepStep, StoreFault> {
-    sweep_step_with_limit(live, maintenance, i64::MAX)
+    let retain_from = i64::MAX;
+    sweep_step_with_limit(live, maintenance, retain_from)
 }
 
-/// Sweeps a slice. Returns `Pinned` instead while a snapshot is open, or while there are compacted
-/// revisions from `limit` on that still have all their records, which the archive may need.
+/// Does one step of a sweep. Returns `Clean` if there is nothing to sweep, and `Removed` after any
+/// progress. Returns `Pinned` while a snapshot is open, or while there are compacted revisions from
+/// `retain_from` on that still have all their records, which the archive may need.
 pub(crate) fn sweep_step_with_limit(
     live: &LiveGeneration,
     maintenance: &mut MaintenanceState,
-    limit: i64,
+    retain_from: i64,
 ) -> Result<SweepStep, StoreFault> {
     live.wait_for_capacity()?;
     if !maintenance.sweep.is_due(&live.core.read().state) {
@@ -136,7 +141,7 @@ pub(crate) fn sweep_step_with_limit(
     let sweep = &mut maintenance.sweep;
     if sweep.is_scanning() {
         let mut core = live.core.write();
-        if live.is_pinned() || core.must_retain_compacted(limit) {
+        if live.is_pinned() || core.must_retain_compacted(retain_from) {
             return Ok(SweepStep::Pinned);
         }
         core.mark_compacted_history_incomplete();
@@ -148,26 +153,27 @@ pub(crate) fn sweep_step_with_limit(
     }
 
     // Then remove it from the engine.
-    let dropped = {
+    let revisions = {
         // Snapshots are pinned under this lock too. So either the check below sees the pin, or the
         // snapshot waits until the removal that is queued here has been written.
         let mut core = live.core.write();
-        if live.is_pinned() || core.must_retain_compacted(limit) {
+        if live.is_pinned() || core.must_retain_compacted(retain_from) {
             return Ok(SweepStep::Pinned);
         }
         core.mark_compacted_history_incomplete();
-        let (dropped, completed_revision) = sweep.next_slice();
+        // `completed_revision` is the compacted revision, if this slice completes its sweep.
+        let (revisions, completed_revision) = sweep.next_slice();
         enqueue(
             live,
             StoreChange::Swept {
-                dropped: dropped.clone(),
+                revisions: revisions.clone(),
                 completed_revision,
             },
         );
-        dropped
+        revisions
     };
 
-    live.evict_from_cache(&dropped);
+    live.evict_from_cache(&revisions);
     // Sweeps no faster than the engine writes, so that the backlog does not just move into the
     // queue.
     live.wait_written(live.queue.pushed_count())?;

@@ -1,5 +1,5 @@
-//! The meta record: the applied point, and tallies of the records and metadata. Every batch that
-//! changes these also writes the meta record.
+//! The meta record summarizes a store: the last applied log entry, and tallies of the records and
+//! of the metadata (leases, users and so on). Every batch that changes these also writes it.
 //!
 //! A record is a stored put or deletion, and a block has consecutive records. `codec::seal` adds a
 //! checksum, and `codec::unseal` verifies it.
@@ -66,7 +66,7 @@ impl BlockTally {
     }
 
     fn hash_block(first_revision: Revision, bytes: u64) -> u64 {
-        // The factor is odd, so that different lengths always give different products.
+        // An odd factor is invertible modulo 2^64, so different lengths give different products.
         (hash_revision(first_revision) | 1).wrapping_mul(bytes)
     }
 }
@@ -137,7 +137,7 @@ pub(crate) struct MetaRecord {
     /// The state's revision and compacted revision at that index.
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
-    /// The compacted revision up to which garbage has been removed.
+    /// The last compacted revision whose obsolete records have all been deleted from the blocks.
     pub(crate) swept_revision: i64,
     pub(crate) record_tally: RecordTally,
     pub(crate) metadata_tally: MetadataTally,
@@ -306,7 +306,8 @@ mod tests {
 
         assert_eq!(MetaRecord::decode(&meta.encode()), Ok(meta.clone()));
 
-        let empty = MetaRecord::empty(None);
+        let cluster_id = None;
+        let empty = MetaRecord::empty(cluster_id);
         assert_eq!(MetaRecord::decode(&empty.encode()), Ok(empty));
     }
 

@@ -2,15 +2,15 @@
 
 use crate::engine::SledOptions;
 
-/// Who writes applied entries to the engine.
+/// Which thread writes applied log entries to the storage engine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Drive {
     /// The store's own thread.
     #[default]
     Thread,
-    /// The caller, through [`Store::drive`](crate::Store::drive) and through calls that would
-    /// otherwise wait for the thread. For simulations, which run everything on one thread and
-    /// decide when it happens.
+    /// The caller's thread, in [`Store::drive`](crate::Store::drive) and in calls that would
+    /// otherwise wait for the store's thread. For simulations, which run everything on one thread
+    /// and control when writes happen.
     Caller,
 }
 
@@ -45,7 +45,7 @@ pub struct Options {
     pub cluster_id: Option<u64>,
     /// Settings of the engine on disk.
     pub sled: SledOptions,
-    /// Who writes applied entries to the engine.
+    /// Which thread writes applied log entries to the storage engine.
     pub drive: Drive,
 }
 

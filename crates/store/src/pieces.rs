@@ -20,7 +20,8 @@ pub struct RangePieces {
 }
 
 impl Store {
-    /// Plans a read for a caller. [`RangePieces::next_piece`] fetches the values.
+    /// Starts a range read with the permissions of `caller`, and selects its keys without reading
+    /// values. [`RangePieces::next_piece`] fetches those.
     ///
     /// # Errors
     /// [`ReadError::Refused`] if the revision is compacted or in the future, or if the caller lacks
@@ -31,7 +32,7 @@ impl Store {
         range: &Range,
     ) -> Result<RangePieces, ReadError> {
         let live = self.live();
-        let (plan, _) = live.plan_read(caller, range)?;
+        let (plan, _compacted_revision) = live.plan_read(caller, range)?;
         Ok(RangePieces { live, plan })
     }
 }
@@ -47,7 +48,8 @@ impl RangePieces {
         self.plan.memory_bytes()
     }
 
-    /// The revisions under which the values are stored, for [`Store::puts_at`].
+    /// The revision of each selected key's put, under which its value is stored.
+    /// [`Store::puts_at`] reads the values at such revisions.
     pub fn places(&self) -> &[Revision] {
         self.plan.revisions()
     }
@@ -62,7 +64,7 @@ impl RangePieces {
         self.plan.count()
     }
 
-    /// Whether the limit excludes keys.
+    /// etcd's `more`: whether the range has further keys beyond the request's limit.
     pub fn more(&self) -> bool {
         self.plan.more()
     }
@@ -78,6 +80,7 @@ impl RangePieces {
     pub fn next_piece(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
         let values = self.live.values_for_plan(&self.plan);
         let piece = self.plan.next_piece_with(
+            // A read of keys only is answered from the key index.
             |lookup| self.live.core.read().state.look_up(lookup),
             &values,
             bytes_max,

@@ -9,10 +9,13 @@ macro_rules! test_only_bug {
     };
 }
 
-/// Counts `index` as durable without a sync.
+/// A planted bug: raises the durable log index to `index` without syncing. Returns the new value.
 #[cfg(feature = "planted")]
-pub(crate) fn mark_durable_unsynced(durable: &std::sync::atomic::AtomicU64, index: u64) -> u64 {
-    durable
+pub(crate) fn mark_durable_unsynced(
+    durable_index: &std::sync::atomic::AtomicU64,
+    index: u64,
+) -> u64 {
+    durable_index
         .fetch_max(index, std::sync::atomic::Ordering::AcqRel)
         .max(index)
 }

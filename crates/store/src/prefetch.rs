@@ -1,13 +1,13 @@
 //! Reads the values that commands need, before the state is locked to apply them.
 //!
-//! Only the applier changes the state, so a command reads values that either exist now or were
-//! written by an earlier command of the same call. Values that are not prefetched, such as those
-//! beyond [`VALUES_MAX`], are read with the state locked. This is correct, but delays other
+//! Only the applying thread changes the state, so a command reads values that either exist now or
+//! were written by an earlier command of the same call. Values that are not prefetched, such as
+//! those beyond [`VALUES_MAX`], are read with the state locked. This is correct, but delays other
 //! requests.
 //!
 //! Kubernetes updates a key with a transaction that compares its revision, and reads the key if
-//! that fails, which is rare. The index tells beforehand that it will succeed, so that value is not
-//! read.
+//! that fails, which is rare. If the key index shows that the comparison will succeed, the value is
+//! not prefetched.
 //!
 //! `LiveGeneration` is the open store: its state in memory and its storage engine. `Command::bare`
 //! strips the caller's identity (`Command::As`). `Command::Standby` replicates another cluster.
@@ -43,7 +43,7 @@ pub(crate) fn prefetch<'a>(
     fetch_values(live, revisions)
 }
 
-/// Reads values, and keeps them only in the cache.
+/// Fails if the value of one of these revisions is damaged. The values are only cached.
 pub(crate) fn check_readable(
     live: &LiveGeneration,
     revisions: &[Revision],
@@ -75,7 +75,8 @@ pub(crate) fn plan_txn(state: &State, txn: &Txn) -> (Vec<Revision>, usize) {
 /// The revisions whose values a read is likely to need. There are none if the key index can answer
 /// it, because it asks only for keys.
 fn needed_revisions(plan: &kv_core::Plan) -> &[Revision] {
-    if plan.is_in_index() {
+    let needs_no_values = plan.is_in_index();
+    if needs_no_values {
         &[]
     } else {
         plan.revisions()
@@ -201,7 +202,9 @@ fn can_skip_failure_branch(state: &State, txn: &Txn) -> bool {
     };
     let is_one_key =
         compare.range_end.is_empty() && read.range_end.is_empty() && read.key == compare.key;
-    is_one_key && read.revision == 0 && state.holds_by_index(compare) == Some(true)
+    let reads_current_revision = read.revision == 0;
+    // `holds_by_index` evaluates a comparison with the key index alone; `None` if it cannot.
+    is_one_key && reads_current_revision && state.holds_by_index(compare) == Some(true)
 }
 
 /// The reads of a transaction's comparisons and of both its branches.
@@ -284,6 +287,7 @@ mod tests {
         (state, recorder)
     }
 
+    /// An update as Kubernetes sends it: puts `key` if it equals `target`, and otherwise reads.
     fn update_txn(key: &'static str, target: CompareTarget, read: Range) -> Command {
         Command::Txn(Txn {
             compare: vec![Compare {
@@ -300,6 +304,7 @@ mod tests {
     #[test]
     fn an_update_reads_its_key_only_after_a_conflict() {
         let (state, _) = populated_state();
+        // `a` is at revision 2, so the comparison with revision 1 is a conflict.
         for (revision, reads) in [(2, 0), (1, 1)] {
             let read = range_request(&"a".into(), &Bytes::new());
             let update = update_txn("a", CompareTarget::Mod(revision), read);

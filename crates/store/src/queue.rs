@@ -5,8 +5,9 @@
 //! the disk, however small it is. Until then, reads find the records here. A single thread, see
 //! `writer`, takes items from the front, in order.
 //!
-//! An applier waits while more than [`QUEUED_BYTES_MAX`] are queued. If the disk is full then, or
-//! the engine has failed, it gets an error and nothing is applied.
+//! The thread that applies entries, the applier, waits while more than [`QUEUED_BYTES_MAX`] are
+//! queued. If the disk is full then, or the engine has failed, it gets an error and nothing is
+//! applied.
 //!
 //! The engine is the key-value storage on disk. Its meta record holds the last applied log entry
 //! (`AppliedPoint`) and the revisions. The saved index is a copy of the key index that shortens a
@@ -29,7 +30,7 @@ use crate::{AppliedPoint, error::StoreFault, job::WriterJob};
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
 /// How long the writer waits for more items before it writes those it has. Waiting longer would
 /// wake sled's threads less often, but the larger batches then delay requests by as much.
-const LINGER: Duration = Duration::from_millis(30);
+const BATCH_DELAY: Duration = Duration::from_millis(30);
 /// Number of writes and bytes that are written without waiting for more. They also limit the size
 /// of a batch, unless a single item is larger, because sled answers no reads while it applies a
 /// batch.
@@ -63,10 +64,10 @@ pub(crate) enum StoreChange {
     IndexPart { part: u32, keys: Bytes },
     /// All parts of the next saved index have been queued.
     IndexSaved { last_revision: i64, part_count: u32 },
-    /// Garbage is to be removed, in order of revision. If `completed_revision` is set, no garbage
-    /// is left afterwards for that compacted revision.
+    /// The compacted records at the sorted `revisions` are to be removed. If
+    /// `completed_revision` is set, they are the last ones of the compaction at that revision.
     Swept {
-        dropped: Vec<Revision>,
+        revisions: Vec<Revision>,
         completed_revision: Option<i64>,
     },
     /// Other work, which has a batch of its own.
@@ -114,8 +115,9 @@ fn record_bytes(record: &Record) -> u64 {
 /// The queue between appliers and the writer.
 #[derive(Debug, Default)]
 pub(crate) struct WriteQueue {
-    /// The records of all queued items that have any, oldest first.
-    overlay: RwLock<VecDeque<Records>>,
+    /// The records of all queued items that have any, oldest first. They are kept apart from
+    /// `state`, so that readers do not contend for its mutex.
+    queued_records: RwLock<VecDeque<Records>>,
     state: Mutex<QueueState>,
     /// Signals the writer.
     work_available: Condvar,
@@ -131,14 +133,14 @@ struct QueueState {
     /// Total number of items pushed, and written.
     pushed_count: u64,
     written_count: u64,
-    /// The largest number of written items that a thread waits for.
+    /// The highest `written_count` that a thread has waited for.
     awaited_count: u64,
     /// When the writer stops waiting for more items; `None` while the queue is empty.
     flush_deadline: Option<Instant>,
     is_closing: bool,
     /// Set while the disk is full.
     no_space_fault: Option<StoreFault>,
-    /// Set once the writer has failed for good.
+    /// Set once the writer has failed permanently.
     fatal_fault: Option<StoreFault>,
 }
 
@@ -183,7 +185,7 @@ impl WriteQueue {
     /// state's write lock, so that items are in the order of the changes.
     pub(crate) fn push(&self, item: QueueItem) {
         if !item.records.is_empty() {
-            self.overlay.write().push_back(item.records.clone());
+            self.queued_records.write().push_back(item.records.clone());
         }
 
         let mut state = self.state.lock();
@@ -194,34 +196,40 @@ impl WriteQueue {
         state.items.push_back(Arc::new(item));
 
         let now = Instant::now();
-        let flush_deadline = *state.flush_deadline.get_or_insert(now + LINGER);
+        let flush_deadline = *state.flush_deadline.get_or_insert(now + BATCH_DELAY);
         if state.has_full_batch() {
             state.flush_deadline = Some(now);
         }
         // Wakes the writer once for the first item, and once when it need not wait for more.
-        if was_empty || (flush_deadline > now && state.flush_deadline == Some(now)) {
+        let has_become_due = flush_deadline > now && state.flush_deadline == Some(now);
+        if was_empty || has_become_due {
             self.work_available.notify_one();
         }
     }
 
     /// The record of a revision, if it is queued.
     pub(crate) fn find_record(&self, revision: Revision) -> Option<Record> {
-        let overlay = self.overlay.read();
-        let end = overlay.partition_point(|records| records[0].0 <= revision);
-        let records = &overlay[end.checked_sub(1)?];
+        let queued_records = self.queued_records.read();
+        // Only the last item that starts at or before the revision can contain it.
+        let end = queued_records.partition_point(|records| {
+            let (first_revision, _) = &records[0];
+            *first_revision <= revision
+        });
+        let records = &queued_records[end.checked_sub(1)?];
 
         let position = records
             .binary_search_by_key(&revision, |(queued, _)| *queued)
             .ok()?;
-        Some(records[position].1.clone())
+        let (_, record) = &records[position];
+        Some(record.clone())
     }
 
     /// The queued records from a revision on. The engine has all records before the first of them.
     pub(crate) fn records_from(&self, revision: Revision) -> Vec<Records> {
-        let overlay = self.overlay.read();
-        let first = overlay
+        let queued_records = self.queued_records.read();
+        let first = queued_records
             .partition_point(|records| records.last().is_some_and(|(last, _)| *last < revision));
-        overlay.range(first..).cloned().collect()
+        queued_records.range(first..).cloned().collect()
     }
 
     /// Up to `limit` queued authors of these revisions. The engine has all authors before the first
@@ -300,6 +308,7 @@ impl WriteQueue {
                 _ if wait_deadline.is_some_and(|wait_deadline| wait_deadline <= now) => {
                     return Some(Vec::new());
                 }
+                // Sleep until the earlier of the two deadlines, or until there is new work.
                 flush_deadline => match flush_deadline.into_iter().chain(wait_deadline).min() {
                     Some(earliest) => drop(self.work_available.wait_until(&mut state, earliest)),
                     None => self.work_available.wait(&mut state),
@@ -333,12 +342,12 @@ impl WriteQueue {
         } else if state.has_full_batch() || state.written_count < state.awaited_count {
             Some(now)
         } else {
-            Some(now + LINGER)
+            Some(now + BATCH_DELAY)
         };
         drop(state);
 
-        let overlay_count = items.iter().filter(|item| !item.records.is_empty()).count();
-        self.overlay.write().drain(..overlay_count);
+        let items_with_records = items.iter().filter(|item| !item.records.is_empty()).count();
+        self.queued_records.write().drain(..items_with_records);
         self.writer_progressed.notify_all();
     }
 
@@ -350,6 +359,7 @@ impl WriteQueue {
         self.writer_progressed.notify_all();
 
         let deadline = Instant::now() + retry_interval;
+        // New items also signal `work_available`, but must not cut the wait short.
         while !state.is_closing
             && !self
                 .work_available

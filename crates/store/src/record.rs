@@ -1,4 +1,5 @@
-//! The encoding of a record. It is canonical, so that all nodes have the same hash of the state.
+//! The encoding of a record: a stored put or deletion. It is canonical, so that all nodes have the
+//! same hash of the state.
 
 use bytes::{BufMut, Bytes};
 use kv_core::{KeyValue, Record, RecordHead, Revision};
@@ -54,8 +55,8 @@ impl<'a> RecordView<'a> {
         let kind = take_bytes(input, 1)?;
         match kind {
             [PUT_TAG] => {
-                let key_bytes = take_varint(input)?;
-                let key = take_bytes(input, key_bytes)?;
+                let key_length = take_varint(input)?;
+                let key = take_bytes(input, key_length)?;
                 let create_revision = take_i64(input)?;
                 let version = take_i64(input)?;
                 let lease = take_varint(input)?.cast_signed();
@@ -78,7 +79,7 @@ impl<'a> RecordView<'a> {
         }
     }
 
-    /// The part that the state keeps in memory.
+    /// The record without its value, which is the part that the key index keeps in memory.
     pub(crate) fn head(&self) -> RecordHead<'a> {
         match *self {
             RecordView::Put {
@@ -117,8 +118,8 @@ impl<'a> RecordView<'a> {
         })
     }
 
-    /// Like [`RecordView::to_key_value`], without a copy: `buffer` contains this record, and little
-    /// else.
+    /// Like [`RecordView::to_key_value`], but shares `buffer`, from which this view was decoded.
+    /// The result keeps all of `buffer` in memory, so it should contain little else.
     pub(crate) fn to_shared_key_value(
         self,
         revision: Revision,

@@ -2,7 +2,7 @@
 //!
 //! Without merging, a store would end up with a block for each key. Only records below the
 //! compacted revision move, because a scan of the history could miss a record that moves to a block
-//! which it has passed. Snapshots and hashes keep sweeps from running.
+//! which it has passed. Snapshots and hashes do read such records, so they pause all sweeps.
 //!
 //! A *sweep* deletes compacted records. A *block* stores consecutive records as one value, and a
 //! *draft* is its editable form. The *tallies* are totals that reveal missing records or blocks.
@@ -40,30 +40,32 @@ pub(crate) struct RecordRemoval<'a> {
     pub(crate) damage: &'a Mutex<DamageTracker>,
 }
 
-/// The last block that lost records.
+/// The block from which records were last removed. It is held back from the batch, so that the next
+/// block can be merged into it.
 struct PreviousBlock {
     /// The block's key in the engine.
     first_revision: Revision,
-    /// The block that has the rest of its records, unless none is left. It is not in the batch yet.
+    /// Its remaining records; `None` if there are none, or they were taken for a merge.
     draft: Option<BlockDraft>,
 }
 
 impl RecordRemoval<'_> {
     /// Removes the records of sorted revisions. It reads one block at a time, because a block can
     /// be as large as a request.
-    pub(crate) fn run(mut self, mut dropped: &[Revision]) -> Result<(), StoreFault> {
+    pub(crate) fn run(mut self, mut to_remove: &[Revision]) -> Result<(), StoreFault> {
         let mut previous = None;
-        while !dropped.is_empty() {
-            let (block, draft, count) = match catch_damage(self.remove_from_block(dropped))? {
+        while !to_remove.is_empty() {
+            // `catch_damage` turns damage into the inner error, and propagates all other faults.
+            let (block, draft, count) = match catch_damage(self.remove_from_block(to_remove))? {
                 Ok(result) => result,
                 Err(reason) => {
-                    dropped = self.skip_damaged_block(dropped, &reason)?;
+                    to_remove = self.skip_damaged_block(to_remove, &reason)?;
                     continue;
                 }
             };
 
-            let (removed, remaining) = dropped.split_at(count);
-            dropped = remaining;
+            let (removed, remaining) = to_remove.split_at(count);
+            to_remove = remaining;
             for &revision in removed {
                 self.meta.record_tally.remove(revision);
             }
@@ -71,7 +73,7 @@ impl RecordRemoval<'_> {
                 .block_tally
                 .remove(block.first_revision(), block.stored_bytes());
 
-            // A damaged neighbour is left alone.
+            // If the preceding block is damaged, there is no merge.
             let target =
                 catch_damage(self.take_merge_target(&draft, &mut previous))?.unwrap_or(None);
             let draft = match target {
@@ -102,43 +104,44 @@ impl RecordRemoval<'_> {
         Ok(())
     }
 
-    /// Returns the block that contains `dropped[0]`, a draft of it without the dropped records, and
-    /// the number of records removed.
+    /// Returns the block that contains `to_remove[0]`, a draft of it without the removed records,
+    /// and their number.
     fn remove_from_block(
         &mut self,
-        dropped: &[Revision],
+        to_remove: &[Revision],
     ) -> Result<(Block, BlockDraft, usize), StoreFault> {
         let missing = Damage("a record to be removed is missing");
-        let block = Block::find(self.engine, dropped[0])?.ok_or(missing)?;
+        let block = Block::find(self.engine, to_remove[0])?.ok_or(missing)?;
         let mut draft = block.to_draft(self.builder.layout())?;
-        match draft.remove(dropped, &mut self.builder.compressor)? {
+        match draft.remove(to_remove, &mut self.builder.compressor)? {
             0 => Err(missing.into()),
             count => Ok((block, draft, count)),
         }
     }
 
-    /// Handles the revisions in the damaged block that contains `dropped[0]`: their records stay
+    /// Handles the revisions in the damaged block that contains `to_remove[0]`: their records stay
     /// there, marked so that loading skips them. Returns the revisions of later blocks.
     fn skip_damaged_block<'r>(
         &mut self,
-        dropped: &'r [Revision],
+        to_remove: &'r [Revision],
         reason: &str,
     ) -> Result<&'r [Revision], StoreFault> {
-        let [from, to] = [dropped[0], dropped[dropped.len() - 1]].map(Key::encode_block_key);
+        let [from, to] = [to_remove[0], to_remove[to_remove.len() - 1]].map(Key::encode_block_key);
         let next_block_key =
             first_key(self.engine, (Bound::Excluded(&from), Bound::Included(&to)))?;
-        let count = dropped.partition_point(|revision| {
+        // The damaged block has all revisions that sort before the key of the next block.
+        let count = to_remove.partition_point(|revision| {
             next_block_key.as_ref().is_none_or(|next_block_key| {
                 Key::encode_block_key(*revision)[..] < next_block_key[..]
             })
         });
-        let (leftovers, remaining) = dropped.split_at(count);
+        let (leftovers, remaining) = to_remove.split_at(count);
 
         for &revision in leftovers {
             self.meta.record_tally.remove(revision);
             leftover::mark(revision, self.batch);
         }
-        self.damage.lock().record_block(dropped[0], reason);
+        self.damage.lock().record_block(to_remove[0], reason);
         Ok(remaining)
     }
 
@@ -148,13 +151,15 @@ impl RecordRemoval<'_> {
         }
     }
 
-    /// The block before `draft`, if the two should become one.
+    /// Returns the block before `draft`, if `draft` should be appended to it. The caller must then
+    /// write it, because it is taken out of `previous` or of the tally.
     fn take_merge_target(
         &mut self,
         draft: &BlockDraft,
         previous: &mut Option<PreviousBlock>,
     ) -> Result<Option<BlockDraft>, StoreFault> {
-        // Merging joins the frames of two blocks, and the plain layout has no frames.
+        // Merging joins the separately compressed frames of two blocks. The plain layout of older
+        // formats has no frames.
         if self.builder.layout() == Layout::Plain || !draft.is_small() {
             return Ok(None);
         }

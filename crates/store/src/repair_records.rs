@@ -20,12 +20,12 @@ use crate::{
     engine::Engine,
     error::StoreFault,
     record::RecordView,
-    walk::{self, REVISION_END, RevisionSpan, catch_damage, overlaps_any, single_span},
+    walk::{self, REVISION_END, RevisionSpan, catch_damage, overlaps_any, span_of_revision},
 };
 
 /// A page ends once the blocks that were read for it have this many bytes of records.
 const PAGE_BYTES: usize = 2 << 20;
-/// Takes the place of a key in the checksum.
+/// `codec::seal` includes an engine key in its checksum. A page has no key, so it uses this one.
 const CHECKSUM_KEY: &[u8] = b"records";
 
 /// One response to a peer's request for records.
@@ -52,6 +52,7 @@ impl RepairPage {
         while read_bytes < PAGE_BYTES
             && let Some(extent) = extents.next()
         {
+            // `catch_damage` turns damage into the inner error, and propagates all other faults.
             let Ok(Some(block)) =
                 catch_damage(read_block(engine, dictionaries, extent.span.start))?
             else {
@@ -61,7 +62,8 @@ impl RepairPage {
             read_bytes += block.plain_bytes();
             for entry in block.records() {
                 let (revision, encoded) = entry?;
-                if overlaps_any(spans, &single_span(revision)) {
+                let is_requested = overlaps_any(spans, &span_of_revision(revision));
+                if is_requested {
                     append_record(revision, encoded, with_values, &mut payload)?;
                 }
             }
@@ -123,6 +125,7 @@ impl RepairRecords {
                 u32::try_from(take_varint(input)?).map_err(|_| Damage("an impossible length"))?;
             let length = take_varint(input)?;
             let encoded = take_bytes(input, length)?;
+            // Validate the record now, so that `record_heads` cannot fail.
             RecordView::decode(encoded)?;
 
             self.0.insert(

@@ -3,9 +3,9 @@
 //! A compaction only hides revisions from clients. Their records stay until a sweep removes them,
 //! so delaying the sweep retains them without any change to the replicated state.
 //!
-//! A store that is opened cannot tell how far an interrupted sweep had got. A [`Checkpoint`] proves
-//! that it had not begun: sweeps only remove records, so the same number of records means the same
-//! records, even if an earlier release has run in between.
+//! After a restart, the store cannot tell whether a sweep had already removed some of them. A
+//! [`Checkpoint`] proves that it had not: sweeps only remove records, so the same number of records
+//! means the same records, even if an earlier release has run in between.
 //!
 //! `store.live()` is the store's current set of data, which a snapshot can replace. Revisions from
 //! its `history_complete_from` on still have all their records and authors. The author of a
@@ -25,8 +25,8 @@ use crate::{
 /// Keys that are counted per acquisition of the state's lock.
 const COUNTED_KEYS_PER_LOCK: usize = 1024;
 
-/// Lets [`sweep_step`] remove only what compactions up to this revision have left. The default is
-/// no limit.
+/// Makes [`sweep_step`] wait instead of removing records of compacted revisions from `revision` on.
+/// The default is no limit.
 pub fn limit_sweeps(store: &Store, revision: i64) {
     store.inner.sweep_limit.store(revision, Ordering::Relaxed);
 }
@@ -35,7 +35,8 @@ fn sweep_limit(store: &Store) -> i64 {
     store.inner.sweep_limit.load(Ordering::Relaxed)
 }
 
-/// The compacted revisions that are complete, if the limit holds back their sweep.
+/// The compacted revisions that still have all their records; `None` unless [`limit_sweeps`]
+/// prevents their sweep.
 pub fn retained_range(store: &Store) -> Option<Range<i64>> {
     let live = store.live();
     let core = live.core.read();
@@ -57,15 +58,17 @@ pub fn changes(store: &Store, from: Position, bytes_max: usize) -> Result<Change
 /// Describes retained revisions, so that they can be recognized after a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The revisions.
+    /// The compacted revisions that had all their records.
     pub revisions: Range<i64>,
     /// The number of their records.
     pub records: u64,
-    /// The first of them that has an author, and its time. Sweeps remove the oldest authors first.
+    /// The first of these revisions that has an author, and its time in Unix milliseconds. Sweeps
+    /// remove the oldest authors first, so this changes if any author is removed.
     pub first_author: Option<(i64, u64)>,
 }
 
-/// Describes the compacted revisions that are complete. Reads the whole key index.
+/// Builds a checkpoint of the compacted revisions that still have all their records. Reads the
+/// whole key index.
 pub fn checkpoint(store: &Store) -> Result<Checkpoint, StoreFault> {
     let live = store.live();
     let _maintenance_guard = live.maintenance.lock();
@@ -76,8 +79,8 @@ pub fn checkpoint(store: &Store) -> Result<Checkpoint, StoreFault> {
     build_checkpoint(&live, revisions)
 }
 
-/// Makes the revisions of a checkpoint readable again, if they are unchanged and no later ones can
-/// be missing.
+/// Makes the revisions of a checkpoint readable again after a restart. Does nothing if they have
+/// changed, or if later revisions may be incomplete.
 pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> {
     let live = store.live();
     let _maintenance_guard = live.maintenance.lock();
@@ -104,7 +107,7 @@ fn build_checkpoint(
     live: &LiveGeneration,
     revisions: Range<i64>,
 ) -> Result<Checkpoint, StoreFault> {
-    let records = Cell::new(0);
+    let record_count = Cell::new(0);
     let mut cursor = Some(Bytes::new());
     while let Some(key) = cursor {
         let core = live.core.read();
@@ -112,10 +115,11 @@ fn build_checkpoint(
             &core.state,
             &key,
             COUNTED_KEYS_PER_LOCK,
-            // Counts the records, and collects none.
+            // `collect` calls this filter for every record that is not swept yet. It only counts
+            // them, and returns false so that none is collected.
             |revision| {
                 if revisions.contains(&revision.main) {
-                    records.set(records.get() + 1);
+                    record_count.set(record_count.get() + 1);
                 }
                 false
             },
@@ -127,7 +131,7 @@ fn build_checkpoint(
     let authors = times::stored_authors(live, revisions.start..=revisions.end, limit)?;
     Ok(Checkpoint {
         revisions,
-        records: records.get(),
+        records: record_count.get(),
         first_author: authors.first().map(|first| (first.revision, first.unix_ms)),
     })
 }

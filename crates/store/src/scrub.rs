@@ -3,7 +3,7 @@
 //!
 //! A start does not read all values, and a read verifies only those that it needs. The scrub
 //! verifies all of them, a slice at a time, so that damage is found while other members still have
-//! a good copy. Every value has the same envelope, so the scrub need not know what it reads.
+//! a good copy. All values have the same checksum format, so the scrub need not decode them.
 //!
 //! The scrub bypasses the value cache, but not the kernel's page cache. It thus verifies what a
 //! client would get, and the kernel evicts pages that were read only once before those that are in
@@ -60,10 +60,10 @@ impl Scrub {
         mut verify: impl FnMut(&Bytes, Result<Bytes, StoreFault>) -> Result<(), StoreFault>,
     ) -> Result<bool, StoreFault> {
         while let Some(group_end) = self.find_group_end(engine)? {
-            let group = group_end.slice(..1);
+            let group_prefix = group_end.slice(..1);
             let from = match &self.last_verified_key {
-                Some(key) if key.starts_with(&group) => Bound::Excluded(key.clone()),
-                _ => Bound::Included(group),
+                Some(key) if key.starts_with(&group_prefix) => Bound::Excluded(key.clone()),
+                _ => Bound::Included(group_prefix),
             };
 
             for pair in walk::scan_past_damage(engine, from, group_end) {
@@ -82,8 +82,10 @@ impl Scrub {
         Ok(false)
     }
 
-    /// The last key of the current group, or else of the next one; `None` at the end.
+    /// Returns the last key of the current group. Between two groups, it first enters the next one
+    /// that has keys. `None` if there is no further group.
     fn find_group_end(&mut self, engine: &dyn Engine) -> Result<Option<Bytes>, StoreFault> {
+        // A group is identified by the first byte of its keys, so none follows 255.
         let mut next_group = match &self.last_verified_key {
             Some(key) => key.first().ok_or(Damage("an empty key"))?.checked_add(1),
             None => Some(0),
@@ -110,7 +112,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreFault`] if a value is damaged or cannot be read. After damage, the next step
-    /// continues behind it.
+    /// continues with the following value.
     pub fn scrub_step(&self, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, StoreFault> {
         let live = self.live();
         scrub.step(&*live.engine, bytes_max, |key, value| {
@@ -122,10 +124,10 @@ impl Store {
         })
     }
 
-    /// Damage that any operation has found since the store was opened or a snapshot was installed,
-    /// and that has not been repaired. Other values can still be read, and unless
-    /// [`Store::trouble`] reports it too, entries can be applied. See [`Store::distrust`] for what
-    /// to do. Never blocks on the disk.
+    /// Describes damage that any operation has found since the store was opened or a snapshot was
+    /// installed, and that has not been repaired. Other values can still be read. Entries can still
+    /// be applied, unless [`Store::trouble`] reports that the damage has stopped all writes. Call
+    /// [`Store::distrust`] to make the next open verify everything. Never blocks on the disk.
     pub fn damage(&self) -> Option<String> {
         let live = self.live();
         match live.queue.fault() {
@@ -228,7 +230,8 @@ mod tests {
             let damaged = damaged.map(|damaged| damaged.index(keys.len()));
             for (number, &(group, key)) in keys.iter().enumerate() {
                 // A checksum over another key makes the value invalid.
-                let checksum_key = [group, if damaged == Some(number) { 99 } else { key }];
+                let unused_key = 99;
+                let checksum_key = [group, if damaged == Some(number) { unused_key } else { key }];
                 put(&engine, &[group, key], codec::seal(&checksum_key, b"value"));
             }
 
@@ -240,7 +243,8 @@ mod tests {
                     result => break result,
                 }
                 prop_assert!(steps < 150, "the pass does not end");
-                // Append to the group with the first byte 16, more than a step can verify.
+                // Append more keys to the group 16 than a step can verify. The second byte, 200,
+                // sorts them after the initial keys.
                 for key in (0..5).map(|number| [16, 200, steps, number]) {
                     put(&engine, &key, codec::seal(&key, b"value"));
                 }

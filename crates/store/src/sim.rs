@@ -38,13 +38,14 @@ struct DirState {
     /// Whether the next open must verify everything, because damage was found.
     is_distrusted: bool,
     is_full: bool,
-    /// Whether a write was attempted while it was full.
-    has_run_full: bool,
+    /// Whether a write was attempted while the disk was full.
+    has_failed_on_full_disk: bool,
 }
 
 /// The contents of one engine.
 #[derive(Debug, Default)]
 struct EngineContents {
+    /// What reads see: `durable`, with the `unsynced` batches applied.
     visible: Arc<MemEngine>,
     durable: BTreeMap<Bytes, Bytes>,
     unsynced: Vec<Batch>,
@@ -60,7 +61,7 @@ impl Default for SimDir {
             generations: BTreeMap::new(),
             is_distrusted: false,
             is_full: false,
-            has_run_full: false,
+            has_failed_on_full_disk: false,
         };
         SimDir {
             state: Arc::new(Mutex::new(state)),
@@ -92,7 +93,8 @@ impl SimDir {
         }
 
         // A crash that loses nothing rebuilds the visible contents.
-        copy.crash(usize::MAX);
+        let kept_batches = usize::MAX;
+        copy.crash(kept_batches);
         copy
     }
 
@@ -125,19 +127,19 @@ impl SimDir {
 
     /// Whether a write was attempted while the disk was full. Reset when a store is opened.
     pub fn has_run_full(&self) -> bool {
-        self.state.lock().has_run_full
+        self.state.lock().has_failed_on_full_disk
     }
 
     pub(crate) fn intact_block_keys(&self) -> Vec<Bytes> {
-        self.block_keys(true)
+        self.block_keys(|key, value| codec::unseal(key, value).is_ok())
     }
 
     pub(crate) fn damaged_block_keys(&self) -> Vec<Bytes> {
-        self.block_keys(false)
+        self.block_keys(|key, value| codec::unseal(key, value).is_err())
     }
 
-    /// The keys of the live generation's intact or damaged blocks.
-    fn block_keys(&self, intact: bool) -> Vec<Bytes> {
+    /// The keys of the live generation's blocks whose key and value satisfy `is_wanted`.
+    fn block_keys(&self, is_wanted: fn(&Bytes, &Bytes) -> bool) -> Vec<Bytes> {
         let state = self.state.lock();
         let Some(contents) = state.generations.get(&state.current.generation) else {
             return Vec::new();
@@ -148,8 +150,7 @@ impl SimDir {
             .scan((Bound::Unbounded, Bound::Unbounded))
             .flatten()
             .filter(|(key, value)| {
-                matches!(Key::from_bytes(key), Ok(Key::Block(_)))
-                    && codec::unseal(key, value).is_ok() == intact
+                matches!(Key::from_bytes(key), Ok(Key::Block(_))) && is_wanted(key, value)
             })
             .map(|(key, _)| key)
             .collect()
@@ -176,11 +177,12 @@ impl SimDir {
         contents.durable.insert(key.clone(), value.into());
     }
 
-    /// A handle that the next crash invalidates.
+    /// Returns a handle through which a store opens the directory. The next crash invalidates it.
     pub(crate) fn mount(&self) -> SimDir {
         // Reopening after a write to a full disk loses the unsynced batches, as with sled.
-        if std::mem::take(&mut self.state.lock().has_run_full) {
-            self.crash(0);
+        if std::mem::take(&mut self.state.lock().has_failed_on_full_disk) {
+            let kept_batches = 0;
+            self.crash(kept_batches);
         }
 
         let boot_count = self.state.lock().boot_count;
@@ -208,7 +210,7 @@ impl SimDir {
 
     pub(crate) fn set_current(&self, current: CurrentGeneration) -> Result<(), EngineError> {
         let mut state = self.state.lock();
-        state.check_powered(self.boot_count)?;
+        state.check_not_crashed_since(self.boot_count)?;
         state.current = current;
         Ok(())
     }
@@ -217,8 +219,8 @@ impl SimDir {
         self.state.lock().is_distrusted
     }
 
-    pub(crate) fn set_distrusted(&self, distrusted: bool) {
-        self.state.lock().is_distrusted = distrusted;
+    pub(crate) fn set_distrusted(&self, is_required: bool) {
+        self.state.lock().is_distrusted = is_required;
     }
 
     pub(crate) fn next_generation(&self) -> u64 {
@@ -248,8 +250,8 @@ impl DirState {
     /// Fails if the disk is full. As with sled, it then keeps failing until the store is reopened,
     /// even if there is space again.
     fn check_space(&mut self) -> Result<(), EngineError> {
-        self.has_run_full |= self.is_full;
-        match (self.is_full, self.has_run_full) {
+        self.has_failed_on_full_disk |= self.is_full;
+        match (self.is_full, self.has_failed_on_full_disk) {
             (true, _) => Err(EngineError::NoSpace {
                 free_bytes: 0,
                 needed_bytes: 1,
@@ -259,8 +261,8 @@ impl DirState {
         }
     }
 
-    /// Fails for a handle from before the last crash.
-    fn check_powered(&self, boot_count: u64) -> Result<(), EngineError> {
+    /// Fails for a handle from before the last crash, whose process would no longer be running.
+    fn check_not_crashed_since(&self, boot_count: u64) -> Result<(), EngineError> {
         if boot_count == self.boot_count {
             Ok(())
         } else {
@@ -271,8 +273,8 @@ impl DirState {
 
 impl EngineContents {
     /// Makes this many of the oldest unsynced batches durable.
-    fn sync(&mut self, batches: usize) {
-        for batch in self.unsynced.drain(..batches) {
+    fn sync(&mut self, batch_count: usize) {
+        for batch in self.unsynced.drain(..batch_count) {
             for (key, value) in batch.into_writes() {
                 match value {
                     Some(value) => self.durable.insert(key, value),
@@ -302,7 +304,7 @@ impl SimEngine {
         change: impl FnOnce(&mut EngineContents) -> T,
     ) -> Result<T, EngineError> {
         let mut state = self.dir.state.lock();
-        state.check_powered(self.dir.boot_count)?;
+        state.check_not_crashed_since(self.dir.boot_count)?;
         Ok(change(
             state.generations.entry(self.generation).or_default(),
         ))

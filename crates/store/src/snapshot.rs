@@ -1,4 +1,4 @@
-//! Snapshots: the store at one applied point, as a stream of chunks.
+//! Snapshots: the store as of one applied log entry, as a stream of chunks.
 //!
 //! Records are immutable and carry their revision, so a snapshot is a scan that skips later
 //! revisions, while writes continue. It contains garbage that has not been swept yet; the receiver
@@ -128,7 +128,7 @@ pub struct SnapshotView {
     _dictionary_guard: DictionaryPin,
     header: SnapshotHeader,
     metadata: Vec<MetadataEntry>,
-    /// Positions between the chunks that were read so far.
+    /// Cursors saved every [`CHUNKS_PER_CHECKPOINT`] chunks, from which a transfer can resume.
     checkpoints: Mutex<Vec<ChunkCursor>>,
     chunks_read: AtomicU64,
 }
@@ -215,6 +215,7 @@ impl SnapshotView {
                     Err(fault) => vec![Err(self.pin.live().record_damage(fault))],
                 },
             );
+        // The last block can have records that were written after the view was created.
         records.filter(
             move |record| !matches!(record, Ok((revision, _)) if revision.main > last_revision),
         )
@@ -285,6 +286,7 @@ impl SnapshotView {
         let cursor = checkpoint.unwrap_or_else(|| self.initial_cursor(encoding));
         let mut chunks = self.chunks_at(cursor, max_bytes);
 
+        // Produce the chunks up to the receiver's position again, only to compute their hash.
         while chunks.cursor.chunk_number < progress.chunks && !chunks.is_finished {
             chunks.next_chunk()?;
         }
@@ -293,7 +295,8 @@ impl SnapshotView {
         Ok(hash_matches.then_some(chunks))
     }
 
-    /// Number of chunks read so far, without the trailer.
+    /// The number of chunks that this view has produced so far, without the trailer. Chunks that
+    /// are read again count once.
     pub fn made(&self) -> u64 {
         self.chunks_read.load(Ordering::Relaxed)
     }
@@ -343,6 +346,7 @@ impl SnapshotView {
 #[derive(Clone)]
 struct ChunkCursor {
     encoding: SnapshotEncoding,
+    /// Encodes the blocks of a packed snapshot, and tracks which dictionaries have been sent.
     packer: BlockPacker,
     /// Number of metadata entries before this position.
     metadata_count: usize,
@@ -409,7 +413,8 @@ impl Chunks<'_> {
         Ok(payload)
     }
 
-    /// The next items, until there are enough; empty at the end.
+    /// The next items of a packed snapshot (compressed records and their dictionaries), until
+    /// `max_bytes` is reached; empty at the end.
     fn packed_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
         let live = self.view.pin.live();
         let mut payload = Vec::new();
@@ -432,7 +437,7 @@ impl Chunks<'_> {
         Ok(payload)
     }
 
-    /// The next groups of authors, until there are enough; empty at the end.
+    /// The next groups of authors, until `max_bytes` is reached; empty at the end.
     fn authors_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
         let remaining = self.cursor.authors_from..=self.view.header.revision;
         let mut groups = authors::scan_groups(&*self.view.pin.live().engine, remaining);
@@ -452,7 +457,7 @@ impl Chunks<'_> {
     /// those, returns the trailer.
     fn next_chunk(&mut self) -> Result<Bytes, StoreFault> {
         self.view.pin.live().check_intact()?;
-        self.save_checkpoint();
+        self.save_checkpoint_if_due();
 
         let metadata = self.metadata_payload();
         let (kind, payload) = match self.cursor.encoding {
@@ -486,16 +491,16 @@ impl Chunks<'_> {
         ))
     }
 
-    /// Remembers this position, if the last one is far enough back.
-    fn save_checkpoint(&self) {
+    /// Saves the cursor, if [`CHUNKS_PER_CHECKPOINT`] chunks have passed since the last checkpoint.
+    fn save_checkpoint_if_due(&self) {
         let mut checkpoints = self.view.checkpoints.lock();
-        if checkpoints
+        let is_due = checkpoints
             .iter()
             .rfind(|checkpoint| checkpoint.encoding == self.cursor.encoding)
             .is_none_or(|last| {
                 last.chunk_number + CHUNKS_PER_CHECKPOINT <= self.cursor.chunk_number
-            })
-        {
+            });
+        if is_due {
             checkpoints.push(self.cursor.clone());
         }
     }

@@ -64,7 +64,7 @@ pub(crate) struct StoreInner {
     /// Locked during a sync.
     sync_lock: Mutex<()>,
     pub(crate) durable_index: AtomicU64,
-    /// Sweeps keep the compacted revisions beyond this one, see `retained::limit_sweeps`.
+    /// Sweeps keep the compacted revisions from this one on, because the archive still needs them.
     pub(crate) sweep_limit: AtomicI64,
     load_stats: Loaded,
     /// Dropped last, so that everything in the directory is closed before it is unlocked.
@@ -162,7 +162,7 @@ impl Store {
     }
 
     /// Makes the next open read and verify everything. Call it when damage was found: that open
-    /// then fails with [`OpenError::Damaged`], unless it can do without the damaged part.
+    /// then fails with [`OpenError::Damaged`], unless the damaged part is dispensable.
     pub fn distrust(&self) {
         if let Err(error) = self.inner.dir.set_verification_required(true) {
             tracing::warn!("cannot record that the next start has to verify the store: {error}");
@@ -256,8 +256,8 @@ impl Store {
     }
 
     /// Applies committed entries, which must directly follow the last applied one (the very first
-    /// entry has index 0 or 1). Entries without a command are Raft's own. `raft` belongs to the
-    /// last entry.
+    /// entry has index 0 or 1). Entries without a command are Raft's own. `raft` is Raft's encoded
+    /// state after the last entry, which the store keeps without interpreting it.
     ///
     /// Returns the outcomes and the written records. Reads see the effects from now on. The effects
     /// survive a crash of the process about a second later, or more if the engine is behind, and a
@@ -272,11 +272,12 @@ impl Store {
     /// If two threads apply at once, or if the entries do not follow the last applied one: either
     /// would make this node's state differ from that of the others.
     pub fn apply(&self, entries: &[Entry], raft: Bytes) -> Result<Applied, StoreFault> {
-        self.apply_with(entries, &[], raft)
+        let no_provenances: &[Provenance<'_>] = &[];
+        self.apply_with(entries, no_provenances, raft)
     }
 
-    /// Like [`Store::apply`], with the provenance of each entry: where the authors of its
-    /// revisions come from.
+    /// Like [`Store::apply`], with the provenance of each entry, which determines the author (user,
+    /// address and time) that is recorded for its revisions.
     ///
     /// # Errors
     /// As [`Store::apply`].
@@ -369,6 +370,7 @@ impl Store {
 
             let header_revision = plan.header_revision;
             let values = live.values_for_plan(&plan);
+            // The closure serves a read of keys only from the key index.
             match plan.finish_with(|lookup| live.core.read().state.look_up(lookup), &values) {
                 Ok(result) => {
                     return Ok(RangeRead {
@@ -385,9 +387,9 @@ impl Store {
         }
     }
 
-    /// Lists one level of a hierarchy of keys for a caller, who must be allowed to read all keys
-    /// with the prefix. Returns the current revision as well; revision 0 in the request means that
-    /// one.
+    /// Lists one level of a hierarchy of keys, like the entries of a directory. The caller must be
+    /// allowed to read all keys with the prefix. Returns the current revision and the listing. In
+    /// the request, revision 0 means the current one.
     ///
     /// # Errors
     /// As [`State::level`], and if the caller lacks permission.
@@ -588,6 +590,7 @@ fn read_planned_txn(
     let values = CurrentValues {
         live,
         prefetched: &fetched,
+        // A read-only transaction writes nothing.
         written: &[],
     };
     Ok(core

@@ -1,13 +1,13 @@
 //! Removes revisions that a compaction made unreachable, in slices that are too small to delay
 //! requests.
 //!
-//! A round first removes garbage from the index, in the order of the keys, and then from the
-//! engine, in the order of the revisions. So it rewrites each block once, however many of its
-//! records go. And a key's deletion goes last: a put that outlived it in a crash would bring the
-//! key back.
+//! A *pass* examines all keys for one compaction. To limit its memory, it works in *rounds*. A
+//! round first removes unreachable records (garbage) from the key index, in key order, and then
+//! from the engine, the storage on disk, in revision order.
 //!
-//! A pass examines all keys for one compaction, in one or more rounds. The engine is the storage on
-//! disk, which keeps records in blocks of neighboring revisions.
+//! The engine keeps records in blocks of neighboring revisions, so that order rewrites each block
+//! only once per round. It also removes a key's deletion after its puts. Otherwise, a put that
+//! survived a crash without the deletion would bring the key back.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ use crate::saved_index::IndexSave;
 
 /// Keys examined per slice, while the state is locked (about 0.1 ms).
 const KEYS_PER_SLICE: usize = 512;
-/// Records that a round collects (16 MB).
+/// A round stops scanning once it has collected this many revisions, which take 16 MB.
 const RECORDS_PER_ROUND: usize = 1 << 20;
 /// Maximum number of records removed per slice.
 const RECORDS_PER_SLICE: usize = 512;
@@ -38,7 +38,8 @@ pub enum SweepStep {
     Clean,
 }
 
-/// The progress of work that must not overlap.
+/// The progress of the sweep and of saving the key index. They share a lock, because they must not
+/// overlap.
 #[derive(Debug)]
 pub(crate) struct MaintenanceState {
     pub(crate) sweep: SweepState,
@@ -88,7 +89,7 @@ impl SweepState {
         !self.backlog.is_empty()
     }
 
-    /// Examines the next keys.
+    /// Moves the garbage of the next keys from the key index to the backlog.
     pub(crate) fn scan(&mut self, state: &mut State) {
         // A compaction during a pass affects only the keys examined after it, and gets its own pass
         // later. The current pass is not restarted: with many keys it would never end before the
@@ -104,19 +105,21 @@ impl SweepState {
     /// Ends the round's scan if it has examined all keys or collected enough records, and sorts the
     /// backlog for removal. Returns whether it did.
     pub(crate) fn try_finish_scan(&mut self) -> bool {
-        self.is_scanning = !self.has_scanned_all && self.backlog.len() < RECORDS_PER_ROUND;
-        if !self.is_scanning {
+        let is_finished = self.has_scanned_all || self.backlog.len() >= RECORDS_PER_ROUND;
+        self.is_scanning = !is_finished;
+        if is_finished {
             self.backlog.make_contiguous().sort_unstable();
         }
-        !self.is_scanning
+        is_finished
     }
 
-    /// The next records to remove, sorted, and the compacted revision if they complete its pass.
+    /// Takes the next revisions to remove from the backlog, sorted. If they complete the pass, also
+    /// returns its compacted revision.
     pub(crate) fn next_slice(&mut self) -> (Vec<Revision>, Option<i64>) {
         let count = self.next_slice_len();
-        let dropped = self.backlog.drain(..count).collect();
+        let revisions = self.backlog.drain(..count).collect();
         if self.has_backlog() {
-            return (dropped, None);
+            return (revisions, None);
         }
 
         // The round is over, so free the memory of its backlog. The next one begins with a scan.
@@ -126,9 +129,9 @@ impl SweepState {
             && let Some(completed) = self.target_revision.take()
         {
             self.completed_revision = completed;
-            return (dropped, Some(completed));
+            return (revisions, Some(completed));
         }
-        (dropped, None)
+        (revisions, None)
     }
 
     /// The number of records at the front of the backlog that fit within the limits of one slice.
@@ -138,6 +141,7 @@ impl SweepState {
         let mut last_block = None;
 
         for revision in self.backlog.iter().take(RECORDS_PER_SLICE) {
+            // The actual block boundaries are not known here, so they are estimated.
             let block = revision.main / REVISIONS_PER_BLOCK;
             if last_block != Some(block) {
                 last_block = Some(block);

@@ -38,13 +38,22 @@ impl Store {
         uncompacted_authors(&live, revisions, limit).map_err(|fault| live.record_damage(fault))
     }
 
-    /// Finds a time, in milliseconds since 1970, by bisection. It assumes that no clock has gone
-    /// back.
+    /// Finds the revisions just before and after a time, in milliseconds since 1970, by binary
+    /// search. It assumes that no clock has gone back.
     ///
     /// # Errors
     /// As [`Store::authors`].
     pub fn around(&self, unix_ms: u64) -> Result<Around, StoreFault> {
         self.bisect(|authorship| authorship.unix_ms <= unix_ms)
+    }
+
+    /// The author of the first of these revisions that has one and is not compacted.
+    fn first_author(
+        &self,
+        revisions: RangeInclusive<i64>,
+    ) -> Result<Option<Authorship>, StoreFault> {
+        let limit = 1;
+        Ok(self.authors(revisions, limit)?.pop())
     }
 
     /// Binary search for the boundary after the last revision that satisfies `is_past`.
@@ -56,7 +65,7 @@ impl Store {
         while low <= high {
             let middle = low.midpoint(high);
             // Some revisions have no recorded author, so probe the first one that has.
-            match self.authors(middle..=high, 1)?.pop() {
+            match self.first_author(middle..=high)? {
                 Some(found) if is_past(&found) => low = found.revision + 1,
                 found => {
                     high = middle - 1;
@@ -66,10 +75,11 @@ impl Store {
         }
 
         let current = next.as_ref().map_or(newest, |next| next.revision - 1);
-        // The first revision is the empty store. Nobody wrote it, so it is known without an author.
+        // The result is certain only if `current` has a recorded time. The exception is the first
+        // revision, the empty store, which has no author.
         let is_empty_store =
             current == kv_core::State::FIRST_REVISION && current >= self.compacted();
-        let is_known = is_empty_store || !self.authors(current..=current, 1)?.is_empty();
+        let is_known = is_empty_store || self.first_author(current..=current)?.is_some();
         Ok(Around {
             current: is_known.then_some(current),
             next,
@@ -84,6 +94,7 @@ const AUTHORS_PER_READ: usize = 1 << 16;
 /// revision's author only once.
 #[derive(Debug, Clone, Default)]
 pub struct TimeResolver {
+    /// The last revision whose time has been examined for clock steps.
     scanned_through: i64,
     clock_steps: ClockSteps,
 }
@@ -93,13 +104,13 @@ pub struct TimeResolver {
 pub struct AmbiguousTime {
     /// The clock step that causes the ambiguity.
     pub step: ClockStep,
-    /// The revisions.
+    /// The revisions that may have been current at that time.
     pub revisions: RangeInclusive<i64>,
 }
 
 impl TimeResolver {
-    /// Reads the times of new revisions, and returns all steps for a reader whose clock shows
-    /// `now_ms`.
+    /// Reads the times of new revisions, and returns all clock steps. The caller's current time,
+    /// `now_ms`, counts as a further step if it is far behind the recorded times.
     ///
     /// # Errors
     /// As [`Store::authors`].
@@ -114,12 +125,13 @@ impl TimeResolver {
             self.scanned_through = authors.last().map_or(newest, |last| last.revision);
         }
 
-        let mut clock = self.clock_steps.clone();
-        clock.observe_reader_clock(newest, now_ms);
-        Ok(clock)
+        let mut steps = self.clock_steps.clone();
+        steps.observe_reader_clock(newest, now_ms);
+        Ok(steps)
     }
 
-    /// Like [`Store::around`].
+    /// Like [`Store::around`], but allows for clock steps. The inner error means that a step makes
+    /// it uncertain which revision was current at `unix_ms`.
     ///
     /// # Errors
     /// As [`Store::authors`].
@@ -133,6 +145,7 @@ impl TimeResolver {
         test_only_bug!("clock-steps-ignored" => let clock = ClockSteps::default());
 
         let revision_and_time = |authorship: &Authorship| (authorship.revision, authorship.unix_ms);
+        // The search needs ascending times, so it uses times that are adjusted for the steps.
         let locate = |unix_ms| {
             store.bisect(|authorship| {
                 clock.monotonic_time_ms(revision_and_time(authorship), now_ms) <= unix_ms
@@ -146,11 +159,11 @@ impl TimeResolver {
         };
 
         let found = locate(unix_ms)?;
-        let last = revision_before(&found);
+        let current = revision_before(&found);
         let neighbours = [
             store
-                .authors(last..=last, 1)?
-                .first()
+                .first_author(current..=current)?
+                .as_ref()
                 .map(revision_and_time),
             found.next.as_ref().map(revision_and_time),
         ];
@@ -160,7 +173,7 @@ impl TimeResolver {
 
         // The time is ambiguous: report all revisions that the clock step affects. They begin with
         // the one that was current just before the time to which the clock went back.
-        let first = revision_before(&locate(step.to_ms.saturating_sub(1))?).min(last);
+        let first = revision_before(&locate(step.to_ms.saturating_sub(1))?).min(current);
         // If the step corrected a clock that was known to be fast, the times after it are reliable.
         // Otherwise they stay ambiguous until the clock has reached its earlier time again.
         let end = if step.was_correction(now_ms) {
@@ -168,7 +181,7 @@ impl TimeResolver {
         } else {
             revision_before(&locate(step.from_ms)?)
         };
-        let revisions = first..=end.max(last);
+        let revisions = first..=end.max(current);
         Ok(Err(AmbiguousTime { step, revisions }))
     }
 }

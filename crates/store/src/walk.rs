@@ -24,13 +24,13 @@ pub(crate) const REVISION_END: Revision = Revision {
     sub: 0,
 };
 
-/// The span of one revision.
-pub(crate) fn single_span(revision: Revision) -> RevisionSpan {
+/// The span that contains only this revision.
+pub(crate) fn span_of_revision(revision: Revision) -> RevisionSpan {
     let sub = revision.sub.saturating_add(1);
     revision..Revision { sub, ..revision }
 }
 
-/// The first revision after those of a transaction.
+/// The first revision after all sub-revisions of the main revision `main`.
 pub(crate) fn revision_after(main: i64) -> Revision {
     Revision {
         main: main.saturating_add(1),
@@ -58,15 +58,15 @@ impl BlockExtent {
     }
 }
 
-/// The blocks that overlap ascending spans. The last block of the store ends at `end`. Looks at the
-/// keys of all blocks.
+/// The blocks that overlap any of the ascending `spans`. The last block of the store is taken to
+/// end at `end`. Visits the keys of all blocks.
 pub(crate) fn block_extents(
     engine: &dyn Engine,
     spans: &[RevisionSpan],
     end: Revision,
 ) -> Result<Vec<BlockExtent>, EngineError> {
     let mut extents = Vec::new();
-    let mut finish_block = |previous: Option<(Revision, u64)>, end| {
+    let mut push_if_overlapping = |previous: Option<(Revision, u64)>, end| {
         if let Some((start, stored_bytes)) = previous
             && overlaps_any(spans, &(start..end))
         {
@@ -84,11 +84,12 @@ pub(crate) fn block_extents(
         (Bound::Included(&from), Bound::Unbounded),
         &mut |key, bytes| {
             if let Ok(Key::Block(first)) = Key::from_bytes(key) {
-                finish_block(previous.replace((first, bytes)), first);
+                push_if_overlapping(previous, first);
+                previous = Some((first, bytes));
             }
         },
     )?;
-    finish_block(previous, end);
+    push_if_overlapping(previous, end);
     Ok(extents)
 }
 

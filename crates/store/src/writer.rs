@@ -1,7 +1,8 @@
 //! The thread that writes queued items to the engine. No other thread writes there.
 //!
-//! The meta record holds tallies, by which a start verifies that nothing is missing. A sweep
-//! removes compacted records. `codec::seal` adds a version and a checksum to a value.
+//! The meta record holds tallies (counts and checksums of what is stored), by which a start
+//! verifies that nothing is missing. A sweep removes compacted records. `codec::seal` adds a
+//! version and a checksum to a value.
 
 use std::{
     collections::BTreeMap,
@@ -39,8 +40,9 @@ pub(crate) struct EngineWriter {
     engine: Arc<dyn Engine>,
     /// The meta record as it is in the engine.
     meta: MetaRecord,
-    /// Empty between batches.
+    /// Packs records into compressed blocks. It holds no records between batches.
     builder: BlockBuilder,
+    /// How far the copy of the key index on disk is behind the written batches.
     index_staleness: Arc<IndexStaleness>,
     pub(crate) damage: Arc<Mutex<DamageTracker>>,
 }
@@ -97,8 +99,12 @@ impl EngineWriter {
         // The first maintenance is due at once, because the engine may have to rebuild its index.
         let mut next_maintenance = Some(Instant::now());
         while let Some(items) = self.queue.next_batch(next_maintenance) {
-            if !items.is_empty() && !matches!(self.process_batch(&items), Ok(true)) {
-                break;
+            // There are no items if only the maintenance is due.
+            if !items.is_empty() {
+                let was_written = matches!(self.process_batch(&items), Ok(true));
+                if !was_written {
+                    break;
+                }
             }
 
             if next_maintenance.is_none_or(|due| due <= Instant::now()) {
@@ -136,7 +142,7 @@ impl EngineWriter {
         if written {
             self.queue.complete_batch(items.len());
             match self.builder.compressor.train_if_due(&*self.engine) {
-                // If the disk is full, the dictionary is discarded.
+                // If the disk is full, the newly trained compression dictionary is discarded.
                 Ok(()) | Err(StoreFault::NoSpace { .. }) => {}
                 Err(fault) => return Err(self.fail_permanently(fault)),
             }
@@ -194,6 +200,7 @@ impl EngineWriter {
         }
 
         let PendingBatch { batch, meta, .. } = &mut pending;
+        // Record who wrote each new revision.
         let new_authors = items.iter().flat_map(|item| &item.authors).cloned();
         authors::append(&*self.engine, new_authors.collect(), batch)?;
 
@@ -270,12 +277,12 @@ impl EngineWriter {
                 }
             }
             StoreChange::Swept {
-                dropped,
+                revisions,
                 completed_revision,
             } => {
                 meta.swept_revision = completed_revision.unwrap_or(meta.swept_revision);
                 authors::sweep(&*self.engine, meta.compacted, batch)?;
-                self.remove_records(dropped, pending)?;
+                self.remove_records(revisions, pending)?;
             }
         }
         Ok(())
@@ -283,11 +290,11 @@ impl EngineWriter {
 
     fn remove_records(
         &mut self,
-        dropped: &[Revision],
+        revisions: &[Revision],
         pending: &mut PendingBatch,
     ) -> Result<(), StoreFault> {
         let PendingBatch { batch, meta, .. } = pending;
-        let swept_count = saved_index::record_swept_revisions(dropped, meta, batch);
+        let swept_count = saved_index::record_swept_revisions(revisions, meta, batch);
         let (new_records, new_bytes) = (0, 0);
         pending.replay_ns += estimate_replay_ns(new_records, new_bytes, swept_count);
 
@@ -298,7 +305,7 @@ impl EngineWriter {
             meta,
             batch,
         };
-        removal.run(dropped)
+        removal.run(revisions)
     }
 }
 
@@ -327,7 +334,7 @@ fn put_metadata(
     Ok(())
 }
 
-/// Fails the queue when dropped, which wakes all threads that wait for the writer.
+/// Fails the queue when revisions, which wakes all threads that wait for the writer.
 struct WriterExitGuard(Arc<WriteQueue>);
 
 impl Drop for WriterExitGuard {
@@ -408,7 +415,7 @@ mod tests {
         let change = StoreChange::Applied {
             point,
             revision: main,
-            compacted: -1,
+            compacted: kv_core::State::NEVER_COMPACTED,
         };
 
         let effects = Effects {
@@ -420,19 +427,24 @@ mod tests {
 
     fn start_writer(engine: &Arc<FaultyEngine>) -> (Arc<WriteQueue>, JoinHandle<()>) {
         let queue = Arc::new(WriteQueue::default());
-        let is_current = true;
+        let is_current_format = true;
         let sample_bytes = usize::MAX;
-        let builder = BlockBuilder::new(StoreFormat::new(is_current), Arc::default(), sample_bytes);
+        let builder = BlockBuilder::new(
+            StoreFormat::new(is_current_format),
+            Arc::default(),
+            sample_bytes,
+        );
         let (threshold_min_ns, replay_ns, record_count) = (0, 0, 0);
         let staleness = Arc::new(IndexStaleness::new(
             threshold_min_ns,
             replay_ns,
             record_count,
         ));
+        let cluster_id = None;
         let writer = EngineWriter::new(
             queue.clone(),
             engine.clone(),
-            MetaRecord::empty(None),
+            MetaRecord::empty(cluster_id),
             builder,
             staleness,
         );

@@ -5,8 +5,9 @@
 //! changes. Compacted records that are not swept yet are needed too. If all peers have swept them,
 //! the repair waits for the local sweep, which knows whether an open snapshot still needs them.
 //!
-//! A sweep removes compacted records. `leftover` marks those that it could not take out of a
-//! damaged block.
+//! A sweep removes compacted records, first from the key index and then from their blocks; in
+//! between, they are its backlog. `leftover` marks those that it could not take out of a damaged
+//! block.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -25,7 +26,8 @@ use crate::{
     removal::put_block,
     repair_records::{RepairRecords, read_block},
     walk::{
-        self, BlockExtent, RevisionSpan, catch_damage, overlaps_any, revision_after, single_span,
+        self, BlockExtent, RevisionSpan, catch_damage, overlaps_any, revision_after,
+        span_of_revision,
     },
 };
 
@@ -82,28 +84,29 @@ pub(super) fn repair(
 }
 
 /// Returns the damaged blocks, and the revision through which the index is saved (0 if it is not).
-/// Readers record damage under any revision of a block, so this also merges those findings into one
-/// per block.
+/// A reader reports damage under the revision that it tried to read, so this also merges the
+/// reports into one per block.
 fn locate_damaged_blocks(live: &LiveGeneration) -> Result<(Vec<BlockExtent>, i64), StoreFault> {
     let damage = live.damage.clone();
     // Runs on the writer's thread, because only that thread knows where the last block ends.
     live.run_job(move |edit| {
         let mut revisions = leftover::list_all(edit.engine)?;
         revisions.extend(damage.lock().block_revisions());
-        let spans: Vec<RevisionSpan> = revisions.into_iter().map(single_span).collect();
+        let spans: Vec<RevisionSpan> = revisions.into_iter().map(span_of_revision).collect();
         let extents = walk::block_extents(edit.engine, &spans, revision_after(edit.meta.revision))?;
 
         let mut damage = damage.lock();
         let Some(reason) = damage.first_error().cloned() else {
             return Ok((Vec::new(), 0));
         };
-        // Keep one finding under each block's key, and remove those under its later revisions.
+        // Keep one report under each block's key, and remove those under its later revisions.
         for extent in &extents {
             damage.record(extent.key(), &reason);
-            damage.remove_blocks(&(single_span(extent.span.start).end..extent.span.end));
+            let later_revisions = span_of_revision(extent.span.start).end..extent.span.end;
+            damage.remove_blocks(&later_revisions);
         }
 
-        // Findings below the first located block refer to blocks that have since been removed.
+        // Reports below the first located block refer to blocks that have since been removed.
         let first_located = extents
             .first()
             .map_or(walk::REVISION_END, |extent| extent.span.start);
@@ -137,13 +140,15 @@ fn expected_writes(live: &LiveGeneration, extents: &[BlockExtent]) -> Vec<Unswep
     let spans: Vec<RevisionSpan> = extents.iter().map(|extent| extent.span.clone()).collect();
 
     let mut writes = Vec::new();
+    // Each call continues at the key `from`, appends the stored writes in `spans`, and returns the
+    // next key to examine.
     let mut cursor = Some(Bytes::new());
     while let Some(from) = cursor {
         cursor = UnsweptWrite::collect(
             &live.core.read().state,
             &from,
             KEYS_PER_LOCK,
-            |revision| overlaps_any(&spans, &single_span(revision)),
+            |revision| overlaps_any(&spans, &span_of_revision(revision)),
             &mut writes,
         );
     }
@@ -161,7 +166,8 @@ fn repair_block(
     peer_records: &RepairRecords,
     progress: &mut RepairProgress,
 ) -> Result<(), StoreFault> {
-    // The read error may have been transient, so try the stored block first.
+    // The read error may have been transient, so try the stored block first. If it is still
+    // damaged, there are no local records.
     let local_records = catch_damage(read_local_records(live, extent))?.unwrap_or_default();
     let is_intact = !local_records.is_empty()
         && local_records
@@ -193,9 +199,8 @@ fn repair_block(
     }
 
     if let (Some(first), Some(last)) = (missing.first(), missing.last()) {
-        progress
-            .missing_spans
-            .push(first.revision()..single_span(last.revision()).end);
+        let after_last = span_of_revision(last.revision()).end;
+        progress.missing_spans.push(first.revision()..after_last);
         // Compacted writes are not reported, because the sweep will remove them.
         let keys = missing
             .iter()
@@ -254,11 +259,13 @@ fn replace_block(
     let range = (Bound::Included(&key[..]), Bound::Excluded(&end[..]));
 
     // The range must still hold exactly one block, with the same key and size.
-    let mut found = Vec::new();
+    let mut block_count = 0;
+    let mut has_old_block = false;
     edit.engine.lengths(range, &mut |stored_key, bytes| {
-        found.push((stored_key == key, bytes))
+        block_count += 1;
+        has_old_block |= stored_key == key && bytes == old.stored_bytes;
     })?;
-    if found != [(true, old.stored_bytes)] {
+    if block_count != 1 || !has_old_block {
         return Ok(false);
     }
 

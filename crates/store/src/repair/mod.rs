@@ -18,10 +18,10 @@
 //!    [`read_for_peer`], and collects the pages in [`RepairRecords`]. A record never changes, so
 //!    any member can supply it, without a leader or a quorum.
 //! 4. **Rewrite.** The next [`step`] checks each record against the key index. Once it has them
-//!    all, it replaces the block in one atomic batch, clears the finding, and syncs the engine.
+//!    all, it replaces the block in one atomic batch, clears the damage report, and syncs.
 //!
 //! While any record is missing, the block is left untouched, and reads that need it fail. `salvage`
-//! recovers offline what is left of a store that no member can repair.
+//! extracts the readable data offline from a store that no member can repair.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -73,8 +73,9 @@ pub struct RepairProgress {
 /// Repairs a limited number of blocks starting at revision `from`, and all other damaged pieces.
 /// `peer_records` holds the records fetched from peers so far, and may be empty.
 ///
-/// A piece that has become readable again is only removed from the findings. If a block stays
-/// damaged, the saved index is extended to cover it, so that the store can still be opened.
+/// A piece that has become readable again is not rewritten, and no longer counts as damaged. If a
+/// block stays damaged, the saved index is extended to cover it, so that the store can still be
+/// opened.
 ///
 /// # Errors
 /// If the store cannot write.
@@ -87,13 +88,8 @@ pub fn step(
     let mut progress = RepairProgress::default();
 
     non_blocks::repair(store, &live, &mut progress)?;
-    blocks::repair(
-        &live,
-        from,
-        peer_records,
-        store.format_is_current(),
-        &mut progress,
-    )?;
+    let can_save_index = store.format_is_current();
+    blocks::repair(&live, from, peer_records, can_save_index, &mut progress)?;
 
     if progress.repaired_count > 0 {
         live.sync_engine()?;
@@ -106,8 +102,8 @@ pub fn damaged_piece_count(store: &Store) -> usize {
     store.live().damage.lock().count()
 }
 
-/// Returns and clears the last disk error from which the engine recovered by itself. Never blocks
-/// on the disk.
+/// Returns and clears the last disk error from which the engine recovered automatically. Never
+/// blocks on the disk.
 pub fn take_recovered_error(store: &Store) -> Option<String> {
     let error = store.live().engine.take_recovered_error()?;
     Some(format!("the index of the store: {error}"))
@@ -115,8 +111,8 @@ pub fn take_recovered_error(store: &Store) -> Option<String> {
 
 /// A log index that the store is known to have applied, even if it is unloaded.
 pub fn known_applied_index(store: &Store) -> u64 {
-    let durable = store.inner.dir.current().durable_index;
-    store.live().applied_index().max(durable)
+    let durable_index = store.inner.dir.current().durable_index;
+    store.live().applied_index().max(durable_index)
 }
 
 /// Serves a peer's repair request: reads the first page of the records in ascending `spans`. Also
@@ -143,7 +139,8 @@ pub fn read_for_peer(
 /// The revisions of the values that `command` would read if it were applied now. Never blocks on
 /// the disk.
 pub fn revisions_read_by(store: &Store, command: &Command) -> Vec<Revision> {
-    store.with_state(|state| plan_prefetch_with_limit(state, [command].into_iter(), usize::MAX))
+    let limit = usize::MAX;
+    store.with_state(|state| plan_prefetch_with_limit(state, [command].into_iter(), limit))
 }
 
 /// Reads the values of [`revisions_read_by`] into the cache.

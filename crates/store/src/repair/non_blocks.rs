@@ -59,7 +59,7 @@ fn verify_value(engine: &dyn Engine, key: &[u8]) -> Result<(), StoreFault> {
 /// caller must verify it again.
 fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), StoreFault> {
     match Key::from_bytes(&key) {
-        // Every batch writes the meta record, so an empty edit suffices.
+        // Every batch writes the store's summary record, so an empty job suffices.
         Ok(Key::Meta) => live.run_job(|_| Ok(())),
         Ok(Key::Dictionary(_) | Key::DictionaryPiece { .. }) => {
             let dictionaries = live.dictionaries.clone();
@@ -73,7 +73,8 @@ fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), Store
             let entries = in_memory_metadata(live);
             live.run_job(move |edit| restore_metadata(edit, &entries))
         }
-        // The store can do without the authors of revisions, and the progress of erasing.
+        // These say who wrote each revision, and how far compacted values have been erased. The
+        // store works without them.
         Ok(Key::Authors(_) | Key::Erasure) => live.run_job(move |edit| {
             // The writer may have replaced the value since it was checked.
             if is_damaged(edit.engine, &key)? {
@@ -86,7 +87,7 @@ fn rewrite(store: &Store, live: &LiveGeneration, key: Bytes) -> Result<(), Store
     }
 }
 
-/// The metadata in memory, by their keys in the engine.
+/// The encoded metadata entries (leases, users and so on) of the in-memory state, by engine key.
 fn in_memory_metadata(live: &LiveGeneration) -> BTreeMap<Bytes, Bytes> {
     let entries: Vec<_> = live.core.read().state.metadata().collect();
     let pairs = entries.iter().map(|entry| {
@@ -96,8 +97,8 @@ fn in_memory_metadata(live: &LiveGeneration) -> BTreeMap<Bytes, Bytes> {
     pairs.collect()
 }
 
-/// Rewrites damaged metadata from `entries`, if the stored tally confirms that the entries match
-/// the engine's state.
+/// Rewrites damaged metadata from `entries`, if the stored tally confirms that these are the values
+/// that were lost. They may not be, because the in-memory state can be ahead of the engine.
 fn restore_metadata(
     edit: BatchEdit<'_>,
     entries: &BTreeMap<Bytes, Bytes>,

@@ -16,7 +16,10 @@ use crate::{
     sim::SimDir,
 };
 
-const KEYS: usize = 40;
+const KEY_COUNT: usize = 40;
+/// Makes `hash_kv` hash up to the current revision.
+const CURRENT_REVISION: i64 = 0;
+const SNAPSHOT_CHUNK_BYTES: usize = 1000;
 
 struct TestMember {
     dir: SimDir,
@@ -69,10 +72,10 @@ impl TestMember {
         TestMember { dir, store }
     }
 
-    /// Key `n` is at revision `n + 2`.
-    fn populated(keys_per_block: usize) -> TestMember {
+    /// A member with `KEY_COUNT` keys. Key `n` is at revision `n + 2`.
+    fn with_keys_per_block(keys_per_block: usize) -> TestMember {
         let member = TestMember::open(SimDir::new());
-        let puts: Vec<_> = (0..KEYS).map(put).collect();
+        let puts: Vec<_> = (0..KEY_COUNT).map(put).collect();
         for block in puts.chunks(keys_per_block) {
             member.apply(block).unwrap();
         }
@@ -119,7 +122,7 @@ impl TestMember {
         pairs.map(|pair| pair.unwrap().0).collect()
     }
 
-    /// Flips a bit in a block. A second call undoes it.
+    /// Flips a bit in the `number`th block, counted from 0. A second call undoes it.
     fn flip_bit_in_block(&self, number: usize) {
         let mut blocks = self.engine_keys();
         blocks.retain(|key| matches!(Key::from_bytes(key), Ok(Key::Block(_))));
@@ -144,20 +147,23 @@ impl TestMember {
         self.scan_for_damage();
 
         // The first repair step finds out what is missing, and the second one fills it in.
-        let progress = step(&self.store, Revision::default(), &RepairRecords::default()).unwrap();
+        let from = Revision::default();
+        let progress = step(&self.store, from, &RepairRecords::default()).unwrap();
         let with_values = true;
         let peer_records = fetch_from_peers(peers, &progress.missing_spans, with_values);
-        step(&self.store, Revision::default(), &peer_records).unwrap()
+        step(&self.store, from, &peer_records).unwrap()
     }
 
     /// Loads an unloaded member: asks which records it needs, and supplies them from `peers`.
     fn load_from(&self, peers: &[&TestMember]) -> LoadOutcome {
-        let load = |peer_records: &RepairRecords| {
+        let try_load = |peer_records: &RepairRecords| {
             load(&self.store, "simulated".as_ref(), peer_records).unwrap()
         };
         let with_values = false;
-        match load(&RepairRecords::default()) {
-            LoadOutcome::NeedsRecords(gaps) => load(&fetch_from_peers(peers, &gaps, with_values)),
+        match try_load(&RepairRecords::default()) {
+            LoadOutcome::NeedsRecords(gaps) => {
+                try_load(&fetch_from_peers(peers, &gaps, with_values))
+            }
             LoadOutcome::Loaded => panic!("it needs no help"),
         }
     }
@@ -172,14 +178,14 @@ impl TestMember {
         for _ in 0..2 {
             let store = Store::open_simulated(&copy, options()).unwrap();
             assert_eq!(
-                store.hash_kv(0).unwrap(),
-                reference.store.hash_kv(0).unwrap()
+                store.hash_kv(CURRENT_REVISION).unwrap(),
+                reference.store.hash_kv(CURRENT_REVISION).unwrap()
             );
             assert!(
                 store
                     .snapshot()
                     .unwrap()
-                    .chunks(1000)
+                    .chunks(SNAPSHOT_CHUNK_BYTES)
                     .all(|chunk| chunk.is_ok())
             );
             // Makes the next open read and verify everything, instead of using the saved index.
@@ -203,7 +209,8 @@ fn fetch_from_peers(
 
 #[test]
 fn block_is_rebuilt_from_partial_copies_on_several_peers() {
-    let [local, a, b] = [10, 3, 4].map(TestMember::populated);
+    let [local, a, b] = [10, 3, 4].map(TestMember::with_keys_per_block);
+    // This costs `local` the keys 0 to 9, `a` the keys 0 to 2, and `b` the keys 4 to 7.
     local.flip_bit_in_block(0);
     a.flip_bit_in_block(0);
     b.flip_bit_in_block(1);
@@ -212,13 +219,14 @@ fn block_is_rebuilt_from_partial_copies_on_several_peers() {
     assert!(!local.can_read_key(0) && local.can_read_key(10));
 
     assert_eq!(local.repair_from(&[&a, &b]).repaired_count, 1);
-    local.assert_equals(&TestMember::populated(1));
+    local.assert_equals(&TestMember::with_keys_per_block(1));
 }
 
 #[test]
 fn record_that_contradicts_the_index_is_rejected() {
-    let local = TestMember::populated(1);
+    let local = TestMember::with_keys_per_block(1);
     let diverged = TestMember::open(SimDir::new());
+    // The peer's first revision has key 7, where the local key index expects key 0.
     diverged.apply(&[put(7)]).unwrap();
     local.flip_bit_in_block(0);
 
@@ -227,7 +235,7 @@ fn record_that_contradicts_the_index_is_rejected() {
 
 #[test]
 fn an_entry_that_needs_a_damaged_value_is_applied_after_the_repair() {
-    let [local, peer] = [5, 7].map(TestMember::populated);
+    let [local, peer] = [5, 7].map(TestMember::with_keys_per_block);
     let commands = [put(20), put_with_prev_kv(0)];
     local.flip_bit_in_block(0);
     assert!(matches!(
@@ -243,14 +251,17 @@ fn an_entry_that_needs_a_damaged_value_is_applied_after_the_repair() {
 
 #[test]
 fn without_peers_the_store_opens_and_a_compaction_removes_the_damage() {
-    let [local, reference] = [2, 2].map(TestMember::populated);
-    local.flip_bit_in_block(KEYS / 2 - 1);
+    let [local, reference] = [2, 2].map(TestMember::with_keys_per_block);
+    let last_block = KEY_COUNT / 2 - 1;
+    local.flip_bit_in_block(last_block);
     assert_eq!(local.repair_from(&[]).missing_keys, [38, 39].map(key));
 
+    // The failed repair has saved the key index, so the store still opens with all keys.
     let local = local.crash_and_reopen();
-    assert_eq!(local.store.keys(), KEYS);
+    assert_eq!(local.store.keys(), KEY_COUNT);
     assert!(!local.can_read_key(39) && local.can_read_key(37));
 
+    // Once both damaged records are superseded and swept, the repair no longer needs them.
     for member in [&local, &reference] {
         member.apply(&[delete(38), put(39)]).unwrap();
         member.compact();
@@ -263,7 +274,7 @@ fn without_peers_the_store_opens_and_a_compaction_removes_the_damage() {
 
 #[test]
 fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
-    let [local, reference] = [5, 5].map(TestMember::populated);
+    let [local, reference] = [5, 5].map(TestMember::with_keys_per_block);
     local.flip_bit_in_block(0);
     for member in [&local, &reference] {
         member.apply(&[delete(0), put(39)]).unwrap();
@@ -271,9 +282,10 @@ fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
         member.sweep();
     }
 
+    // Undo the damage. The put of key 0 is readable again, but must not bring the key back.
     local.flip_bit_in_block(0);
     let local = local.crash_and_reopen();
-    assert_eq!(local.store.keys(), KEYS - 1);
+    assert_eq!(local.store.keys(), KEY_COUNT - 1);
 
     // The block is readable again, but still contains the swept put, so snapshots are refused.
     assert!(
@@ -291,7 +303,7 @@ fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
             .store
             .snapshot()
             .unwrap()
-            .chunks(1000)
+            .chunks(SNAPSHOT_CHUNK_BYTES)
             .any(|chunk| chunk.is_err())
     );
 
@@ -301,7 +313,7 @@ fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
 
 #[test]
 fn pieces_that_are_not_blocks_need_no_peer() {
-    let [local, reference] = [5, 5].map(TestMember::populated);
+    let [local, reference] = [5, 5].map(TestMember::with_keys_per_block);
     let grant = LeaseGrant {
         id: 1,
         ttl_s: 60,
@@ -322,9 +334,10 @@ fn pieces_that_are_not_blocks_need_no_peer() {
 
 #[test]
 fn unloaded_members_load_with_records_from_each_other() {
-    let members = [(10, 0), (3, 1), (4, 9)].map(|(keys_per_block, damaged)| {
-        let member = TestMember::populated(keys_per_block);
-        member.flip_bit_in_block(damaged);
+    // `a` loses the keys 0 to 9, `b` the keys 3 to 5, and `c` the keys 36 to 39.
+    let members = [(10, 0), (3, 1), (4, 9)].map(|(keys_per_block, damaged_block)| {
+        let member = TestMember::with_keys_per_block(keys_per_block);
+        member.flip_bit_in_block(damaged_block);
         member.crash_and_reopen()
     });
     let [a, b, c] = &members;
@@ -339,13 +352,13 @@ fn unloaded_members_load_with_records_from_each_other() {
     for (local, peers) in [(a, [b, c]), (b, [a, c]), (c, [a, b])] {
         assert_eq!(local.load_from(&peers), LoadOutcome::Loaded);
         local.repair_from(&peers);
-        local.assert_equals(&TestMember::populated(1));
+        local.assert_equals(&TestMember::with_keys_per_block(1));
     }
 }
 
 #[test]
 fn unloaded_member_loads_from_a_peer_that_has_swept_less() {
-    let [local, peer] = [KEYS, 3].map(TestMember::populated);
+    let [local, peer] = [KEY_COUNT, 3].map(TestMember::with_keys_per_block);
     for member in [&local, &peer] {
         member.apply(&[put(1), put(2)]).unwrap();
         member.compact();
@@ -364,8 +377,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn damage_between_writes_sweeps_and_restarts_is_repaired(steps in prop::collection::vec((0..9, 0..KEYS), 1..40)) {
-        let [mut local, peer] = [3, 7].map(TestMember::populated);
+    fn damage_between_writes_sweeps_and_restarts_is_repaired(steps in prop::collection::vec((0..9, 0..KEY_COUNT), 1..40)) {
+        let [mut local, peer] = [3, 7].map(TestMember::with_keys_per_block);
 
         for (action, number) in steps {
             let members = [&local, &peer];

@@ -6,8 +6,8 @@
 //! install a snapshot, which replaces the old data only once it is durable. The caller must not run
 //! these operations concurrently.
 //!
-//! A store is *distrusted* if an earlier run found damage. Its live generation is the subdirectory
-//! with the current data.
+//! A store is *distrusted* if the previous process found damage, and requested a full verification.
+//! A *generation* is one complete copy of the store's data, and the live one is the one in use.
 
 use std::{
     cell::RefCell,
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Opens a store despite damage. After [`Store::distrust`], also verifies every value, so that all
-/// damaged pieces are known.
+/// damaged ones are known.
 pub(crate) fn open(store_dir: StoreDir, options: Options, dir: &Path) -> Result<Store, OpenError> {
     let try_open = |store_dir: &StoreDir| {
         let durable_index = store_dir.current().durable_index;
@@ -64,8 +64,9 @@ pub(crate) fn open(store_dir: StoreDir, options: Options, dir: &Path) -> Result<
 
 /// Records all damaged values, and then clears the request to verify the store at the next open.
 fn verify_all_values(store: &Store) -> Result<(), StoreFault> {
-    let mut scrub = Default::default();
-    while scan_for_damage(store, &mut scrub, u64::MAX)? {}
+    let mut scan_position = Default::default();
+    let bytes_max = u64::MAX;
+    while scan_for_damage(store, &mut scan_position, bytes_max)? {}
     Ok(store
         .inner
         .dir
@@ -95,7 +96,8 @@ pub enum LoadOutcome {
 }
 
 /// Retries building the state of an unloaded store, with records from peers in place of damaged
-/// blocks. The stored tally verifies that they are exactly the records that the blocks contained.
+/// blocks. The stored count and checksum of all revisions verify that they are exactly the records
+/// that the blocks contained.
 ///
 /// # Errors
 /// As [`Store::open`], except for damage.
@@ -117,8 +119,8 @@ pub fn load(
             peer_records,
             &mut gaps,
         );
-        // Keep the first gaps reported, because the engine tries the most promising copy of its
-        // index first.
+        // The engine calls this closure for each copy of its index until one loads, starting with
+        // the most promising one. So the gaps that were reported first are kept.
         if missing_spans.borrow().is_empty() {
             missing_spans.replace(gaps);
         }
@@ -141,8 +143,9 @@ pub fn load(
 /// Calls `read` with the engine on disk of an unloaded store, unless that belongs to another
 /// cluster or its meta record is unreadable.
 ///
-/// An engine deletes files once it has opened successfully. So `read` runs inside the callback that
-/// verifies the engine, which then always fails. That error is returned only if `read` never ran.
+/// An engine deletes unused files once it has opened successfully, but an unloaded store must not
+/// change. So `read` runs inside the callback that verifies the engine, and the callback then fails
+/// on purpose. That error is returned only if `read` never ran.
 pub(super) fn inspect_engine<T>(
     store: &Store,
     read: impl Fn(&dyn Engine) -> Result<T, StoreFault>,
@@ -153,9 +156,9 @@ pub(super) fn inspect_engine<T>(
         .dir
         .open_live::<std::convert::Infallible>(&|engine| {
             let durable_index = 0;
-            if load::load_meta(engine, durable_index)
-                .is_ok_and(|meta| meta.cluster_id == store.inner.options.cluster_id)
-            {
+            let is_same_cluster = load::load_meta(engine, durable_index)
+                .is_ok_and(|meta| meta.cluster_id == store.inner.options.cluster_id);
+            if is_same_cluster {
                 result.replace(Some(read(engine)));
             }
             Err(EngineError::Stopped(

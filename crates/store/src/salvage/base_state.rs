@@ -38,7 +38,7 @@ pub(super) fn first_revision(main: i64) -> Revision {
 pub(super) struct DamageReport {
     /// The revisions of blocks that cannot be read, in order.
     pub(super) unreadable_spans: Vec<Range<Revision>>,
-    /// Revisions in which writes of unknown keys are missing, in order.
+    /// The revisions of lost writes whose keys are not known either, in order.
     pub(super) unknown_spans: Vec<Range<Revision>>,
     /// A key whose last known write is before this revision may have lost a later write.
     pub(super) outdated_before: Revision,
@@ -51,6 +51,7 @@ pub(super) struct DamageReport {
     pub(super) placeholder_leases: BTreeSet<i64>,
     pub(super) lacks_metadata: bool,
     pub(super) lacks_auth_settings: bool,
+    /// Whether it is lost who wrote some of the revisions.
     pub(super) lacks_authors: bool,
 }
 
@@ -65,7 +66,7 @@ impl DamageReport {
     }
 }
 
-/// The records of a pass over the blocks.
+/// Collects the readable records, and the damage, during one scan of the blocks.
 #[derive(Default)]
 struct BlockScan {
     restorer: Restorer,
@@ -98,6 +99,7 @@ impl BlockScan {
                 .unwrap_or(first_revision(i64::MAX));
 
             let Some(block) = ignore_damage(reader.read_block(first))? else {
+                // Adjacent unreadable blocks form one span.
                 match self.report.unreadable_spans.last_mut() {
                     Some(previous) if previous.end == first => previous.end = end,
                     _ => self.report.unreadable_spans.push(first..end),
@@ -144,8 +146,8 @@ impl BlockScan {
 
 type MetadataMap = BTreeMap<MetadataKey, MetadataEntry>;
 
-/// Reads all of a store. `meta` is `None` if it is lost, and `is_index_complete` false if blocks
-/// may be missing without a trace.
+/// Reads all of a store. `meta` is `None` if it is lost. `is_index_complete` refers to the engine's
+/// index of stored values, not the key index: if it is false, blocks may be missing unnoticed.
 pub(super) fn read_state(
     reader: &mut SalvageReader,
     meta: Option<&MetaRecord>,
@@ -157,13 +159,13 @@ pub(super) fn read_state(
     let mut report = scan.report;
 
     // Without the meta record, the newest record or block determines the revision.
-    let last_block = reader
+    let last_block_revision = reader
         .block_starts
         .last()
         .map_or(State::FIRST_REVISION, |first| first.main);
     let cluster_id = None;
     let fallback_meta = MetaRecord {
-        revision: scan.last_revision.main.max(last_block),
+        revision: scan.last_revision.main.max(last_block_revision),
         ..MetaRecord::empty(cluster_id)
     };
     report.lacks_metadata = meta.is_none();
@@ -177,7 +179,8 @@ pub(super) fn read_state(
     report.missing_records = meta.record_tally.records.saturating_sub(scan.tally.records);
     report.lacks_authors = drop_damaged_authors(reader)?;
 
-    let metadata = read_metadata(reader, meta, scan.lease_by_key.into_values(), &mut report)?;
+    let used_leases = scan.lease_by_key.into_values();
+    let metadata = read_metadata(reader, meta, used_leases, &mut report)?;
     let mut state = finish_state(scan.restorer, &metadata, meta)?;
 
     // The tally of blocks is stored only together with a saved index.
@@ -242,8 +245,9 @@ fn restore_with_saved_index(
 ) -> Result<(State, Revision)> {
     let mut scan = BlockScan::default();
     saved_index::read(&*reader.engine, saved, &mut scan.restorer, &mut scan.tally)?;
-    let next = first_revision(saved.last_revision.saturating_add(1));
-    scan.read_blocks(reader, next, &mut |_, _| {})?;
+    let after_saved = first_revision(saved.last_revision.saturating_add(1));
+    let mut ignore_progress = |_: u64, _: u64| {};
+    scan.read_blocks(reader, after_saved, &mut ignore_progress)?;
 
     let has_all_records = scan.tally == meta.record_tally;
     if !has_all_records && scan.report.unreadable_spans.is_empty() {
@@ -252,7 +256,7 @@ fn restore_with_saved_index(
     let unknown_from = if has_all_records {
         first_revision(i64::MAX)
     } else {
-        next
+        after_saved
     };
     Ok((finish_state(scan.restorer, metadata, meta)?, unknown_from))
 }
@@ -272,7 +276,8 @@ fn finish_state(
         .map_err(unusable_error)
 }
 
-/// The readable entries, and placeholders for those without which there can be no state.
+/// Reads the intact metadata entries, such as leases and users. Adds placeholders for lost entries
+/// that the state cannot be built without.
 fn read_metadata(
     reader: &SalvageReader,
     meta: &MetaRecord,
@@ -324,7 +329,8 @@ fn read_metadata(
     Ok(metadata)
 }
 
-/// Removes the unreadable groups of authors from the reader. Returns whether there were any.
+/// The authors of revisions are stored in numbered groups. Removes the unreadable groups from the
+/// reader, and returns whether there were any.
 fn drop_damaged_authors(reader: &mut SalvageReader) -> Result<bool> {
     let all_groups = std::mem::take(&mut reader.author_groups);
     for &group in &all_groups {
@@ -335,7 +341,8 @@ fn drop_damaged_authors(reader: &mut SalvageReader) -> Result<bool> {
     Ok(reader.author_groups != all_groups)
 }
 
-/// Removes a placeholder lease whose keys the saved index knows to be gone. Returns whether it did.
+/// Revokes a placeholder lease if it has no keys, which happens if the saved index shows that they
+/// were deleted or replaced. Returns whether it did.
 fn revoke_lease_if_unused(state: &mut State, id: i64) -> bool {
     let revoke = Command::LeaseRevoke(LeaseRevoke { id }).by(Caller::Node);
     let has_no_keys = state.lease_keys(id).next().is_none();

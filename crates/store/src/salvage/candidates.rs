@@ -1,5 +1,5 @@
-//! Finds the states that the directories of stores describe: one for each generation and copy of
-//! its index.
+//! Finds the states from which a salvage of a damaged store can start: one for each generation and
+//! copy of its index.
 //!
 //! A salvage creates a backup from such a state. A *generation* is a subdirectory with one complete
 //! store, and `CURRENT` names the active one. Its index locates the values, and is kept both in
@@ -22,12 +22,12 @@ use crate::{
 
 /// A state of a store, whose values have not been read yet.
 pub struct Candidate {
-    /// The index that describes it.
+    /// The path of the index copy that describes this state.
     pub path: PathBuf,
     /// The log index that its store had made durable; 0 if that is unknown.
     pub durable_index: u64,
     pub(super) engine: Arc<ReadOnlyLog>,
-    /// `None` if it is damaged.
+    /// The store's summary record, with its last applied entry; `None` if it is damaged.
     pub(super) meta: Option<MetaRecord>,
 }
 
@@ -51,7 +51,7 @@ impl Candidate {
     }
 }
 
-/// What has been found so far.
+/// Collects the candidates of one or more store directories.
 #[derive(Default)]
 pub struct CandidateSearch {
     /// The distinct states that were found.
@@ -103,7 +103,7 @@ impl CandidateSearch {
         })
     }
 
-    /// Notes why a path is of no use.
+    /// Records why a path yielded no candidate.
     fn record_failure(&mut self, path: &Path, reason: &dyn std::fmt::Display) {
         let failure = format!("{}: {reason}", path.display());
         if !self.failures.contains(&failure) {

@@ -14,6 +14,7 @@ use crate::codec::{self, ENVELOPE_BYTES, Layout};
 /// The valid value that differs from a damaged one in one bit, if there is one.
 pub(super) fn correct_flipped_bit(key: &[u8], value: &[u8]) -> Option<Bytes> {
     let (envelope, payload) = value.split_at_checked(ENVELOPE_BYTES)?;
+    // The layout byte may be damaged too, so the payload is sealed with each possible layout.
     let mut candidates = [Layout::Plain, Layout::Frames]
         .map(|layout| codec::seal_with_layout(layout, key, payload))
         .into_iter();
@@ -26,10 +27,13 @@ pub(super) fn correct_flipped_bit(key: &[u8], value: &[u8]) -> Option<Bytes> {
         return Some(corrected);
     }
 
-    // Otherwise the difference between the stored and the computed checksum locates the bit. An
-    // envelope consists of the layout byte and the checksum.
-    let computed = candidates.find(|candidate| candidate[0] == envelope[0])?;
-    let syndrome = (&envelope[1..]).get_u32_le() ^ (&computed[1..]).get_u32_le();
+    // Otherwise it is in the payload. A CRC is linear, so the XOR of the stored and the computed
+    // checksum, the syndrome, depends only on the position of the bit.
+    let layout_byte = envelope[0];
+    let resealed = candidates.find(|candidate| candidate[0] == layout_byte)?;
+    let stored_checksum = (&envelope[1..]).get_u32_le();
+    let computed_checksum = (&resealed[1..]).get_u32_le();
+    let syndrome = stored_checksum ^ computed_checksum;
     let bit = bit_flip::find(CRC32C, syndrome, payload.len())?;
 
     let mut corrected = value.to_vec();

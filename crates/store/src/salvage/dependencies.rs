@@ -5,8 +5,8 @@
 
 use kv_core::{Command, CompareTarget, DeleteRange, KeyRange, Op, Put, Txn};
 
-/// What must be right in a state for a command to write the right values. Each includes the ones
-/// before.
+/// The part of the state that must be intact for a command to have its original effect. Each
+/// variant includes the preceding ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RequiredState {
     /// Users, leases and alarms.
@@ -28,8 +28,10 @@ pub(super) struct CommandDependencies<'a> {
 }
 
 impl<'a> CommandDependencies<'a> {
-    /// `has_auth` says whether authentication is enabled.
-    pub(super) fn from_command(command: &'a Command, has_auth: bool) -> CommandDependencies<'a> {
+    pub(super) fn from_command(
+        command: &'a Command,
+        is_auth_enabled: bool,
+    ) -> CommandDependencies<'a> {
         let mut dependencies = CommandDependencies::default();
         let without_caller = command.bare();
         match without_caller {
@@ -39,10 +41,11 @@ impl<'a> CommandDependencies<'a> {
             _ => {}
         }
 
-        // Using a lease takes permission for all its keys.
+        // Using a lease requires permission for all keys attached to it, so the result depends on
+        // which keys those are.
         let uses_lease = matches!(without_caller, Command::LeaseRevoke(_))
             || dependencies.puts.iter().any(|put| put.lease != 0);
-        if has_auth && uses_lease {
+        if is_auth_enabled && uses_lease {
             dependencies.require(RequiredState::Keys);
         }
         dependencies

@@ -7,8 +7,8 @@ use crate::{EngineError, OpenError, StoreFault, codec::Damage};
 /// Why a store cannot be salvaged.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
-    /// What can be read contradicts itself, or cannot be read a second time. Another copy of the
-    /// store's index may still be of use.
+    /// The data is damaged or inconsistent. A salvage that starts from another copy of the store's
+    /// index may still succeed.
     #[error("{0}")]
     Unusable(String),
     /// A later release has written the store.

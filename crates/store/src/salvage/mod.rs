@@ -1,17 +1,18 @@
-//! Reads what is left of a store without changing it, applies entries of the log on top, and keeps
-//! track of what cannot be trusted.
+//! Salvages a damaged store: reads its intact parts without changing it, applies entries of the log
+//! on top, and keeps track of what cannot be trusted.
 //!
 //! ```text
 //! CandidateSearch ─→ Candidate (one per index copy) ─→ Salvage ─→ apply, mark_log_gap
 //!                                                              ─→ losses, records, authors
 //! ```
 //!
-//! The rule: a key that is not reported has its right value. Only the index of keys is in memory.
-//! `authors` returns who wrote each revision.
+//! Every key that the [`LossReport`] does not list has its correct value. Values are not kept in
+//! memory. `authors` returns who wrote each revision.
 //!
-//! Without any index, value files are useless. A block stores neither its length nor its revision.
-//! The revision could be derived from the checksum, but then nothing would be left to verify the
-//! block. Small blocks, such as most deletions, are only in the index, like leases and users.
+//! A salvage needs a copy of the index that locates the blocks of records in the value files: sled
+//! or a manifest. The files alone are useless, because a block stores neither its length nor its
+//! revision. The revision could be derived from the checksum, but the block could then not be
+//! verified. Small blocks, such as most deletions, are only in that index, like leases and users.
 
 mod base_state;
 mod candidates;

@@ -40,7 +40,7 @@ pub struct LossReport {
     pub missing_records: u64,
     /// The compacted revision of the backup. It can be one above the last revision.
     pub compacted: i64,
-    /// What is wrong with the store, for people.
+    /// Human-readable descriptions of the damage.
     pub problems: Vec<String>,
 }
 
@@ -50,7 +50,7 @@ impl LossReport {
         self.problems.is_empty() && self.has_all_writes()
     }
 
-    /// Whether all keys and their history are there, and beyond doubt.
+    /// Whether no key or record is lost or doubtful. Metadata may still be.
     pub fn has_all_writes(&self) -> bool {
         self.missing_records == 0
             && self.lost_keys.is_empty()
@@ -60,8 +60,8 @@ impl LossReport {
 }
 
 impl Salvage {
-    /// The losses after the last entry. Unless `is_end_certain`, further entries may have followed
-    /// it.
+    /// Reports what is lost or doubtful after the last applied log entry. `is_end_certain` is false
+    /// if the log may have had further entries.
     pub fn losses(&self, is_end_certain: bool) -> LossReport {
         let report = &self.report;
         let is_unverifiable = !is_end_certain || self.accuracy == StateAccuracy::Unknown;
@@ -70,10 +70,10 @@ impl Salvage {
 
         // A doubtful key that does not exist here may have existed on the node, so it counts as
         // lost.
-        let absent_keys = self
-            .doubtful_keys
-            .iter()
-            .filter(|key| self.state.created(key).is_none());
+        let absent_keys = self.doubtful_keys.iter().filter(|key| {
+            let create_revision = self.state.created(key);
+            create_revision.is_none()
+        });
         let mut losses = LossReport {
             lost_keys: absent_keys.cloned().collect(),
             unknown_revisions: report.unknown_spans.iter().map(main_revisions).collect(),
@@ -91,10 +91,8 @@ impl Salvage {
                 return;
             }
             losses.key_count += 1;
-            if is_all_doubtful
-                || revision < report.outdated_before
-                || self.doubtful_keys.contains(key)
-            {
+            let may_have_lost_later_write = revision < report.outdated_before;
+            if is_all_doubtful || may_have_lost_later_write || self.doubtful_keys.contains(key) {
                 losses.doubtful_keys.push(Bytes::copy_from_slice(key));
             }
         });
@@ -116,8 +114,9 @@ impl Salvage {
         let mut from = self.state.compacted();
         self.state
             .visit_writes(ALL_KEYS, max_keys, through_revision, |_, write| {
-                if self.report.is_unreadable(write.at) {
-                    from = from.max(write.at.main + 1);
+                let revision = write.at;
+                if self.report.is_unreadable(revision) {
+                    from = from.max(revision.main + 1);
                 }
                 // The key's previous write is unreadable, so a read at a revision before this write
                 // would miss the key, although the key is not reported as lost.
@@ -125,7 +124,7 @@ impl Salvage {
                     .previous
                     .is_some_and(|previous| self.report.is_unreadable(previous))
                 {
-                    from = from.max(write.at.main);
+                    from = from.max(revision.main);
                 }
                 // Continue with the key's older writes.
                 true
@@ -175,7 +174,8 @@ impl Salvage {
         problems
     }
 
-    /// Whether anything but the state suggests that authentication was enabled.
+    /// Whether authentication may have been enabled, whatever the salvaged state says: a log entry
+    /// came from a logged-in user, or the authentication settings were lost.
     pub fn has_evidence_of_auth(&self) -> bool {
         self.has_seen_user || self.report.lacks_auth_settings
     }
@@ -214,13 +214,16 @@ impl Salvage {
             })
     }
 
-    /// A compaction keeps the records from its revision on, and the put that each key has there.
+    /// A compaction keeps the records from its revision on, and the put that gives each key its
+    /// value at that revision.
     fn survives_compaction(&self, revision: Revision, record: &Record, compacted: i64) -> bool {
-        revision.main >= compacted
-            || self
-                .state
-                .previous(record.key(), first_revision(compacted + 1))
-                == Some(revision)
+        if revision.main >= compacted {
+            return true;
+        }
+        let put_at_compaction = self
+            .state
+            .previous(record.key(), first_revision(compacted + 1));
+        put_at_compaction == Some(revision)
     }
 
     fn detach_placeholder_lease(&self, mut record: Record) -> Record {
@@ -232,7 +235,8 @@ impl Salvage {
         record
     }
 
-    /// The authors from [`LossReport::compacted`] on, in groups.
+    /// The authors of the revisions from [`LossReport::compacted`] on, in the groups of consecutive
+    /// revisions in which a store keeps them.
     pub fn authors(&self, compacted: i64) -> impl Iterator<Item = Result<Vec<Authorship>>> {
         let reader = &self.sources.reader;
         let revisions = compacted..=self.state.revision();
@@ -251,9 +255,9 @@ impl Salvage {
         // Collect each run of authors of the same group. An error belongs to no group.
         std::iter::from_fn(move || {
             let group = group_number(authors.peek()?);
-            let members =
+            let group_authors =
                 std::iter::from_fn(|| authors.next_if(|next| group_number(next) == group));
-            Some(members.collect())
+            Some(group_authors.collect())
         })
     }
 }

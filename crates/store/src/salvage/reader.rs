@@ -64,6 +64,7 @@ impl SalvageReader {
 
         let mut dictionary_numbers = Vec::new();
         let all_keys = (Bound::Unbounded, Bound::Unbounded);
+        // Visits each key with the length of its value, without reading the value.
         engine.lengths(all_keys, &mut |key, bytes| match Key::from_bytes(key) {
             Ok(Key::Block(first)) => {
                 reader.block_starts.push(first);
@@ -125,7 +126,7 @@ impl SalvageReader {
         Ok(codec::unseal(&key, &value)?)
     }
 
-    /// The records of a block.
+    /// The records of the block that starts at the revision `first`.
     pub(super) fn read_block(
         &self,
         first: Revision,
@@ -135,6 +136,7 @@ impl SalvageReader {
             content,
             is_corrected,
         } = self.read_sealed(&key)?;
+        // `verify` checks that the revisions ascend from this one on, and decompresses the block.
         let mut last_revision = Revision::default();
         let unpacked = Block::decode(&key, &content)?
             .verify(&mut last_revision, &self.dictionaries.content)?;

@@ -27,7 +27,7 @@ use crate::MemEngine;
 pub(super) enum StateAccuracy {
     /// Even a plain put may have had another result.
     Unknown,
-    /// Users, leases and alarms are right. Keys and the numbers of revisions may differ.
+    /// Users, leases and alarms are correct. Keys and revision numbers may differ.
     MetadataOnly,
     /// Everything is right, although some values may be unreadable.
     Exact,
@@ -74,11 +74,12 @@ pub struct Salvage {
     /// The user and client address that made each revision.
     pub(super) authors: Vec<Authorship>,
     pub(super) accuracy: StateAccuracy,
-    /// Keys that may have another value, or exist although they do not here.
+    /// Keys that may have had another value on the node, or existed there although they are absent
+    /// from `state`.
     pub(super) doubtful_keys: BTreeSet<Bytes>,
     /// The number of entries that were left out, or may have had another effect on the node.
     pub(super) uncertain_entries: u64,
-    /// Whether a user has logged in, so that authentication was enabled.
+    /// Whether an entry came from a logged-in user, which shows that authentication was enabled.
     pub(super) has_seen_user: bool,
 }
 
@@ -141,9 +142,11 @@ impl Salvage {
 
     /// Applies the next entry. One that needs a lost value is left out.
     pub fn apply(&mut self, log_command: &LogCommand<'_>) -> Result<()> {
+        // The plain command to which the entry amounts in the current state.
         let command = &*log_command.resolve_command(&self.state);
         // `split` separates a command from its caller, and `bare` returns it without the caller.
-        self.has_seen_user |= matches!(command.split().0, Caller::User { .. });
+        let (caller, _) = command.split();
+        self.has_seen_user |= matches!(caller, Caller::User { .. });
         // What a standby accepts depends on its revision, which an uncertain entry may have
         // changed. The effect of this entry is then as unknown as that of a missing one.
         if self.uncertain_entries > 0 && matches!(command.bare(), Command::Standby(_)) {
@@ -174,9 +177,9 @@ impl Salvage {
         if uses_placeholder_lease || !self.accuracy.is_sufficient_for(dependencies.required) {
             self.mark_keys_doubtful(&dependencies, &records);
         } else if dependencies.required < RequiredState::Values {
-            // A command that depends on values may have read a doubtful one, so it does not make
-            // its keys trusted.
-            self.mark_keys_trusted(command, &records);
+            // A command that depends on values may have read a doubtful one, so keys that were
+            // doubtful before it stay doubtful.
+            self.update_doubtful_keys(command, &records);
         }
 
         for (revision, record) in &records {
@@ -193,6 +196,7 @@ impl Salvage {
         command: &Command,
         required: RequiredState,
     ) -> Result<Vec<(Revision, Record)>> {
+        // The author is determined before the command runs, and recorded by `finish` below.
         let attribution = self.state.attribute(command);
         let previous_revision = self.state.revision();
         let mut effects = Effects::default();
@@ -239,9 +243,10 @@ impl Salvage {
         }
     }
 
-    /// Trusts the keys again that a command has certainly written. The end of a lease restores no
-    /// trust, and makes a deleted key doubtful if a later write of it may have been lost.
-    fn mark_keys_trusted(&mut self, command: &Command, records: &[(Revision, Record)]) {
+    /// Updates `doubtful_keys` after a command whose effect is certain. The keys that it wrote are
+    /// no longer doubtful. The exception is the end of a lease: a key that it deletes becomes
+    /// doubtful if a later write of that key may have been lost.
+    fn update_doubtful_keys(&mut self, command: &Command, records: &[(Revision, Record)]) {
         let ends_lease = matches!(
             command.bare(),
             Command::LeaseRevoke(_) | Command::LeaseExpire(_)
@@ -254,7 +259,7 @@ impl Salvage {
             } else if self
                 .state
                 .previous(key, *revision)
-                .is_some_and(|put| put < self.report.outdated_before)
+                .is_some_and(|put_revision| put_revision < self.report.outdated_before)
             {
                 // A lost write may have taken the key off the lease.
                 self.doubtful_keys.insert(key.clone());
@@ -272,7 +277,8 @@ pub(super) fn visit_live_keys(
     let max_keys = usize::MAX;
     let through_revision = i64::MAX;
     state.visit_writes(keys, max_keys, through_revision, |key, write| {
-        if write.version > 0 {
+        let is_put = write.version > 0;
+        if is_put {
             visit(key, write.at);
         }
         // Skip the key's older writes.

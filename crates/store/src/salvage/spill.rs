@@ -16,13 +16,14 @@ use crate::record::{self, RecordView};
 
 pub(super) struct SpillFile {
     file: File,
-    /// Each record, and where it ends.
+    /// The revision of each record and the file offset at which it ends, in order of revision.
     end_offsets: Vec<(Revision, u64)>,
 }
 
 impl SpillFile {
     pub(super) fn create(scratch_dir: &Path) -> io::Result<SpillFile> {
         let path = scratch_dir.join("records");
+        // Only the owner can read the file, and it disappears when it is closed.
         let file = kv_process::private::create_new(&path)?;
         fs::remove_file(path)?;
         Ok(SpillFile {
@@ -31,6 +32,7 @@ impl SpillFile {
         })
     }
 
+    /// The file offset of the record at `position` in `end_offsets`: the end of the previous one.
     fn start_offset(&self, position: usize) -> u64 {
         self.end_offsets[..position]
             .last()

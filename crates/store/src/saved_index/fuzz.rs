@@ -5,14 +5,13 @@
 //!
 //! The saved index is a stored copy of the key index. `LoadMode::Quick` starts from it, while
 //! `LoadMode::Full` reads all blocks of records. `Key::Dropped` lists the revisions that were swept
-//! (removed after a compaction) since it was saved. `pieces` splits a fuzz input into parts, and
-//! `join` reverses that.
+//! (removed after a compaction) since it was saved.
 
 use std::{ops::Bound, sync::LazyLock};
 
 use bytes::Bytes;
 use kv_core::{Command, Compact, DeleteRange, LeaseGrant, Put, Restorer, Revision, State};
-use quorate_fuzzing::{join, pieces};
+use quorate_fuzzing::{join as join_payloads, pieces as split_payloads};
 
 use crate::{
     Batch, Drive, Engine, MemEngine, Options, Store, SweepStep,
@@ -27,11 +26,13 @@ use crate::{
 const INFALLIBLE_IN_MEMORY: &str = "nothing fails in memory";
 /// The log index that a store must have reached to be loaded.
 const DURABLE_INDEX: u64 = 0;
+const LEASE_ID: i64 = 7;
+const NO_LEASE: i64 = 0;
 
 /// A store that was written to and swept after its index was saved.
 struct SampleStore {
     pairs: Vec<(Bytes, Bytes)>,
-    /// The slices of that index, with few keys each.
+    /// The saved index as `State::save_keys` encodes it, in slices of a few keys each.
     slices: Vec<Vec<u8>>,
 }
 
@@ -40,12 +41,12 @@ static SAMPLE: LazyLock<SampleStore> = LazyLock::new(build_sample);
 /// Loads the sample store, whose blocks are intact, with `input` as its saved index. It is loaded
 /// first with the sample's original checksums, and then with checksums that match the input.
 ///
-/// The first part of the input has the swept revisions, and the others are the parts of the index.
+/// The input's first payload has the swept revisions, and the others are the parts of the index.
 ///
 /// # Panics
 /// If the start fails, or gives a state that the blocks contradict.
 pub fn saved_index(input: &[u8]) {
-    let engine = engine_from_input(input, false);
+    let engine = engine_from_input(input, Checksums::Original);
     let unchanged = load(&engine, DURABLE_INDEX, LoadMode::Quick).expect("the blocks are intact");
     let expected = load(&engine, DURABLE_INDEX, LoadMode::Full)
         .expect("the blocks are intact")
@@ -53,7 +54,7 @@ pub fn saved_index(input: &[u8]) {
     assert_eq!(unchanged.state, expected);
 
     let corrected = load(
-        &engine_from_input(input, true),
+        &engine_from_input(input, Checksums::Corrected),
         DURABLE_INDEX,
         LoadMode::Quick,
     )
@@ -62,8 +63,8 @@ pub fn saved_index(input: &[u8]) {
     // comes from the blocks and must be identical.
     if corrected.meta.saved_index.is_some() {
         assert_eq!(
-            check_round_trip(&corrected.state),
-            check_round_trip(&expected)
+            revisions_after_round_trip(&corrected.state),
+            revisions_after_round_trip(&expected)
         );
     } else {
         assert_eq!(corrected.state, expected);
@@ -83,7 +84,8 @@ pub fn saved_index_seeds() -> Vec<Vec<u8>> {
     };
 
     let keys = SAMPLE.slices.concat();
-    let compressed = zstd::bulk::compress(&keys, 1).expect(INFALLIBLE_IN_MEMORY);
+    let level = 1;
+    let compressed = zstd::bulk::compress(&keys, level).expect(INFALLIBLE_IN_MEMORY);
     let encodings = [
         vec![encode_part(Coding::Plain, &keys, &keys)],
         SAMPLE
@@ -94,12 +96,14 @@ pub fn saved_index_seeds() -> Vec<Vec<u8>> {
         vec![encode_part(Coding::Zstd, &keys, &compressed)],
     ];
 
-    let dropped = &find_sample_pair(|key| matches!(key, Key::Dropped(_))).1[ENVELOPE_BYTES..];
-    let seeds = encodings.map(|parts| join([dropped.to_vec()].into_iter().chain(parts)));
+    let (_, swept_value) = find_sample_pair(|key| matches!(key, Key::Dropped(_)));
+    let swept_payload = &swept_value[ENVELOPE_BYTES..];
+    let seeds =
+        encodings.map(|parts| join_payloads([swept_payload.to_vec()].into_iter().chain(parts)));
 
     for seed in &seeds {
         let loaded = load(
-            &engine_from_input(seed, true),
+            &engine_from_input(seed, Checksums::Corrected),
             DURABLE_INDEX,
             LoadMode::Quick,
         )
@@ -110,13 +114,14 @@ pub fn saved_index_seeds() -> Vec<Vec<u8>> {
 }
 
 /// Checks that a state can be saved and restored. Returns the revisions of its writes, in order.
-fn check_round_trip(state: &State) -> Vec<Revision> {
+fn revisions_after_round_trip(state: &State) -> Vec<Revision> {
     let mut restorer = Restorer::new();
     let mut revisions = Vec::new();
     for slice in save_index_slices(state) {
         restorer
             .push_saved(&slice, |revision| {
                 revisions.push(revision);
+                // Keep this write.
                 true
             })
             .expect("what was saved can be read");
@@ -161,12 +166,20 @@ fn find_sample_pair(is_kind: fn(Key<'_>) -> bool) -> &'static (Bytes, Bytes) {
     found.expect("the sample has every kind")
 }
 
-/// The sample's engine, with its saved index replaced by the fuzzer's input. Unless
-/// `corrects_checksums`, the replaced values keep the sample's checksums.
-fn engine_from_input(input: &[u8], corrects_checksums: bool) -> MemEngine {
-    let payloads = pieces(input);
-    let mut meta = MetaRecord::decode(&find_sample_pair(|key| key == Key::Meta).1)
-        .expect(INFALLIBLE_IN_MEMORY);
+/// Which checksums the values from the fuzzer's input get.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Checksums {
+    /// Those of the sample's values.
+    Original,
+    /// Those that match the input.
+    Corrected,
+}
+
+/// The sample's engine, with its saved index replaced by the fuzzer's input.
+fn engine_from_input(input: &[u8], checksums: Checksums) -> MemEngine {
+    let payloads = split_payloads(input);
+    let (_, meta_value) = find_sample_pair(|key| key == Key::Meta);
+    let mut meta = MetaRecord::decode(meta_value).expect(INFALLIBLE_IN_MEMORY);
     let saved = meta
         .saved_index
         .as_mut()
@@ -181,7 +194,7 @@ fn engine_from_input(input: &[u8], corrects_checksums: bool) -> MemEngine {
     }
     batch.put(Key::Meta.to_bytes(), meta.encode());
 
-    let dropped = find_sample_pair(|key| matches!(key, Key::Dropped(_))).clone();
+    let swept_pair = find_sample_pair(|key| matches!(key, Key::Dropped(_))).clone();
     let (_, original_part) = find_sample_pair(|key| matches!(key, Key::IndexPart { .. }));
     let parts = (0..).map(|part| {
         (
@@ -189,9 +202,9 @@ fn engine_from_input(input: &[u8], corrects_checksums: bool) -> MemEngine {
             original_part.clone(),
         )
     });
-    for ((key, original), payload) in [dropped].into_iter().chain(parts).zip(payloads) {
+    for ((key, original), payload) in [swept_pair].into_iter().chain(parts).zip(payloads) {
         // The envelope of a value is its version byte and checksum, which `seal` computes.
-        let value = if corrects_checksums {
+        let value = if checksums == Checksums::Corrected {
             codec::seal(&key, payload)
         } else {
             [&original[..ENVELOPE_BYTES], payload].concat().into()
@@ -229,16 +242,16 @@ fn build_sample() -> SampleStore {
     };
 
     apply(Command::LeaseGrant(LeaseGrant {
-        id: 7,
+        id: LEASE_ID,
         ttl_s: 60,
         now_ms: 0,
     }));
     for key in [
         "/pods/a", "/pods/a", "/pods/a", "/pods/ab", "/pods/b", "/pods/b", "z",
     ] {
-        put(key, 0);
+        put(key, NO_LEASE);
     }
-    put("/services/leased", 7);
+    put("/services/leased", LEASE_ID);
     apply(Command::DeleteRange(DeleteRange {
         key: "/pods/b".into(),
         ..DeleteRange::default()
@@ -247,8 +260,8 @@ fn build_sample() -> SampleStore {
     assert!(store.save_index().expect(INFALLIBLE_IN_MEMORY));
     let slices = store.with_state(save_index_slices);
 
-    put("/pods/ab", 7);
-    put("new", 0);
+    put("/pods/ab", LEASE_ID);
+    put("new", NO_LEASE);
     // This discards the first two puts of `/pods/a`, so the sweep writes a `Key::Dropped`.
     apply(Command::Compact(Compact { revision: 5 }));
     while store.sweep_step().expect(INFALLIBLE_IN_MEMORY) == SweepStep::Removed {}

@@ -1,14 +1,18 @@
-//! A copy of the index of keys in the engine, so that a start need not read the values.
+//! Stores a copy of the in-memory key index in the engine, so that a start need not read the
+//! values.
 //!
 //! The copy has all writes up to a revision. It is saved in parts, while writes continue; sweeps
 //! wait. A start reads it, leaves out what was swept since, and adds the records after that
 //! revision from their blocks:
 //!
 //! ```text
-//! Key::IndexPart   coding varint, plain length varint, a slice of `State::save_keys`
-//! Key::Dropped     { main varint, sub varint }*    what one batch of a sweep removed,
-//!                                                  each relative to the one before
-//! Key::Meta        names the copy, once all its parts are written
+//! Key::IndexPart
+//!     compression varint, uncompressed length varint, keys from `State::save_keys`
+//! Key::Dropped
+//!     { main varint, sub varint }*    the revisions that one batch of a sweep removed,
+//!                                     each relative to the one before
+//! Key::Meta
+//!     the store's summary record, which refers to the copy once all its parts are written
 //! ```
 //!
 //! The copy is derived data. A start checks the result against the tallies of records and blocks,

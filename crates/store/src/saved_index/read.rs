@@ -20,8 +20,8 @@ use crate::{
     meta::{RecordTally, SavedIndex},
 };
 
-/// Gives `restorer` the saved writes that were not swept since, and adds them to `tally`. Returns
-/// the number of the others.
+/// Adds the writes of the saved index to `restorer` and `tally`, except those that were swept after
+/// the save. Returns the number of swept writes.
 pub(crate) fn read(
     engine: &dyn Engine,
     saved: SavedIndex,
@@ -59,12 +59,12 @@ pub(crate) fn read(
     Ok(swept.count)
 }
 
-/// A set of revisions. After a large compaction there are millions, mostly neighbours, so each is a
-/// bit.
+/// The revisions that were swept after the save. After a large compaction there are millions,
+/// mostly consecutive, so they are stored in bitmaps.
 #[derive(Default)]
 struct SweptRevisions {
     /// Bitmaps of 64 consecutive main revisions, by `main / 64` and sub-revision.
-    words: HashMap<(i64, i64), u64, FixedState>,
+    bitmaps: HashMap<(i64, i64), u64, FixedState>,
     count: usize,
 }
 
@@ -82,6 +82,7 @@ impl SweptRevisions {
 
             let payload = codec::unseal(&key, &value)?;
             let mut input = &payload[..];
+            // The first revision is in the key. Each further one is relative to the previous one.
             swept.insert(revision);
             while !input.is_empty() {
                 revision = take_revision(revision, &mut input)?;
@@ -91,22 +92,22 @@ impl SweptRevisions {
         Ok(swept)
     }
 
-    /// The key of a revision's word, and the mask of its bit.
-    fn word_and_mask(revision: Revision) -> ((i64, i64), u64) {
-        (
-            (revision.main >> 6, revision.sub),
-            1 << (revision.main & 63),
-        )
+    /// The key of a revision's bitmap, and the mask of its bit.
+    fn bitmap_key_and_mask(revision: Revision) -> ((i64, i64), u64) {
+        let bitmap_key = (revision.main.div_euclid(64), revision.sub);
+        (bitmap_key, 1 << revision.main.rem_euclid(64))
     }
 
     fn insert(&mut self, revision: Revision) {
-        let (word, mask) = SweptRevisions::word_and_mask(revision);
-        *self.words.entry(word).or_default() |= mask;
+        let (bitmap_key, mask) = SweptRevisions::bitmap_key_and_mask(revision);
+        *self.bitmaps.entry(bitmap_key).or_default() |= mask;
         self.count += 1;
     }
 
     fn contains(&self, revision: Revision) -> bool {
-        let (word, mask) = SweptRevisions::word_and_mask(revision);
-        self.words.get(&word).is_some_and(|bits| bits & mask != 0)
+        let (bitmap_key, mask) = SweptRevisions::bitmap_key_and_mask(revision);
+        self.bitmaps
+            .get(&bitmap_key)
+            .is_some_and(|bits| bits & mask != 0)
     }
 }

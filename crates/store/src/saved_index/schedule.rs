@@ -5,10 +5,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What a start spends on a record that is not in the saved index, besides a nanosecond for each
-/// byte.
+/// The time that a start spends on a record that is not in the saved index, plus one nanosecond for
+/// each of its bytes.
 const RECORD_REPLAY_NS: u64 = 2_000;
-/// What it spends on one that is there, but was swept since.
+/// The time that a start spends on a record that is in the saved index, but was swept since.
 const SWEPT_RECORD_NS: u64 = 300;
 /// The index is saved once a start would spend this much for each record of the store. Saving it
 /// then costs about a tenth of the writes that made it necessary, whatever the size of the store.
@@ -22,7 +22,7 @@ pub(crate) fn estimate_replay_ns(record_count: usize, bytes: usize, swept_record
 /// How far the saved index is behind.
 #[derive(Debug)]
 pub(crate) struct IndexStaleness {
-    /// Less than this is never worth saving.
+    /// The index is not due while `replay_ns` is below this, however small the store is.
     threshold_min_ns: u64,
     /// The estimated time that a start spends on the changes since the last save.
     replay_ns: AtomicU64,
@@ -38,7 +38,7 @@ impl IndexStaleness {
         }
     }
 
-    /// Notes changes, after which the store has this many records.
+    /// Adds the replay time of new changes. `record_count` is the store's total after them.
     pub(crate) fn record_changes(&self, replay_ns: u64, record_count: u64) {
         self.replay_ns.fetch_add(replay_ns, Ordering::Relaxed);
         self.record_count.store(record_count, Ordering::Relaxed);

@@ -20,8 +20,9 @@ use crate::{
     sim::SimDir,
 };
 
-/// More than fit into one part, and into one slice of a sweep.
-const KEYS: usize = 2_500;
+/// More keys than fit into one part of the saved index, or into one step of a sweep.
+const KEY_COUNT: usize = 2_500;
+const NO_LEASE: i64 = 0;
 
 fn try_open(dir: &SimDir) -> Result<Store, OpenError> {
     let options = Options {
@@ -65,7 +66,7 @@ fn put(number: usize, lease: i64) -> Command {
 fn populated_store() -> (SimDir, Store) {
     let dir = SimDir::new();
     let store = open(&dir);
-    apply(&store, (0..KEYS).map(|number| put(number, 0)));
+    apply(&store, (0..KEY_COUNT).map(|number| put(number, NO_LEASE)));
     (dir, store)
 }
 
@@ -89,6 +90,7 @@ fn has_saved_index(dir: &SimDir) -> bool {
 
 #[derive(Debug, Clone)]
 enum Step {
+    /// Puts every `stride`th key, starting at the key number `from`.
     Put {
         from: usize,
         stride: usize,
@@ -96,7 +98,7 @@ enum Step {
     },
     Delete {
         from: usize,
-        keys: usize,
+        key_count: usize,
     },
     Grant(i64),
     Revoke(i64),
@@ -106,14 +108,14 @@ enum Step {
     /// This many steps of saving the index.
     Save(usize),
     Sync,
-    /// A power cut that keeps this many batches.
+    /// A power cut that keeps this many of the unsynced batches.
     Crash(usize),
 }
 
 fn step_strategy() -> impl Strategy<Value = Step> {
     prop_oneof![
-        4 => (0..KEYS, 5..200_usize, 0..3_i64).prop_map(|(from, stride, lease)| Step::Put { from, stride, lease }),
-        2 => (0..KEYS, 1..700_usize).prop_map(|(from, keys)| Step::Delete { from, keys }),
+        4 => (0..KEY_COUNT, 5..200_usize, 0..3_i64).prop_map(|(from, stride, lease)| Step::Put { from, stride, lease }),
+        2 => (0..KEY_COUNT, 1..700_usize).prop_map(|(from, key_count)| Step::Delete { from, key_count }),
         2 => (1..3_i64).prop_map(Step::Grant),
         1 => (1..3_i64).prop_map(Step::Revoke),
         2 => Just(Step::Compact),
@@ -132,12 +134,12 @@ fn run_step(step: &Step, store: &Store) {
             lease,
         } => apply(
             store,
-            (from..KEYS)
+            (from..KEY_COUNT)
                 .step_by(stride)
                 .map(|number| put(number, lease)),
         ),
-        Step::Delete { from, keys } => {
-            let range_end = key(from + keys);
+        Step::Delete { from, key_count } => {
+            let range_end = key(from + key_count);
             let key = key(from);
             apply(
                 store,
@@ -179,6 +181,7 @@ fn run_step(step: &Step, store: &Store) {
     }
 }
 
+/// Asserts that loading from the saved index gives the same state as reading all blocks.
 fn assert_load_modes_agree(dir: &SimDir) {
     let copy = dir.fork();
     let durable_index = 0;
@@ -201,8 +204,8 @@ proptest! {
         let (dir, mut store) = populated_store();
         for step in &steps {
             run_step(step, &store);
-            if let Step::Crash(kept) = step {
-                dir.crash(*kept);
+            if let Step::Crash(unsynced_batches_kept) = step {
+                dir.crash(*unsynced_batches_kept);
                 assert_load_modes_agree(&dir);
                 store = open(&dir);
             }
@@ -226,11 +229,11 @@ fn saving_the_index_deletes_earlier_copies() {
     run_step(
         &Step::Delete {
             from: 1,
-            keys: KEYS,
+            key_count: KEY_COUNT,
         },
         &store,
     );
-    apply(&store, [put(0, 0)]);
+    apply(&store, [put(0, NO_LEASE)]);
     compact_and_sweep(&store);
 
     let index_keys = || {
@@ -241,6 +244,7 @@ fn saving_the_index_deletes_earlier_copies() {
     assert!(index_keys().len() > 2);
     assert_load_modes_agree(&dir);
 
+    // The second copy has one key, and replaces the first copy and the lists of swept revisions.
     assert!(store.save_index().unwrap());
     assert_eq!(
         index_keys(),
@@ -263,14 +267,14 @@ fn sweep_merges_small_blocks() {
     // Each block gets one put that stays, and one that the next block supersedes. The sweep thus
     // rewrites the blocks without emptying them.
     for number in 0..200 {
-        apply(&store, [put(number, 0), put(KEYS, 0)]);
+        apply(&store, [put(number, NO_LEASE), put(KEY_COUNT, NO_LEASE)]);
         store.drive().unwrap();
     }
 
     let block_count = || engine_keys(&dir, |key| matches!(key, Key::Block(_))).len();
     assert_eq!(block_count(), 200);
 
-    let range_end = key(KEYS + 1);
+    let range_end = key(KEY_COUNT + 1);
     let key = key(0);
     let all = Range {
         key,
@@ -285,14 +289,15 @@ fn sweep_merges_small_blocks() {
     assert_load_modes_agree(&dir);
 }
 
-/// A store with a saved index, in which the first value of a kind has a flipped bit, or is missing.
+/// A store with a saved index, and 10 keys deleted and swept since. The first engine value whose
+/// key satisfies `is_kind` has a flipped bit, or is missing.
 fn damaged_store(is_kind: fn(Key<'_>) -> bool, is_missing: bool) -> SimDir {
     let (dir, store) = populated_store();
     assert!(store.save_index().unwrap());
     run_step(
         &Step::Delete {
             from: 2_000,
-            keys: 10,
+            key_count: 10,
         },
         &store,
     );
@@ -323,7 +328,7 @@ fn a_damaged_saved_index_is_discarded() {
     for is_kind in kinds {
         for is_missing in [false, true] {
             let dir = damaged_store(is_kind, is_missing);
-            assert_eq!(open(&dir).keys(), KEYS - 10);
+            assert_eq!(open(&dir).keys(), KEY_COUNT - 10);
             assert!(!has_saved_index(&dir) && engine_keys(&dir, is_kind).is_empty());
         }
     }
@@ -349,7 +354,7 @@ fn a_damaged_block_is_not_served_and_a_distrusted_store_does_not_open_with_it() 
     };
 
     assert!(matches!(read(0), Err(ReadError::StoreFault(_))));
-    assert_eq!(read(KEYS - 1).unwrap().result.count, 1);
+    assert_eq!(read(KEY_COUNT - 1).unwrap().result.count, 1);
 
     // Makes the next open verify everything.
     store.distrust();

@@ -1,4 +1,4 @@
-//! Saves the index, and what sweeps remove from it.
+//! Writes the saved index, and the lists of its records that sweeps have removed since.
 //!
 //! The saved index is a copy of the in-memory key index in the storage engine, so that a start need
 //! not read all records. A sweep removes compacted records. `codec::seal` adds a version and a
@@ -20,7 +20,7 @@ use crate::{
 /// Keys that are saved while the state is locked once (about 0.2 ms).
 const KEYS_PER_PART: usize = 2048;
 
-/// A copy in progress. Nothing may be swept while it exists.
+/// A copy of the key index that is being saved, part by part. Nothing may be swept meanwhile.
 #[derive(Debug)]
 pub(crate) struct IndexSave {
     /// The last revision that the copy contains.
@@ -79,8 +79,8 @@ pub(crate) fn put_part(
     batch.put(key.clone(), codec::seal(&key, &payload));
 }
 
-/// Switches to the next copy, and removes everything else: the previous one, and the remains of
-/// interrupted ones.
+/// Makes the store's summary record `meta` refer to the newly written copy. Removes the previous
+/// copy, its lists of swept revisions, and the remains of interrupted saves.
 pub(crate) fn publish(
     engine: &dyn Engine,
     last_revision: i64,
@@ -136,27 +136,26 @@ fn remove_index_keys(
     )
 }
 
-/// Adds to a sweep's batch the list of its sorted `dropped` revisions that are in the saved index,
-/// so that a start can leave them out. Returns their number.
+/// Stores a list of those of the sorted `swept` revisions that are in the saved index, so that a
+/// start can leave them out. Returns their number.
 pub(crate) fn record_swept_revisions(
-    dropped: &[Revision],
+    swept: &[Revision],
     meta: &MetaRecord,
     batch: &mut Batch,
 ) -> usize {
     let Some(saved) = meta.saved_index else {
         return 0;
     };
-    let dropped =
-        &dropped[..dropped.partition_point(|revision| revision.main <= saved.last_revision)];
+    let swept = &swept[..swept.partition_point(|revision| revision.main <= saved.last_revision)];
 
-    if let Some(&first) = dropped.first() {
-        let mut payload = Vec::with_capacity(2 * dropped.len());
+    if let Some(&first) = swept.first() {
+        let mut payload = Vec::with_capacity(2 * swept.len());
         // Each revision is encoded relative to the previous one. The first is in the key.
-        for pair in dropped.windows(2) {
+        for pair in swept.windows(2) {
             put_revision(pair[0], pair[1], &mut payload);
         }
         let key = Key::Dropped(first).to_bytes();
         batch.put(key.clone(), codec::seal(&key, &payload));
     }
-    dropped.len()
+    swept.len()
 }

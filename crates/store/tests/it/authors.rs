@@ -40,8 +40,9 @@ fn expected_authors(revisions: RangeInclusive<i64>) -> Vec<Authorship> {
         .collect()
 }
 
-fn write_up_to(store: &Store, last: i64) {
-    for authorship in expected_authors(store.revision() + 1..=last) {
+/// Puts with the times and addresses of `expected_authors`, until the store is at `last_revision`.
+fn write_up_to(store: &Store, last_revision: i64) {
+    for authorship in expected_authors(store.revision() + 1..=last_revision) {
         let address = format!("10.0.0.{}", authorship.revision % 10);
         apply(
             store,
@@ -56,7 +57,8 @@ fn write_up_to(store: &Store, last: i64) {
 }
 
 fn all_authors(store: &Store) -> Vec<Authorship> {
-    store.authors(0..=i64::MAX, usize::MAX).expect("reads")
+    let limit = usize::MAX;
+    store.authors(0..=i64::MAX, limit).expect("reads")
 }
 
 /// Options without a writer thread, so that writes stay queued until a call needs them written.
@@ -107,12 +109,17 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
     );
 
     // The plain encoding, which is for nodes of the previous release, omits the authors.
-    let older = Store::in_memory(options()).expect("opens");
+    let previous_release_store = Store::in_memory(options()).expect("opens");
     let view = store.snapshot().expect("a view");
     let chunk_bytes = 10_000;
-    transfer_view(SnapshotEncoding::Plain, &view, &older, chunk_bytes);
+    transfer_view(
+        SnapshotEncoding::Plain,
+        &view,
+        &previous_release_store,
+        chunk_bytes,
+    );
     assert_eq!(
-        all_authors(&older),
+        all_authors(&previous_release_store),
         [],
         "the previous release could not read them"
     );
@@ -151,6 +158,7 @@ fn an_author_that_repeats_takes_a_few_bytes_until_it_is_swept() {
     let baseline = measure_sizes(false);
     let (before_sweep, after_sweep) = with_authors;
     let (baseline_before, baseline_after) = baseline;
+    // Authors take less than 5 bytes per revision, and almost nothing once they are swept.
     assert!(
         before_sweep - baseline_before < 5 * 10_000,
         "{with_authors:?} {baseline:?}"
@@ -174,6 +182,7 @@ fn timestamp_resolves_to_the_revision_current_at_that_time() {
     // An empty store is at revision 1 at any time.
     assert_eq!(around(0, 0), (Some(1), None));
 
+    // A revision is current from its own time until just before the next one, 10 ms later.
     write_up_to(&store, 600);
     for revision in 1..600_u64 {
         let expected = (
@@ -187,19 +196,22 @@ fn timestamp_resolves_to_the_revision_current_at_that_time() {
     }
     assert_eq!(around(700, 0), (Some(600), None));
 
-    // Write without authors, as the previous release does.
+    // Write without authors, as the previous release does. A time among these revisions cannot be
+    // resolved.
     (601..=900).for_each(|_| apply(&store, put()));
     assert_eq!(
         (around(599, 0), around(700, 0)),
         ((Some(599), Some(600)), (None, None))
     );
 
+    // Once authors are recorded again, at least the next revision of such a time is known.
     write_up_to(&store, 1_000);
     assert_eq!(
         (around(700, 0), around(901, 0)),
         ((None, Some(901)), (Some(901), Some(902)))
     );
 
+    // A compacted revision is not returned.
     apply(&store, Command::Compact(Compact { revision: 950 }));
     assert_eq!(
         (around(949, 9), around(950, 0)),
