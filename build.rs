@@ -1,8 +1,8 @@
-//! Tells `quorate --version` the commit. No package depends on this one, so a new commit rebuilds
-//! no other.
+//! Embeds the git commit that `quorate --version` prints. No package depends on this one, so a new
+//! commit rebuilds only this package.
 //!
-//! `QUORATE_COMMIT` replaces git's answer, and new commits then rebuild nothing. If it is empty, no
-//! commit is printed.
+//! `QUORATE_COMMIT` overrides the commit from git, so that new commits cause no rebuild. If it is
+//! empty, no commit is printed.
 
 #[path = "src/version/commit.rs"]
 mod commit;

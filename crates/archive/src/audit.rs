@@ -18,7 +18,7 @@ const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A full backup is also due once the segments since the last one reach this size, or a quarter of
 /// that backup's size if that is more. Segments are compressed, so a restore then reads about twice
 /// the size of the store.
-const LOG_BYTES_MIN: u64 = 64 << 20;
+const BACKUP_TRIGGER_BYTES_MIN: u64 = 64 << 20;
 
 /// What an archive has for a restore of its newest point.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub enum AuditResult {
     NoBackup,
     /// An object is gone or damaged. A new backup repairs that.
     Broken(ArchiveError),
-    /// The newest segment is gone. The shipper has to find the end again.
+    /// The newest segment is gone. The shipper must look up the end of the timeline again.
     NoHead(ArchiveError),
 }
 
@@ -60,7 +60,7 @@ impl Auditor {
         now_ms: u64,
         retention: Duration,
     ) -> Result<AuditResult, ArchiveError> {
-        let (mut backups, _) = archive.list_backups(head.timeline).await?;
+        let (mut backups, _problems) = archive.list_backups(head.timeline).await?;
         // A backup from an earlier span does not lead to `head`, because changes are missing in
         // between.
         let last_backup = backups
@@ -77,8 +77,10 @@ impl Auditor {
 
         // A listing can miss objects that are being merged, so only a read proves that the head is
         // gone.
-        let last_listed = objects.last().map(|object| object.last);
-        if last_listed < Some(head_sequence) && !archive.contains_head(head).await? {
+        let is_head_listed = objects
+            .last()
+            .is_some_and(|object| object.last >= head_sequence);
+        if !is_head_listed && !archive.contains_head(head).await? {
             let name = log_object_name(head.timeline, head_sequence, head_sequence);
             return Ok(AuditResult::NoHead(
                 archive.damage_error(&name, "is missing"),
@@ -103,8 +105,8 @@ impl Auditor {
             .filter(|object| object.first > backup_sequence)
             .map(|object| object.bytes)
             .sum();
-        let is_log_large = log_bytes >= LOG_BYTES_MIN.max(backup.bytes / 4);
-        // A backup from the future had a wrong clock, and would otherwise never grow old.
+        let is_log_large = log_bytes >= BACKUP_TRIGGER_BYTES_MIN.max(backup.bytes / 4);
+        // A wrong clock can date a backup in the future. With `abs_diff`, it still gets replaced.
         let backup_age = Duration::from_millis(now_ms.abs_diff(backup.unix_ms));
         let is_backup_old = backup_age >= BACKUP_INTERVAL_MAX.min(retention / 2);
         let has_new_changes = head.header.to.index > backup.position.index;
@@ -142,7 +144,8 @@ impl Auditor {
         if let Some(missing) = first_missing
             && missing <= head.header.sequence
         {
-            // A listing can miss objects that are being merged. A log reader retries the listing.
+            // A listing can miss objects that are being merged. A log reader retries the listing,
+            // and fails only if the segment is really gone.
             archive.log(head.timeline, missing).next().await?;
         }
 

@@ -24,6 +24,7 @@ use crate::{
 
 pub(crate) const INFO_SUFFIX: &str = ".info";
 pub(crate) const HASH_MISMATCH: &str = "is altered: its hash does not match";
+const PEER_HASH_HEX_DIGITS: usize = 16;
 
 /// Describes a full backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +48,7 @@ pub struct BackupInfo {
     pub after_hash: String,
     /// The span of that segment, see [`crate::Header::span`].
     pub span: u64,
-    /// Whether it needs a key.
+    /// Whether a private key is needed to read it.
     pub is_encrypted: bool,
     /// A hash of the public keys to which it is encrypted.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -55,7 +56,8 @@ pub struct BackupInfo {
     /// The cluster's lineage, as a fallback if the timeline's segments cannot be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lineage: Option<Lineage>,
-    /// Hashes of the members' peer URLs, which tell a cluster's successor from a practice restore.
+    /// Hashes of the members' peer URLs. They show whether a restored cluster has taken over the
+    /// servers of the original one, or may only be a test of the restore procedure.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) peers: Vec<String>,
     /// What is wrong with the backup's object, as far as a listing shows.
@@ -64,7 +66,7 @@ pub struct BackupInfo {
 }
 
 impl BackupInfo {
-    /// The point that it restores.
+    /// The revision and time that a restore of this backup alone reaches.
     pub fn reached(&self) -> Reached {
         Reached {
             revision: self.position.revision,
@@ -162,13 +164,14 @@ impl Archive {
         log
     }
 
-    /// Whether readers get the segment `head`, and any segment after it continues it. A deposed
-    /// leader may have uploaded its head under a name that merging or retention had freed. Readers
-    /// ignore such a segment, so no restore could continue a backup that refers to it.
+    /// Whether `head` is part of the segment chain that readers see. A deposed leader may have
+    /// uploaded its head under a name that merging or retention had freed. Readers ignore such a
+    /// segment, so no restore could continue a backup that refers to it.
     pub(crate) async fn contains_head(&self, head: &Head) -> Result<bool, ArchiveError> {
         let mut log = self.log(head.timeline, head.header.sequence);
         let read = async {
             let segment = log.next().await?;
+            // Fails if there is a next segment that does not continue this one.
             log.next().await.map(|_| segment)
         };
 
@@ -190,7 +193,8 @@ impl Archive {
         chunks: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<BackupInfo, ArchiveError> {
         let (position, unix_ms) = taken_at;
-        self.put_backup_with_peers(&[], head, position, unix_ms, chunks)
+        let no_peer_urls = &[];
+        self.put_backup_with_peers(no_peer_urls, head, position, unix_ms, chunks)
             .await
     }
 
@@ -220,8 +224,8 @@ impl Archive {
         let unix_ms = unix_ms.max(head.header.clock.latest_ms);
         let timeline = head.timeline;
         let extension = if is_encrypted { "db.age" } else { "db" };
-        // An upload in parts cannot be conditional, so its name is one that no other upload gets,
-        // even if the clock stands still.
+        // A multipart upload cannot be conditional, so a random suffix keeps the name unique even
+        // if the clock stands still.
         let name = format!(
             "{timeline:04}/backup/{:016}-{unix_ms}-{}-{:04x}.{extension}",
             position.revision,
@@ -229,7 +233,7 @@ impl Archive {
             rand::random::<u16>()
         );
 
-        // Without extended retries, because the leader reports a failure at once.
+        // `upload` would retry for 90 s, but the leader should report a failure at once.
         let (bytes, hash) = self.upload_multipart(&name, chunks).await?;
 
         let info = BackupInfo {
@@ -247,19 +251,19 @@ impl Archive {
             lineage: head.header.lineage().cloned(),
             peers: peer_urls
                 .iter()
-                .map(|url| blake3::hash(url.as_bytes()).to_hex()[..16].to_owned())
+                .map(|url| blake3::hash(url.as_bytes()).to_hex()[..PEER_HASH_HEX_DIGITS].to_owned())
                 .collect(),
             defect: None,
         };
-        let (sealed_info, _) = encode_with_hash(&info, &[]);
-        self.create_if_absent(&info.info_object_name(), sealed_info)
+        let (encoded_info, _) = encode_with_hash(&info, &[]);
+        self.create_if_absent(&info.info_object_name(), encoded_info)
             .await?;
         Ok(info)
     }
 
-    /// Downloads a full backup to a file without a name in a directory, and checks its hash.
-    /// `progress` gets the bytes so far. Each request is retried for 90 s after throttling or a
-    /// transient error.
+    /// Downloads a full backup to an anonymous temporary file in `dir`, and checks its hash.
+    /// `progress` receives the number of bytes downloaded so far. Each request is retried for 90 s
+    /// after throttling or a transient error.
     ///
     /// # Errors
     /// [`ArchiveError::Damaged`], and others.

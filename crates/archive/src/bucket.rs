@@ -26,10 +26,12 @@ use crate::{
     retry::RetryPolicy,
 };
 
-/// The parts of an upload. S3 allows 10,000, which makes 160 GiB.
+/// The object name that refers to the archive's URL itself.
+pub(crate) const WHOLE_ARCHIVE: &str = "";
+/// The size of each part of an upload. S3 allows 10,000 parts, which makes 160 GiB.
 const PART_BYTES: usize = 16 << 20;
 const CONCURRENT_PARTS_MAX: usize = 2;
-/// The parts of a download, and how many are requested at a time.
+/// The size of each range request of a download.
 const RANGE_BYTES: u64 = 8 << 20;
 const CONCURRENT_RANGES_MAX: usize = 3;
 
@@ -40,7 +42,9 @@ pub fn is_url(text: &str) -> bool {
         return false;
     };
     let is_scheme = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    (is_scheme && rest.starts_with('/')) || ["s3", "gs", "az", "file"].contains(&scheme)
+    let has_second_slash = rest.starts_with('/');
+    let is_archive_scheme = ["s3", "gs", "az", "file"].contains(&scheme);
+    (is_scheme && has_second_slash) || is_archive_scheme
 }
 
 /// Whether an entry of `--standby-of` means an archive, and not a member of a cluster.
@@ -48,7 +52,7 @@ pub fn is_archive_url(text: &str) -> bool {
     is_url(text) && !text.starts_with("http") && !text.starts_with("unix")
 }
 
-/// A place in an object store. Clones share the connections.
+/// A client for the objects below one URL of an object store. Clones share the connections.
 #[derive(Clone)]
 pub struct Archive {
     store: Arc<dyn ObjectStore>,
@@ -377,13 +381,14 @@ impl Archive {
             return Err(error);
         }
 
-        // The store may take minutes to join the parts, so it gets as long as for uploading one.
+        // The store may take minutes to join the parts, so allow the timeout of a part's upload.
         self.deadline
             .await_upload(PART_BYTES, upload.complete())
             .await??;
         Ok((hasher.count(), hasher.finalize().to_string()))
     }
 
+    /// Encrypts `chunks`, adds the result to `hasher`, and uploads it in parts of `PART_BYTES`.
     async fn send_parts(
         &self,
         upload: &mut dyn MultipartUpload,
@@ -397,9 +402,9 @@ impl Archive {
         let mut unsent = Vec::new();
 
         while encryptor.is_some() || !unsent.is_empty() || !in_flight.is_empty() {
-            let has_part =
+            let is_part_ready =
                 unsent.len() >= PART_BYTES || (encryptor.is_none() && !unsent.is_empty());
-            if has_part && in_flight.len() < CONCURRENT_PARTS_MAX {
+            if is_part_ready && in_flight.len() < CONCURRENT_PARTS_MAX {
                 // Some stores insist that all parts but the last have one size.
                 let rest = unsent.split_off(unsent.len().min(PART_BYTES));
                 let part = std::mem::replace(&mut unsent, rest);
@@ -411,13 +416,15 @@ impl Archive {
                 continue;
             }
 
+            // Wait for an upload to finish, or for more input. Input is not read while a part is
+            // waiting to be sent, which bounds the memory.
             let chunk = tokio::select! {
                 biased;
                 Some(sent) = in_flight.next() => {
                     sent??;
                     continue;
                 }
-                chunk = chunks.next(), if !has_part && encryptor.is_some() => chunk,
+                chunk = chunks.next(), if !is_part_ready && encryptor.is_some() => chunk,
             };
 
             let encrypted = match chunk {

@@ -13,22 +13,22 @@ use crate::{ArchiveError, error::NO_RESPONSE};
 
 /// The store may take this long to answer, and to send the next bytes of an answer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// `object_store` does not report upload progress. The kernel ends a connection whose bytes are not
-/// taken for 30 s (`TCP_USER_TIMEOUT`, which reqwest sets), so this rate only ends the wait for a
-/// store that has taken everything, and never answers.
+/// `object_store` does not report upload progress, so an upload's timeout assumes this rate. The
+/// kernel closes a connection that stalls for 30 s (`TCP_USER_TIMEOUT`, which reqwest sets), so
+/// the timeout only matters for a store that receives the whole upload and never responds.
 const UPLOAD_BYTES_PER_S_MIN: u64 = 16 << 10;
 
-/// The deadlines of the requests to one store. Clones share their extensions.
+/// Enforces the timeouts of the requests to one store. [`Deadline::extend`] affects all clones.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Deadline {
-    extensions: Arc<AtomicU64>,
+    extension_count: Arc<AtomicU64>,
 }
 
 impl Deadline {
-    /// Gives current requests more time, because one is being retried. A store that answers with
-    /// errors is not silent.
+    /// Gives all current requests one more timeout period. Called when a request is retried,
+    /// because the timeout is only meant to detect a store that does not respond at all.
     pub(crate) fn extend(&self) {
-        self.extensions.fetch_add(1, Ordering::Relaxed);
+        self.extension_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Waits for a response, or for its next part.
@@ -36,7 +36,8 @@ impl Deadline {
         &self,
         response: impl Future<Output = T>,
     ) -> Result<T, ArchiveError> {
-        self.await_upload(0, response).await
+        let upload_bytes = 0;
+        self.await_upload(upload_bytes, response).await
     }
 
     /// Waits for the response to an upload.
@@ -63,9 +64,9 @@ impl Deadline {
     /// Resolves after a period without an extension.
     async fn wait_for_expiry(&self, period: Duration) {
         loop {
-            let extensions_before = self.extensions.load(Ordering::Relaxed);
+            let count_before = self.extension_count.load(Ordering::Relaxed);
             tokio::time::sleep(period).await;
-            if self.extensions.load(Ordering::Relaxed) == extensions_before {
+            if self.extension_count.load(Ordering::Relaxed) == count_before {
                 return;
             }
         }

@@ -50,7 +50,7 @@ impl Digest {
             .insert(key_hash, u128::from_le_bytes(truncate_hash(hash)));
     }
 
-    /// The number of keys, and the hash.
+    /// The number of keys, and the sum of their hashes, which does not depend on their order.
     pub fn finish(&self) -> (usize, u128) {
         let sum = self.0.values().copied().fold(0, u128::wrapping_add);
         (self.0.len(), sum)

@@ -60,7 +60,7 @@ impl Recipients {
                 .collect::<Result<_, _>>()?,
         };
 
-        // Some kinds of keys cannot be mixed.
+        // Some kinds of keys cannot be mixed. Creating an encryptor detects that early.
         recipients.encryptor()?;
         Ok(recipients)
     }
@@ -109,7 +109,8 @@ fn parse_recipient(key: &str) -> Result<Arc<dyn age::Recipient + Send + Sync>, A
     Err(ArchiveError::Key(reason.to_owned()))
 }
 
-/// Encrypts a file piece by piece, or passes it on as it is.
+/// Encrypts a file chunk by chunk. If there are no recipients, it contains `None` and returns the
+/// chunks unchanged.
 pub struct Encryptor(Option<(Box<StreamWriter<CiphertextBuffer>>, CiphertextBuffer)>);
 
 /// The ciphertext that `age` has written so far.
@@ -133,7 +134,7 @@ impl Write for CiphertextBuffer {
 }
 
 impl Encryptor {
-    /// Takes the next piece, and returns the next part of the file.
+    /// Encrypts the next chunk, and returns the output that is available so far.
     ///
     /// # Errors
     /// If the file is too long for age.
@@ -144,7 +145,7 @@ impl Encryptor {
         }
     }
 
-    /// The end of the file.
+    /// Ends the file, and returns the remaining output.
     ///
     /// # Errors
     /// As [`Encryptor::push`].
@@ -173,7 +174,8 @@ impl Identities {
             .map_err(|error| key_file_error(error.to_string()))?;
         let text = kv_input::decode(&bytes).map_err(|error| key_file_error(error.to_string()))?;
         let text = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
-        if text.lines().any(|line| line.starts_with("age1")) {
+        let has_public_key = text.lines().any(|line| line.starts_with("age1"));
+        if has_public_key {
             return Err(key_file_error("it contains a public key".to_owned()));
         }
 

@@ -6,7 +6,8 @@ use http::StatusCode;
 use kv_backup::BackupError;
 use kv_process::words::with_causes;
 
-// These phrases mark transient errors, because the released variant `Store` has only a text.
+// `is_transient` looks for these phrases in the message, because `ArchiveError::Store` is part of
+// a released API and cannot get another field.
 const UNAVAILABLE: &str = "the object store is overloaded or unavailable";
 pub(crate) const NO_RESPONSE: &str = "the object store has not answered";
 pub(crate) const CONNECTION_LOST: &str = "the connection to the object store is lost";
@@ -42,7 +43,7 @@ pub enum ArchiveError {
     /// A key for encryption is invalid, missing or wrong.
     #[error("{0}")]
     Key(String),
-    /// The archive does not have the point that was asked for.
+    /// The archive cannot restore the requested revision or time.
     #[error("{0}")]
     NoPoint(String),
     /// The cluster could not provide what is to be uploaded.
@@ -82,7 +83,8 @@ pub(crate) fn is_transient_status(status: StatusCode) -> bool {
 /// The status in a message of `object_store`. The type that has it as a field is private.
 fn parse_status(text: &str) -> Option<StatusCode> {
     let (_, rest) = text.split_once("status code: ")?;
-    rest.get(..3)?.parse().ok()
+    let status_digits = rest.get(..3)?;
+    status_digits.parse().ok()
 }
 
 /// The text of the first element with this name in an error response.

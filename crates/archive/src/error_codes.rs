@@ -8,7 +8,7 @@ use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse, Htt
 
 use crate::error::xml_element;
 
-/// An HTTP client that corrects the status of such responses.
+/// An HTTP client that replaces the status 400 if the error code in the body is a transient one.
 #[derive(Debug)]
 pub(crate) struct StatusCorrectingClient(pub(crate) HttpClient);
 

@@ -2,8 +2,7 @@
 //! the library age parses that.
 //!
 //! A *segment* is a batch of a cluster's changes, with a header and a hash. An *object* is a file
-//! of the archive with consecutive segments, and a *timeline* is the log of one cluster. `pieces`
-//! splits the input into length-prefixed parts, and `join` is its inverse.
+//! of the archive with consecutive segments, and a *timeline* is the log of one cluster.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use kv_core::{
     Record, Revision, Secret, SharedMetadata, Source,
 };
 use object_store::{memory::InMemory, path::Path};
-use quorate_fuzzing::{join, pieces};
+use quorate_fuzzing::{join as join_parts, pieces as split_into_parts};
 
 use crate::{Archive, ArchiveError, Header, Segment, log::log_object_name};
 
@@ -33,7 +32,7 @@ pub fn segment(input: &[u8]) {
     check_object(input.to_vec().into());
 
     let mut object = Vec::new();
-    for pair in pieces(input).chunks_exact(2) {
+    for pair in split_into_parts(input).chunks_exact(2) {
         let header_json = pair[0];
         let payload = pair[1];
         check_object(encode_segment(header_json, payload));
@@ -62,19 +61,25 @@ pub fn segment(input: &[u8]) {
 /// The initial inputs for fuzzing: the parts of one segment, the parts of two segments, the parts
 /// of a segment whose payload is already compressed, and an encoded object with two segments.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let first = sample_header_and_payload(0, String::new());
-    let compressed = compress(&first[1]);
-    let encoded = encode_segment(&first[0], &compressed);
+    let first = sample_header_and_payload(FIRST_SEQUENCE, String::new());
+    let [first_header, first_payload] = &first;
+    let compressed = compress(first_payload);
+    let encoded = encode_segment(first_header, &compressed);
     let hash = Segment::decode_next(&mut encoded.clone())
         .expect("a valid segment")
         .hash;
-    let second = sample_header_and_payload(1, hash);
+    let second = sample_header_and_payload(FIRST_SEQUENCE + 1, hash);
+    let [second_header, second_payload] = &second;
 
     vec![
-        join(&first),
-        join(first.iter().chain(&second)),
-        join([&first[0], &compressed]),
-        [encoded, encode_segment(&second[0], &compress(&second[1]))].concat(),
+        join_parts(&first),
+        join_parts(first.iter().chain(&second)),
+        join_parts([first_header, &compressed]),
+        [
+            encoded,
+            encode_segment(second_header, &compress(second_payload)),
+        ]
+        .concat(),
     ]
 }
 
@@ -127,13 +132,14 @@ fn check_object(object: Bytes) -> usize {
     }
 }
 
-/// Does with changes what a restore and a standby do.
+/// Checks the operations that a restore and a standby perform on changes.
 fn check_changes(changes: &Changes) {
     assert_eq!(
         Changes::from_bytes(&changes.to_bytes()).as_ref(),
         Some(changes)
     );
 
+    // Splitting the changes at a revision neither loses nor duplicates a record.
     let revision = changes
         .from
         .revision
@@ -149,6 +155,7 @@ fn check_changes(changes: &Changes) {
         changes.records.len()
     );
 
+    // Truncating them at a time leaves no record beyond their new end.
     let unix_ms = changes.read_ms / 2;
     let mut truncated = changes.clone();
     truncated.end_at(no_revision_limit, unix_ms);
@@ -177,28 +184,30 @@ fn expect_ready<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn compress(plain: &[u8]) -> Vec<u8> {
-    zstd::bulk::compress(plain, 1).expect("zstd takes any bytes")
+    let level = 1;
+    zstd::bulk::compress(plain, level).expect("zstd takes any bytes")
 }
 
-/// A segment whose header need not be JSON.
+/// Encodes a segment with valid lengths and a valid hash. The header need not be JSON.
 fn encode_segment(header: &[u8], payload: &[u8]) -> Bytes {
-    let header_bytes = (header.len() as u32).to_le_bytes();
-    let payload_bytes = (payload.len() as u64).to_le_bytes();
-    let hashed = [&b"QAR1"[..], &header_bytes, &payload_bytes, header, payload].concat();
+    let header_length = (header.len() as u32).to_le_bytes();
+    let payload_length = (payload.len() as u64).to_le_bytes();
+    let magic = b"QAR1";
+    let hashed = [&magic[..], &header_length, &payload_length, header, payload].concat();
     [&hashed[..], blake3::hash(&hashed).as_bytes()]
         .concat()
         .into()
 }
 
 /// The header and the uncompressed payload of a segment.
-fn sample_header_and_payload(sequence: u64, previous: String) -> [Vec<u8>; 2] {
+fn sample_header_and_payload(sequence: u64, previous_hash: String) -> [Vec<u8>; 2] {
     // Revision 1 is the empty store, and each segment has two revisions.
     let changes = sample_changes(2 + 2 * sequence.cast_signed());
     let header = Header {
         cluster_id: changes.cluster_id,
         sequence,
         span: 0,
-        previous,
+        previous: previous_hash,
         from: changes.from,
         to: changes.to,
         to_ms: None,
@@ -218,12 +227,12 @@ fn sample_header_and_payload(sequence: u64, previous: String) -> [Vec<u8>; 2] {
 }
 
 /// A put with a lease at this revision, and a deletion at the next.
-fn sample_changes(main: i64) -> Changes {
+fn sample_changes(revision: i64) -> Changes {
     let put = Record::Put(KeyValue {
         key: "key".into(),
         value: "value ".repeat(8).into(),
-        create_revision: main,
-        mod_revision: main,
+        create_revision: revision,
+        mod_revision: revision,
         version: 1,
         lease: 7,
     });
@@ -233,24 +242,30 @@ fn sample_changes(main: i64) -> Changes {
     };
 
     let mut changes = Changes::default();
-    changes.from.revision = main - 1;
-    changes.to.revision = main + 1;
+    changes.from.revision = revision - 1;
+    changes.to.revision = revision + 1;
     changes.read_ms = 3_000;
     // The cluster has stopped its writes, so that a successor can take over.
     let (successor_id, attempt_token) = (9, 1);
     changes.source = Some(Source::fenced(successor_id, attempt_token));
     changes.records = vec![
-        (Revision { main, sub: 0 }, put),
         (
             Revision {
-                main: main + 1,
+                main: revision,
+                sub: 0,
+            },
+            put,
+        ),
+        (
+            Revision {
+                main: revision + 1,
                 sub: 0,
             },
             Record::Delete { key: "key".into() },
         ),
     ];
     changes.authors = vec![Authorship {
-        revision: main,
+        revision,
         unix_ms: 1_000,
         author: Author::Client {
             user: "alice".into(),
@@ -278,7 +293,8 @@ mod tests {
     #[test]
     fn the_lowest_revision_does_not_overflow() {
         let mut changes = sample_changes(2);
-        changes.records[0].0.main = i64::MIN;
+        let (first_revision, _) = &mut changes.records[0];
+        first_revision.main = i64::MIN;
         check_changes(&changes);
     }
 }

@@ -11,10 +11,10 @@
 //! ```
 //!
 //! **One history.** A segment is created only if its name is free, and contains the hash of the one
-//! before it. Of two writers, one gets the name, and the other reads what is there and continues
-//! after it. That is right even if the first was a deposed leader, because only committed changes
-//! are uploaded. Merging frees names again, but never that of the newest segment, so a late writer
-//! either meets that, or leaves an object that a merged one covers, and that readers ignore.
+//! before it. If two writers race for a name, the loser reads the winner's segment and continues
+//! after it. That is safe even if the winner was a deposed leader, because only committed changes
+//! are uploaded. Merging frees names again, but never that of the newest segment. So a late writer
+//! either gets a conflict, or creates an object that readers ignore because a merged one covers it.
 //!
 //! **Histories stay apart.** Each segment names its [`internals::WriterIdentity`]. A cluster
 //! continues only its own timeline, and deletes only those of its own history.
@@ -32,8 +32,8 @@
 //! | `segment`, `encryption` | the bytes of a segment; age |
 //! | `timeline` | which objects there are |
 //! | `timeline_selection`, `audit` | which timeline a restore takes; whether its newest point can be restored |
-//! | `practice_restore` | whether a timeline may be that of a practice restore |
-//! | `shipper`, `backup` | upload segments, and full backups |
+//! | `practice_restore` | whether a timeline may come from a mere test of the restore procedure |
+//! | `shipper`, `backup` | the upload of segments; the upload of full backups |
 //! | `maintenance` | merging and retention |
 //! | `log`, `restore`, `restore_point` | read segments in order; the state at a point |
 //! | `parent` | tells a restored cluster which history it continues |
@@ -98,8 +98,9 @@ pub mod internals {
     pub use crate::audit::{AuditResult, Auditor};
     pub use crate::bucket::replace_store;
     pub use crate::parent::ParentHistory;
-    // Earlier timelines that a restore, recovery or rollback has left, and that may also have the
-    // point to restore. The alternative ones are those whose servers were not taken over.
+    // Earlier timelines that a restore, recovery or rollback has abandoned, but that may also have
+    // the point to restore. "Alternative" ones are those whose servers the new cluster has not
+    // taken over.
     pub use crate::practice_restore::{alternative_timelines, superseded_timelines};
     pub use crate::restore::timeline_for;
     pub use crate::segment::WriterIdentity;

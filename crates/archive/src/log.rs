@@ -15,10 +15,10 @@ pub(crate) const BROKEN_CHAIN: &str = "does not continue the segment before it";
 
 /// Maximum number of segments per object. Bounds how far before a wanted segment a reader must
 /// start listing.
-pub(crate) const SEGMENTS_MAX: u64 = 2048;
+pub(crate) const SEGMENTS_PER_OBJECT_MAX: u64 = 2048;
 /// Listings made before an object counts as missing. During a merge, a listing can miss both the
 /// merged object and its parts.
-const LISTINGS_MAX: usize = 3;
+const LISTING_ATTEMPTS_MAX: usize = 3;
 
 /// An object with consecutive segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,15 +40,16 @@ pub(crate) fn log_object_name(timeline: u32, first: u64, last: u64) -> String {
     format!("{timeline:04}/log/{first:012}-{last:012}")
 }
 
-/// Splits objects into those that readers use, in order, and those whose segments another one has
-/// as well.
+/// Returns the objects that readers use, in order, and the redundant ones, whose segments are also
+/// in a merged object.
 pub(crate) fn split_redundant(mut objects: Vec<LogObject>) -> (Vec<LogObject>, Vec<LogObject>) {
     objects.sort_by_key(|object| (object.first, Reverse(object.last)));
     let mut last_covered = None;
     objects.into_iter().partition(|object| {
-        let is_new = last_covered < Some(object.last);
+        // `None` is less than any `Some`, so the first object is always used.
+        let adds_segments = last_covered < Some(object.last);
         last_covered = last_covered.max(Some(object.last));
-        is_new
+        adds_segments
     })
 }
 
@@ -78,7 +79,7 @@ impl Archive {
         timeline: u32,
         sequence: u64,
     ) -> Result<Vec<LogObject>, ArchiveError> {
-        let start_after = format!("{:012}", sequence.saturating_sub(SEGMENTS_MAX));
+        let start_after = format!("{:012}", sequence.saturating_sub(SEGMENTS_PER_OBJECT_MAX));
         let listing = self
             .list(&format!("{timeline:04}/log"), &start_after)
             .await?;
@@ -93,7 +94,7 @@ impl Archive {
         Ok(objects.collect())
     }
 
-    /// Reads a timeline from a segment on.
+    /// Returns a reader for the segments of a timeline, starting at the number `sequence`.
     pub fn log(&self, timeline: u32, sequence: u64) -> LogReader {
         LogReader {
             archive: self.clone(),
@@ -115,19 +116,23 @@ impl Archive {
         timeline: u32,
         revision: i64,
     ) -> Result<LogReader, ArchiveError> {
-        let objects = without_redundant(self.list_log_objects(timeline, 0).await?);
+        let first_sequence = 0;
+        let objects = without_redundant(self.list_log_objects(timeline, first_sequence).await?);
 
         let mut low = 0;
         let mut high = objects.len();
         while high - low > 1 {
             let middle = low.midpoint(high);
             match self.log(timeline, objects[middle].first).next().await? {
-                Some(first) if first.header.to.revision < revision => low = middle,
+                Some(segment) if segment.header.to.revision < revision => low = middle,
                 _ => high = middle,
             }
         }
 
-        Ok(self.log(timeline, objects.get(low).map_or(0, |object| object.first)))
+        let start = objects
+            .get(low)
+            .map_or(first_sequence, |object| object.first);
+        Ok(self.log(timeline, start))
     }
 }
 
@@ -141,7 +146,7 @@ pub struct LogReader {
     pub(crate) previous_hash: Option<String>,
     /// The cached listing of the timeline's objects, in order.
     pub(crate) objects: Vec<LogObject>,
-    /// The object that is being read, and what is left of it.
+    /// The object that is being read, and its unread bytes.
     current_object: Option<(LogObject, Bytes)>,
 }
 
@@ -213,8 +218,9 @@ impl LogReader {
     /// Downloads the object with the next segment. The first attempt uses the cached listing.
     async fn fetch_next_object(&mut self) -> Result<Option<(LogObject, Bytes)>, ArchiveError> {
         let sequence = self.next_sequence;
-        for attempt in 0..=LISTINGS_MAX {
-            if attempt > 0 {
+        for attempt in 0..=LISTING_ATTEMPTS_MAX {
+            let is_listing_fresh = attempt > 0;
+            if is_listing_fresh {
                 let listing = self
                     .archive
                     .list_log_objects(self.timeline, sequence)
@@ -226,8 +232,8 @@ impl LogReader {
                 .objects
                 .partition_point(|object| object.last < sequence);
             match self.objects.get(index) {
-                // A fresh listing has nothing this late, so the log ends here.
-                None if attempt > 0 => return Ok(None),
+                // No object has this segment or a later one, so the log ends here.
+                None if is_listing_fresh => return Ok(None),
                 Some(&object) if object.first <= sequence => {
                     if let Some(bytes) = self.archive.get(&object.name(self.timeline)).await? {
                         return Ok(Some((object, bytes)));

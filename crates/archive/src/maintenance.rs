@@ -10,7 +10,9 @@ use std::time::Duration;
 use crate::{
     Archive, ArchiveError, BackupInfo, Head, Timeline,
     backup::{HASH_MISMATCH, INFO_SUFFIX},
-    log::{LogObject, SEGMENTS_MAX, log_object_name, split_redundant, without_redundant},
+    log::{
+        LogObject, SEGMENTS_PER_OBJECT_MAX, log_object_name, split_redundant, without_redundant,
+    },
 };
 
 /// The number of objects merged into one of the next level. With two levels, an hour of segments
@@ -18,13 +20,14 @@ use crate::{
 const FAN_IN: usize = 32;
 /// Objects of this level are not merged further.
 const TOP_LEVEL: usize = 2;
-/// Objects of this size are left alone, and merging makes none larger than four times that. They
-/// are read into memory.
+/// Objects of at least this size are not merged further.
 const FULL_OBJECT_BYTES: u64 = 8 << 20;
-/// An upload without a description is given up after this time.
+/// Limits the result of a merge, because objects are read into memory.
+const MERGED_OBJECT_BYTES_MAX: u64 = 4 * FULL_OBJECT_BYTES;
+/// A backup that still has no description after this time is deleted as a failed upload.
 const UNFINISHED_UPLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// The clock of a node may be this far ahead of the object store's before the retention goes by the
-/// latter.
+/// If a node's clock is further ahead of the object store's than this, expiry uses the store's time
+/// plus this margin.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 
 fn saturating_millis(duration: Duration) -> u64 {
@@ -42,8 +45,8 @@ fn merge_level(object: &LogObject) -> usize {
     }
 }
 
-/// The next objects to merge. The newest one is never among them: a late writer must find its name
-/// taken.
+/// The next objects to merge. The newest one is never merged, so that a deposed leader that uploads
+/// a segment with the same name gets a conflict.
 fn next_merge_run(objects: &[LogObject]) -> Option<&[LogObject]> {
     let mut rest = &objects[..objects.len().saturating_sub(1)];
     // A run is a sequence of adjacent objects of one level.
@@ -54,23 +57,24 @@ fn next_merge_run(objects: &[LogObject]) -> Option<&[LogObject]> {
         rest = &rest[run.len()..];
 
         let mut bytes = 0;
-        let count = run
+        let mergeable_count = run
             .iter()
             .take(FAN_IN)
             .take_while(|object| {
                 bytes += object.bytes;
-                bytes <= 4 * FULL_OBJECT_BYTES && object.last - run[0].first < SEGMENTS_MAX
+                bytes <= MERGED_OBJECT_BYTES_MAX
+                    && object.last - run[0].first < SEGMENTS_PER_OBJECT_MAX
             })
             .count();
 
         // Fewer than `FAN_IN` objects are merged only if waiting cannot add any: the run has
         // reached a limit, or an object of a higher level follows it.
-        let cannot_grow = count < run.len()
-            || rest
-                .first()
-                .is_some_and(|next| merge_level(next) > merge_level(&run[0]));
-        if merge_level(&run[0]) < TOP_LEVEL && count > 1 && (count == FAN_IN || cannot_grow) {
-            return Some(&run[..count]);
+        let level = merge_level(&run[0]);
+        let has_reached_limit = mergeable_count < run.len();
+        let precedes_higher_level = rest.first().is_some_and(|next| merge_level(next) > level);
+        let is_ready = mergeable_count == FAN_IN || has_reached_limit || precedes_higher_level;
+        if level < TOP_LEVEL && mergeable_count > 1 && is_ready {
+            return Some(&run[..mergeable_count]);
         }
     }
     None
@@ -89,8 +93,8 @@ fn find_timeline<'a>(timelines: &'a [Timeline], head: &Head) -> Option<&'a Timel
     }
 }
 
-/// Whether `current` continues the history of `other`. A cluster that has missed a promotion runs
-/// on older disks, and lacks what the promoted cluster wrote.
+/// Whether `current` continues the history of `other`. If `current` counts fewer promotions, its
+/// cluster runs on disks from before a promotion, and lacks the writes of the promoted cluster.
 fn is_continuation(current: &Timeline, other: &Timeline) -> bool {
     test_only_bug!("practice-restore-takes-over" => return true);
     let (Some(current), Some(other)) = (current.lineage(), other.lineage()) else {
@@ -102,7 +106,7 @@ fn is_continuation(current: &Timeline, other: &Timeline) -> bool {
 /// The objects that are past the retention period.
 struct ExpiredObjects<'a> {
     /// The full backup that supersedes the expired objects.
-    kept_backup: &'a BackupInfo,
+    oldest_retained_backup: &'a BackupInfo,
     backups: &'a [BackupInfo],
     objects: Vec<LogObject>,
     timelines: Vec<u32>,
@@ -120,16 +124,13 @@ impl<'a> ExpiredObjects<'a> {
         let cutoff_ms = now_ms.saturating_sub(saturating_millis(retention));
         // The newest backup from before the cutoff stays, because the oldest retained point is
         // restored from it.
-        let kept_index = current.backups.iter().rposition(|backup| {
+        let oldest_retained_index = current.backups.iter().rposition(|backup| {
+            let revision_time = (backup.position.revision, backup.unix_ms);
             backup.is_present()
-                && head
-                    .header
-                    .clock
-                    .monotonic_time_ms((backup.position.revision, backup.unix_ms), now_ms)
-                    <= cutoff_ms
+                && head.header.clock.monotonic_time_ms(revision_time, now_ms) <= cutoff_ms
         })?;
-        let (backups, retained) = current.backups.split_at(kept_index);
-        let kept_backup = &retained[0];
+        let (backups, retained) = current.backups.split_at(oldest_retained_index);
+        let oldest_retained_backup = &retained[0];
 
         // `after` is the number of a segment that the backup contains completely.
         let first_needed = retained.iter().map(|backup| backup.after).min()?;
@@ -140,19 +141,21 @@ impl<'a> ExpiredObjects<'a> {
             .copied()
             .collect();
 
-        // Other timelines expire only if this one is that of a primary and lacks no object from the
-        // kept backup on. Otherwise they may have data that this one lacks.
-        let is_intact_primary =
-            head.header.source.is_none() && current.first_intact_backup_index() <= kept_index;
+        // Other timelines expire only if a primary writes this one, and none of its retained
+        // objects is missing. Otherwise they may have data that this one lacks.
+        let is_primary = head.header.source.is_none();
+        let is_intact = current.first_intact_backup_index() <= oldest_retained_index;
         let mut expired_timelines = Vec::new();
         for other in timelines {
-            let has_ended = other.head.as_ref().is_some_and(|end| {
-                end.unix_ms < cutoff_ms && end.to.revision <= kept_backup.position.revision
+            let ended_before_retention = other.head.as_ref().is_some_and(|end| {
+                end.unix_ms < cutoff_ms
+                    && end.to.revision <= oldest_retained_backup.position.revision
             });
-            if is_intact_primary
+            if is_primary
+                && is_intact
                 && other.number != current.number
                 && is_continuation(current, other)
-                && has_ended
+                && ended_before_retention
             {
                 expired_timelines.push(other.number);
             }
@@ -162,7 +165,7 @@ impl<'a> ExpiredObjects<'a> {
             return None;
         }
         Some(ExpiredObjects {
-            kept_backup,
+            oldest_retained_backup,
             backups,
             objects,
             timelines: expired_timelines,
@@ -180,8 +183,8 @@ impl Archive {
         self.merge_from(timeline, &mut intact_from).await
     }
 
-    /// Like [`Archive::merge`], from the segment `intact_from` on. If it finds damage, it sets that
-    /// to the first segment after the damage.
+    /// Like [`Archive::merge`], but skips the segments before the number `intact_from`. If it finds
+    /// damage, it advances `intact_from` past it, so that the next call can merge the rest.
     #[doc(hidden)]
     pub async fn merge_from(
         &self,
@@ -226,8 +229,8 @@ impl Archive {
         }
     }
 
-    /// Reads and checks the segments of these very objects. After damage, `intact_from` is the
-    /// first segment behind it.
+    /// Reads and verifies the segments of exactly these objects, even if others cover them. If an
+    /// object is damaged, it sets `intact_from` to the first segment after that object.
     async fn read_and_concatenate(
         &self,
         timeline: u32,
@@ -261,12 +264,12 @@ impl Archive {
         Ok(contents)
     }
 
-    /// Deletes what no point since `retention` ago needs: in the timeline of `head`, everything
-    /// before the last full backup that is older, and then also other timelines of the same history
-    /// that have ended before that time.
+    /// Deletes the objects that are not needed to restore any point in the retention period. In the
+    /// timeline of `head`, that is everything before the last full backup that precedes the period.
+    /// Other timelines of the same history are deleted if they ended before the period.
     ///
     /// # Errors
-    /// [`ArchiveError::Store`]; [`ArchiveError::Damaged`] if what is to stay cannot be read.
+    /// [`ArchiveError::Store`]; [`ArchiveError::Damaged`] if the oldest retained backup is damaged.
     pub async fn expire(
         &self,
         head: &Head,
@@ -281,7 +284,8 @@ impl Archive {
             .is_some_and(|timeline| timeline.backups.iter().any(BackupInfo::is_present))
         {
             let cutoff_ms = now_ms.saturating_sub(saturating_millis(UNFINISHED_UPLOAD_TIMEOUT));
-            self.delete_unfinished(head.timeline, cutoff_ms).await?;
+            self.delete_unfinished_backups(head.timeline, cutoff_ms)
+                .await?;
         }
 
         // Reading the object store's clock costs a write, so first check by the local clock.
@@ -300,9 +304,9 @@ impl Archive {
         };
 
         // Verify the backup that stays before deleting those that it replaces.
-        let backup = expired.kept_backup;
+        let backup = expired.oldest_retained_backup;
         let hash = self
-            .read_parts(&backup.name, backup.bytes, |_| Ok(()))
+            .read_parts(&backup.name, backup.bytes, |_part| Ok(()))
             .await?;
         if hash != backup.hash {
             return Err(self.damage_error(&backup.name, HASH_MISMATCH));
@@ -345,7 +349,11 @@ impl Archive {
     }
 
     /// Deletes the backups that were uploaded before `before_ms` and have no description.
-    async fn delete_unfinished(&self, timeline: u32, before_ms: u64) -> Result<(), ArchiveError> {
+    async fn delete_unfinished_backups(
+        &self,
+        timeline: u32,
+        before_ms: u64,
+    ) -> Result<(), ArchiveError> {
         let prefix = format!("{timeline:04}/backup");
         let start_after = "0";
         let objects = self.list(&prefix, start_after).await?;
@@ -389,9 +397,8 @@ mod tests {
             });
             peak_count = peak_count.max(objects.len());
 
-            while first % 20 == 0
-                && let Some(run) = next_merge_run(&objects)
-            {
+            let is_merge_due = first % 20 == 0;
+            while is_merge_due && let Some(run) = next_merge_run(&objects) {
                 let bytes = run.iter().map(|object| object.bytes).sum();
                 let first = run[0].first;
                 let last = run[run.len() - 1].last;
@@ -426,7 +433,7 @@ mod tests {
             let segments = objects.iter().flat_map(|object| object.first..=object.last);
             prop_assert!(segments.eq(0..sizes.len() as u64));
             prop_assert_eq!(objects[objects.len() - 1].first, sizes.len() as u64 - 1);
-            prop_assert!(objects.iter().all(|object| object.bytes <= 4 * FULL_OBJECT_BYTES));
+            prop_assert!(objects.iter().all(|object| object.bytes <= MERGED_OBJECT_BYTES_MAX));
         }
     }
 }

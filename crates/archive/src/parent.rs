@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// data directory.
 const FILE_NAME: &str = "identity.parent";
 
-/// What a restored cluster continues.
+/// The lineage and the revision from which a cluster was restored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParentHistory {
     /// `None` if that is unknown, as for a backup file.
@@ -36,8 +36,8 @@ impl ParentHistory {
         private::replace(&ParentHistory::file_path(dir), &serde_json::to_vec(self)?)
     }
 
-    /// The parent of a restored data directory. It is unknown if the file cannot be read, which
-    /// costs no data.
+    /// Reads the file in a data directory. If that fails, it returns the default, which means an
+    /// unknown lineage. No keys are lost in that case.
     pub fn load(dir: &Path) -> ParentHistory {
         let result = fs::read(ParentHistory::file_path(dir))
             .and_then(|json| Ok(serde_json::from_slice(&json)?));

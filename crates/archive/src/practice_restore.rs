@@ -1,7 +1,8 @@
-//! Finds timelines that a restore must not take by default, because they may contain practice data.
+//! Finds timelines that a restore must not take by default, because they may come from a practice
+//! restore: a copy of production that an operator started only to test the backups.
 //!
-//! If production keeps running beside a practice cluster, their timelines conflict, see
-//! `timeline_selection`. If it is down, the practice looks like a real restore. So a restored
+//! If production keeps running beside such a copy, their timelines conflict, see
+//! `timeline_selection`. If production is down, the test looks like a real restore. So a restored
 //! cluster counts as the successor only if it has taken over a peer URL of its predecessor.
 //!
 //! A timeline is the part of an archive that one cluster wrote. Its `head` is the header of its
@@ -10,8 +11,9 @@
 
 use crate::{Point, Timeline};
 
-/// The earlier timelines that `chosen` has left through a restore, a recovery or a rollback, and
-/// that may also have this point. `timelines` are in the order of [`crate::Archive::timelines`].
+/// The earlier timelines that `chosen` has superseded through a restore, a recovery or a rollback,
+/// and that may also contain `point`. `timelines` are in the order of
+/// [`crate::Archive::timelines`].
 pub fn superseded_timelines<'a>(
     timelines: &'a [Timeline],
     chosen: &Timeline,
@@ -20,6 +22,7 @@ pub fn superseded_timelines<'a>(
     timelines
         .iter()
         .take_while(|earlier| earlier.number != chosen.number)
+        // `replaced_by` is set by a forced promotion, which discards the timeline on purpose.
         .filter(|earlier| earlier.replaced_by.is_none() && !earlier.backups.is_empty())
         .filter(|earlier| !is_failover(chosen, earlier) && may_contain(earlier, point))
         .collect()
@@ -37,20 +40,21 @@ fn may_contain(timeline: &Timeline, point: Point) -> bool {
 /// operator can choose between those and `chosen`. Releases up to 0.1.4 recorded no peer URLs, so
 /// their timelines are never among them.
 pub fn alternative_timelines(timelines: &[Timeline], chosen: &Timeline, point: Point) -> Vec<u32> {
-    let has_peers = |timeline: &Timeline| peer_hashes(timeline).next().is_some();
-    if !has_peers(chosen) {
+    let has_peer_urls = |timeline: &Timeline| peer_url_hashes(timeline).next().is_some();
+    if !has_peer_urls(chosen) {
         return Vec::new();
     }
 
     let deployment = timelines_in_deployment(timelines, chosen);
     superseded_timelines(timelines, chosen, point)
         .into_iter()
-        .filter(|earlier| has_peers(earlier) && !deployment.contains(&earlier.number))
+        .filter(|earlier| has_peer_urls(earlier) && !deployment.contains(&earlier.number))
         .map(|earlier| earlier.number)
         .collect()
 }
 
-/// The numbers of the timelines that failovers and shared peer URLs connect to `start`.
+/// The numbers of the timelines that belong to the same deployment as `start`: those that are
+/// connected to it, directly or transitively, by a failover or a shared peer URL.
 fn timelines_in_deployment(timelines: &[Timeline], start: &Timeline) -> Vec<u32> {
     let mut connected = vec![start.number];
     let mut unvisited = vec![start];
@@ -58,7 +62,7 @@ fn timelines_in_deployment(timelines: &[Timeline], start: &Timeline) -> Vec<u32>
     while let Some(timeline) = unvisited.pop() {
         for other in timelines {
             if !connected.contains(&other.number)
-                && (is_failover(timeline, other) || shares_peer(timeline, other))
+                && (is_failover(timeline, other) || shares_peer_url(timeline, other))
             {
                 connected.push(other.number);
                 unvisited.push(other);
@@ -74,15 +78,16 @@ fn is_failover(later: &Timeline, earlier: &Timeline) -> bool {
     lineages.is_some_and(|(later, earlier)| later.id == earlier.id || later.replaces(earlier))
 }
 
-fn shares_peer(timeline: &Timeline, other: &Timeline) -> bool {
-    peer_hashes(timeline).any(|peer| peer_hashes(other).any(|other_peer| other_peer == peer))
+fn shares_peer_url(timeline: &Timeline, other: &Timeline) -> bool {
+    peer_url_hashes(timeline)
+        .any(|peer| peer_url_hashes(other).any(|other_peer| other_peer == peer))
 }
 
 /// The hashed peer URLs that a timeline's backups record.
 ///
 /// Backups without a lineage are skipped. Both a failover and a practice restore change the URLs,
 /// and only the lineage tells them apart.
-fn peer_hashes(timeline: &Timeline) -> impl Iterator<Item = &String> {
+fn peer_url_hashes(timeline: &Timeline) -> impl Iterator<Item = &String> {
     let backups = timeline
         .backups
         .iter()

@@ -17,8 +17,8 @@ use url::Url;
 use crate::{ArchiveError, retry::RetryPolicy};
 
 const CA_BUNDLE_BYTES_MAX: usize = 4 << 20;
-/// How a certificate begins in DER.
-const DER_SEQUENCE: [u8; 2] = [0x30, 0x82];
+/// The ASN.1 tag of a sequence, and the marker of a two-byte length.
+const DER_CERTIFICATE_PREFIX: [u8; 2] = [0x30, 0x82];
 
 pub(crate) fn invalid_url_error() -> ArchiveError {
     ArchiveError::Url(
@@ -33,7 +33,7 @@ pub(crate) fn build_store(
 ) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
     // The client's own timeout would limit the duration of a whole request, whatever its size.
     // Instead, `crate::deadline` watches the progress of requests.
-    let client = ClientOptions::new().with_timeout_disabled();
+    let options = ClientOptions::new().with_timeout_disabled();
 
     match url.scheme() {
         "file" if url.has_host() => Err(ArchiveError::Url(
@@ -41,19 +41,19 @@ pub(crate) fn build_store(
         )),
         "file" => Ok(Arc::new(LocalFileSystem::new().with_fsync(true))),
         _ if !url.host_str().is_some_and(is_host_name) => Err(invalid_url_error()),
-        "s3" => build_s3_store(url, client, retries),
-        "gs" => build_gcs_store(url, client, retries),
-        "az" => build_azure_store(url, client, retries),
+        "s3" => build_s3_store(url, options, retries),
+        "gs" => build_gcs_store(url, options, retries),
+        "az" => build_azure_store(url, options, retries),
         _ => Err(invalid_url_error()),
     }
 }
 
 fn build_s3_store(
     url: &Url,
-    client: ClientOptions,
+    options: ClientOptions,
     retries: RetryPolicy,
 ) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
-    let mut builder = AmazonS3Builder::new().with_client_options(with_ca_bundle(client)?);
+    let mut builder = AmazonS3Builder::new().with_client_options(with_ca_bundle(options)?);
     // A bucket with Object Lock refuses uploads without a checksum, but some servers reject SHA-256
     // checksums. As in Amazon's tools, this variable turns them off.
     if non_empty_env_var("AWS_REQUEST_CHECKSUM_CALCULATION")
@@ -88,10 +88,10 @@ fn build_s3_store(
 
 fn build_gcs_store(
     url: &Url,
-    client: ClientOptions,
+    options: ClientOptions,
     retries: RetryPolicy,
 ) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
-    let mut builder = GoogleCloudStorageBuilder::new().with_client_options(client);
+    let mut builder = GoogleCloudStorageBuilder::new().with_client_options(options);
     for (key, value) in parse_settings("GOOGLE_", utf8_env_vars())? {
         builder = builder.with_config(key, value);
     }
@@ -107,10 +107,10 @@ fn build_gcs_store(
 
 fn build_azure_store(
     url: &Url,
-    client: ClientOptions,
+    options: ClientOptions,
     retries: RetryPolicy,
 ) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
-    let mut builder = MicrosoftAzureBuilder::new().with_client_options(client);
+    let mut builder = MicrosoftAzureBuilder::new().with_client_options(options);
     for (key, value) in parse_settings("AZURE_", utf8_env_vars())? {
         builder = builder.with_config(key, value);
     }
@@ -143,21 +143,24 @@ fn non_empty_env_var(name: &str) -> Option<String> {
 }
 
 /// Trusts the certificates in the file `AWS_CA_BUNDLE`, besides those of the system.
-fn with_ca_bundle(client: ClientOptions) -> Result<ClientOptions, ArchiveError> {
+fn with_ca_bundle(options: ClientOptions) -> Result<ClientOptions, ArchiveError> {
     let Some(file) = non_empty_env_var("AWS_CA_BUNDLE") else {
-        return Ok(client);
+        return Ok(options);
     };
-    // `clean` removes the spaces and quotes that an environment file may leave around a value.
-    with_certificates(client, kv_input::clean(&file))
+    // An environment file may leave spaces and quotes around a value.
+    with_certificates_from_file(options, kv_input::clean(&file))
 }
 
-fn with_certificates(client: ClientOptions, file: &str) -> Result<ClientOptions, ArchiveError> {
+fn with_certificates_from_file(
+    options: ClientOptions,
+    file: &str,
+) -> Result<ClientOptions, ArchiveError> {
     let bundle_error = |reason: &dyn std::fmt::Display| {
         ArchiveError::Url(format!("AWS_CA_BUNDLE: {file}: {reason}"))
     };
 
     let bytes = kv_input::read(file, CA_BUNDLE_BYTES_MAX).map_err(|error| bundle_error(&error))?;
-    if bytes.starts_with(&DER_SEQUENCE) {
+    if bytes.starts_with(&DER_CERTIFICATE_PREFIX) {
         return Err(bundle_error(
             &"expected PEM, but this is DER: convert it with `openssl x509 -inform der`",
         ));
@@ -167,7 +170,7 @@ fn with_certificates(client: ClientOptions, file: &str) -> Result<ClientOptions,
     match Certificate::from_pem_bundle(pem.as_ref()) {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates
             .into_iter()
-            .fold(client, ClientOptions::with_root_certificate)),
+            .fold(options, ClientOptions::with_root_certificate)),
         _ => Err(bundle_error(&"expected certificates in PEM")),
     }
 }
@@ -270,7 +273,8 @@ mod tests {
         std::fs::write(&file, [0x30, 0x82, 0x01, 0xff]).unwrap();
 
         let error =
-            with_certificates(ClientOptions::new(), file.path().to_str().unwrap()).unwrap_err();
+            with_certificates_from_file(ClientOptions::new(), file.path().to_str().unwrap())
+                .unwrap_err();
         assert!(error.to_string().contains("this is DER"), "{error}");
     }
 

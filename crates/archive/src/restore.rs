@@ -16,6 +16,7 @@ use kv_core::{Authorship, Position, Record, Revision, SharedMetadata, internals:
 use self::timeline_gap::TimelineGap;
 use crate::{
     Archive, ArchiveError, BackupInfo, Reached, Timeline,
+    bucket::WHOLE_ARCHIVE,
     log::{BROKEN_CHAIN, log_object_name},
     parent::ParentHistory,
     spool::{Spool, run_blocking},
@@ -28,7 +29,7 @@ use crate::{
 pub enum Point {
     /// The newest state in the archive.
     Newest,
-    /// The state just before the next revision.
+    /// The state at this revision, with all changes to leases and users before the next one.
     Revision(i64),
     /// Like [`Point::Revision`], or the last point before a gap or the end of the archive.
     UpTo(i64),
@@ -38,7 +39,7 @@ pub enum Point {
 }
 
 impl Point {
-    /// The last revision and the last time that belong to it.
+    /// The highest revision, and the latest time in milliseconds, that a restore may include.
     fn upper_bounds(self) -> (i64, u64) {
         match self {
             Point::Newest => (i64::MAX, u64::MAX),
@@ -59,12 +60,12 @@ impl Point {
 /// A callback that receives the name of a step, the bytes done, and the estimated total.
 pub type Progress<'a> = &'a (dyn Fn(&'static str, u64, u64) + Sync);
 
-/// The state at a point. Its keys are in files without names; only leases, users and roles are in
+/// The state at a point. Its keys are in temporary files; only leases, users and roles are in
 /// memory.
 pub struct Restored {
     /// The timeline.
     pub timeline: u32,
-    /// The point.
+    /// The revision and time of the state.
     pub reached: Reached,
     /// The full backup that it begins with.
     pub backup: BackupInfo,
@@ -72,6 +73,7 @@ pub struct Restored {
     pub skipped: Vec<ArchiveError>,
     database: Database<File>,
     records: Spool<(Revision, Record)>,
+    /// Who wrote each replayed revision, and when.
     authors: Spool<Authorship>,
     metadata: SharedMetadata,
     compacted_revision: i64,
@@ -91,8 +93,8 @@ pub fn timeline_for(timelines: &[Timeline], point: Point) -> Option<&Timeline> {
 /// intact backup also counts, so that a restore reports the damage instead of taking an earlier
 /// timeline.
 fn has_begun_by(timeline: &Timeline, point: Point) -> bool {
-    let is_start_unknown = !timeline.problems.is_empty()
-        && timeline.first_intact_backup_index() == timeline.backups.len();
+    let has_intact_backup = timeline.first_intact_backup_index() != timeline.backups.len();
+    let is_start_unknown = !timeline.problems.is_empty() && !has_intact_backup;
     is_start_unknown
         || timeline
             .backups
@@ -198,7 +200,7 @@ impl Archive {
     /// Like [`Archive::restore`], from a certain full backup.
     ///
     /// # Errors
-    /// [`ArchiveError::Damaged`] if that backup is; otherwise as [`Archive::restore`].
+    /// [`ArchiveError::Damaged`] if that backup is damaged; otherwise as [`Archive::restore`].
     pub async fn restore_from(
         &self,
         timeline: &Timeline,
@@ -242,7 +244,7 @@ impl Archive {
             Err(error) => return Err(error),
             // `UpTo` accepts the last point before a gap.
             Ok(_) if matches!(point, Point::UpTo(_)) => None,
-            Ok(gap) => gap,
+            Ok(gap_description) => gap_description,
         };
 
         let failure = match point {
@@ -281,23 +283,25 @@ impl Archive {
         point: Point,
         progress: Progress<'_>,
     ) -> Result<Option<String>, ArchiveError> {
-        // `after` is the number of a segment that the backup contains completely.
         let BackupInfo {
-            after,
-            position,
+            after: backup_sequence,
+            position: backup_position,
             mut span,
             ..
         } = restored.backup;
         let mut log = self.log_after_backup(timeline.number, &restored.backup);
         log.objects.clone_from(&timeline.objects);
 
-        let later_objects = timeline.objects.iter().filter(|object| object.last > after);
+        let later_objects = timeline
+            .objects
+            .iter()
+            .filter(|object| object.last > backup_sequence);
         let mut done_bytes = 0;
         let total_bytes = later_objects.map(|object| object.bytes).sum();
         // Stop at the last listed segment, because a running cluster keeps adding more.
         let last_sequence = timeline.objects.last().map_or(0, |object| object.last);
 
-        for sequence in after + 1..=last_sequence {
+        for sequence in backup_sequence + 1..=last_sequence {
             // The segment was in the listing, so a missing one has been deleted since.
             let Some(segment) = log.next().await? else {
                 let name = log_object_name(timeline.number, sequence, last_sequence);
@@ -307,7 +311,8 @@ impl Archive {
             let segment_end = segment.header.restore_point();
             let begins_span = segment.header.span != span;
             span = segment.header.span;
-            // A backup that was taken just after a gap bridges it.
+            // A new span follows a gap. That is harmless if the backup was taken after the gap, and
+            // so already has the revisions up to this segment.
             if begins_span && segment_end.revision > restored.reached.revision {
                 let (_, target_ms) = point.upper_bounds();
                 // The state at the target time is already known, so the gap does not matter.
@@ -320,7 +325,7 @@ impl Archive {
             }
 
             let is_past_point =
-                run_blocking(|| restored.apply_segment(self, &segment, position, point))?;
+                run_blocking(|| restored.apply_segment(self, &segment, backup_position, point))?;
             if is_past_point {
                 break;
             }
@@ -332,8 +337,8 @@ impl Archive {
 }
 
 impl Restored {
-    /// Adds what a segment has between the backup and the point. Returns whether it goes beyond the
-    /// point.
+    /// Applies the changes of a segment that lie between the backup and the point. Returns whether
+    /// the segment also has changes after the point.
     fn apply_segment(
         &mut self,
         archive: &Archive,
@@ -347,7 +352,7 @@ impl Restored {
         let is_past_point = self.clock.truncate_changes(&mut changes, revision, unix_ms);
 
         self.metadata.apply(&changes).map_err(|error| {
-            archive.damage_error("", format!("has an invalid segment: {error}"))
+            archive.damage_error(WHOLE_ARCHIVE, format!("has an invalid segment: {error}"))
         })?;
         self.records.extend(&changes.records)?;
         self.authors.extend(&changes.authors)?;
@@ -359,7 +364,8 @@ impl Restored {
         // The state is known up to the time in the header only if the whole segment was applied,
         // and a primary wrote it. A standby uploads a revision when it gets it, and its primary may
         // have had later ones by then.
-        let is_header_time_reached = !is_past_point && segment.header.source.is_none();
+        let is_from_primary = segment.header.source.is_none();
+        let is_header_time_reached = !is_past_point && is_from_primary;
         let header_ms = is_header_time_reached.then(|| {
             self.clock
                 .corrected_time_ms((changes.to.revision, segment.header.unix_ms))
@@ -386,7 +392,7 @@ impl Restored {
         self.database.records().map(|record| Ok(record?))
     }
 
-    /// All records, in order. The last one of each key says what it is at the point.
+    /// All records, in order. The last record of each key is that key's state at the point.
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), ArchiveError>> {
         self.backup_records()
             .chain(self.records.items().map(|record| Ok(record?)))
@@ -406,7 +412,7 @@ impl Restored {
         &self.metadata
     }
 
-    /// The authors, in the groups that a backup has.
+    /// Who wrote each revision, in the groups of consecutive revisions that a backup stores.
     fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, ArchiveError>> {
         let from_backup = self.database.authors().map(|group| Ok(group?));
         let from_log = self.authors.items().map(|author| Ok(vec![author?]));
@@ -429,7 +435,7 @@ impl Restored {
     }
 
     /// Writes the state as a backup in etcd's format. The same point gives the same bytes, so each
-    /// member can restore it by itself.
+    /// member can run the restore independently.
     ///
     /// # Errors
     /// [`ArchiveError::Io`], [`ArchiveError::Backup`].
@@ -437,7 +443,8 @@ impl Restored {
         self.write_to(&mut out, progress)
     }
 
-    /// Not generic, so that it is compiled here: the command line is optimized for size.
+    /// Not generic, so that it is compiled in this crate, and not in the command-line crate, which
+    /// is optimized for size instead of speed.
     fn write_to(&self, out: &mut dyn Write, progress: Progress<'_>) -> Result<(), ArchiveError> {
         let unknown_term = 0;
         let state = etcd::State {

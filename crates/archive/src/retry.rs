@@ -1,8 +1,8 @@
 //! How long a request is retried after throttling or a transient error.
 //!
-//! The library retries with exponential backoff and jitter. It does that silently, and also if the
-//! endpoint does not exist. So a [`RetryObserver`] between the library and its HTTP client reports
-//! the retries, and ends those that cannot help.
+//! The `object_store` library retries with exponential backoff and jitter. It does that silently,
+//! even if the endpoint does not exist. So a [`RetryObserver`] between the library and its HTTP
+//! client reports the retries, and ends those that cannot help.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -26,8 +26,8 @@ use crate::{
     error_codes::StatusCorrectingClient,
 };
 
-/// With the last pause, this is less than the 120 s after which a standby cancels a download that
-/// makes no progress.
+/// Even with a final backoff, this is less than the 120 s after which a standby cancels a download
+/// that makes no progress.
 const EXTENDED_RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 /// An endpoint that has never answered is probably wrong, so it gets only so many retries.
 const UNREACHABLE_RETRIES_MAX: usize = 2;
@@ -87,8 +87,8 @@ impl HttpConnector for RetryPolicy {
     }
 }
 
-/// Sees each attempt at one endpoint. A service that issues credentials gets an observer of its
-/// own.
+/// Wraps the HTTP client of one endpoint, and inspects the result of each attempt. A service that
+/// issues credentials gets a separate observer.
 #[derive(Debug)]
 struct RetryObserver {
     client: HttpClient,
@@ -104,14 +104,15 @@ struct RetryObserver {
 impl HttpService for RetryObserver {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         match self.client.execute(request).await {
-            Ok(response) => self.observe_response(response).await,
-            Err(error) => Err(self.observe_error(error)),
+            Ok(response) => self.classify_response(response).await,
+            Err(error) => Err(self.classify_error(error)),
         }
     }
 }
 
 impl RetryObserver {
-    async fn observe_response(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    /// Passes the response on, or turns it into a permanent error if a retry cannot help.
+    async fn classify_response(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let status = response.status();
         // A proxy sends these if it cannot reach the endpoint.
         if !matches!(
@@ -125,7 +126,7 @@ impl RetryObserver {
             let may_retry = self.record_failure(&format!("the object store answers {status}"));
             !may_retry
         } else {
-            // The library would retry any 5xx.
+            // The library would retry any 5xx, even one that is not transient.
             status.is_server_error()
         };
         if !is_permanent {
@@ -140,7 +141,8 @@ impl RetryObserver {
         Err(permanent_error(text))
     }
 
-    fn observe_error(&self, error: HttpError) -> HttpError {
+    /// Makes a connection error permanent if a retry cannot help.
+    fn classify_error(&self, error: HttpError) -> HttpError {
         use HttpErrorKind::{Connect, Interrupted, Request, Timeout};
         if !matches!(error.kind(), Connect | Interrupted | Request | Timeout) {
             return error;
@@ -163,8 +165,8 @@ impl RetryObserver {
     /// Records a failed attempt, and returns whether another one may help.
     fn record_failure(&self, failure: &str) -> bool {
         if !self.has_responded.load(Ordering::Relaxed) {
-            return self.unanswered_attempts.fetch_add(1, Ordering::Relaxed)
-                < UNREACHABLE_RETRIES_MAX;
+            let earlier_attempts = self.unanswered_attempts.fetch_add(1, Ordering::Relaxed);
+            return earlier_attempts < UNREACHABLE_RETRIES_MAX;
         }
 
         // Gives the requests in progress more time before they count as stalled.

@@ -19,13 +19,13 @@ use kv_core::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Archive, ArchiveError};
+use crate::{Archive, ArchiveError, bucket::WHOLE_ARCHIVE};
 
 const MAGIC: &[u8; 4] = b"QAR1";
-const LENGTHS_BYTES: usize = 4 + 8;
+const LENGTH_FIELDS_BYTES: usize = size_of::<u32>() + size_of::<u64>();
 const ZSTD_LEVEL: i32 = 1;
 
-/// What can be known about a segment without a key.
+/// The unencrypted description of a segment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Header {
@@ -33,7 +33,8 @@ pub struct Header {
     pub cluster_id: u64,
     /// The segment's number in its timeline.
     pub sequence: u64,
-    /// The number of the first segment since the last gap: no change is missing from that one on.
+    /// The number of the first segment after the last gap in the timeline. A gap arises if changes
+    /// are compacted before they are uploaded.
     pub span: u64,
     /// The hash of the segment before it.
     pub previous: String,
@@ -43,7 +44,8 @@ pub struct Header {
     pub to: Position,
     /// The time of the revision at which they end, if it is known.
     pub to_ms: Option<u64>,
-    /// The time up to which the archive is complete with it, in milliseconds since 1970.
+    /// The archive has all changes up to this time, in milliseconds since 1970, once it has this
+    /// segment.
     pub unix_ms: u64,
     /// The cluster that the writer followed or was fenced by. `None` if the writer was a primary,
     /// or if the segment ends before the writer's newest revision.
@@ -53,14 +55,15 @@ pub struct Header {
     /// The identity of the cluster that wrote it. Absent until all members run 0.1.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) writer: Option<WriterIdentity>,
-    /// The newest timeline that the cluster has seen while it was the primary, see
-    /// `timeline_selection`.
+    /// The highest timeline number that the cluster has seen in the archive while it was the
+    /// primary. It shows that the cluster kept running after that timeline began.
     #[serde(default)]
     pub(crate) newest_seen: u32,
     /// The backward clock steps among all timestamps of the timeline so far.
     #[serde(default)]
     pub(crate) clock: ClockSteps,
-    /// The last entry that the writer had applied. It reveals a rollback even after a compaction.
+    /// The last Raft entry that the writer had applied. It reveals that the cluster's disks were
+    /// rolled back, even after a compaction.
     /// Releases up to 0.1.4 ignore and omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) log_end: Option<LogEnd>,
@@ -69,8 +72,8 @@ pub struct Header {
 /// Who writes a timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterIdentity {
-    /// Random for each cluster. Indexes of the log mean nothing in another one, even if that has
-    /// the same ID and history.
+    /// A random number that tells apart clusters with the same ID and history. Raft log indexes can
+    /// only be compared within one incarnation.
     pub incarnation: u64,
     /// The cluster's history.
     pub lineage: Lineage,
@@ -114,7 +117,7 @@ pub(crate) fn encode_with_hash(header: &impl Serialize, payload: &[u8]) -> (Byte
 pub(crate) fn decode_and_verify<H: DeserializeOwned>(
     object: &mut Bytes,
 ) -> Result<(H, Bytes, String), &'static str> {
-    let header_start = MAGIC.len() + LENGTHS_BYTES;
+    let header_start = MAGIC.len() + LENGTH_FIELDS_BYTES;
     let mut lengths = object
         .get(MAGIC.len()..header_start)
         .ok_or("is truncated")?;
@@ -157,7 +160,7 @@ impl Segment {
 }
 
 impl Archive {
-    /// The payload of a segment.
+    /// Compresses and encrypts changes into the payload of a segment.
     pub(crate) fn encode_payload(&self, changes: &Changes) -> Result<Vec<u8>, ArchiveError> {
         let mut encryptor = self.recipients.encryptor()?;
         let compressed = zstd::bulk::compress(&changes.to_bytes(), ZSTD_LEVEL)?;
@@ -165,7 +168,7 @@ impl Archive {
         Ok([encrypted, encryptor.finish()?].concat())
     }
 
-    /// The changes in a segment.
+    /// Decrypts and decompresses the changes in a segment.
     ///
     /// # Errors
     /// [`ArchiveError::Key`] without the right key.
@@ -184,7 +187,7 @@ impl Archive {
             .and_then(|bytes| Changes::from_bytes(&bytes));
         changes.ok_or_else(|| {
             self.damage_error(
-                "",
+                WHOLE_ARCHIVE,
                 format!(
                     "has a segment that this release cannot read: {}",
                     segment.header.sequence
@@ -205,14 +208,17 @@ mod tests {
         fn any_bit_flip_or_truncation_is_detected(
             header: String, payload: Vec<u8>, offset: prop::sample::Index, bit in 0..8_u8
         ) {
-            let (sealed, hash) = encode_with_hash(&header, &payload);
-            prop_assert_eq!(decode_and_verify(&mut sealed.clone()), Ok((header, Bytes::from(payload), hash)));
+            let (encoded, hash) = encode_with_hash(&header, &payload);
+            prop_assert_eq!(
+                decode_and_verify(&mut encoded.clone()),
+                Ok((header, Bytes::from(payload), hash))
+            );
 
-            let offset = offset.index(sealed.len());
-            let mut altered = sealed.to_vec();
+            let offset = offset.index(encoded.len());
+            let mut altered = encoded.to_vec();
             altered[offset] ^= 1 << bit;
             prop_assert!(decode_and_verify::<String>(&mut altered.into()).is_err());
-            prop_assert!(decode_and_verify::<String>(&mut sealed.slice(..offset)).is_err());
+            prop_assert!(decode_and_verify::<String>(&mut encoded.slice(..offset)).is_err());
         }
     }
 }

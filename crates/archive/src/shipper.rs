@@ -24,9 +24,9 @@ pub trait Cluster: Sync {
     /// The cluster ID.
     fn id(&self) -> u64;
 
-    /// Whether it has got its data from another cluster, by a restore or as a standby. Only such a
-    /// cluster may begin a timeline beside others: after a disaster, an empty one with the old
-    /// flags must not become the default for a restore.
+    /// Whether its data came from another cluster, through a restore or as a standby. Only such a
+    /// cluster may add a timeline to a non-empty archive. After a disaster, an empty cluster that
+    /// is started with the old flags must not become the default for a restore.
     fn is_descendant(&self) -> bool;
 
     /// Waits until this node has everything that any leader can have uploaded.
@@ -73,8 +73,8 @@ pub enum Shipped {
     Gap(i64),
     /// The cluster is a standby without a timeline. It begins one when it is promoted.
     Nothing,
-    /// The cluster lacks what it has uploaded itself, so all its disks are older copies. It needs a
-    /// new history, which shares at least this revision with the old one.
+    /// The cluster lacks changes that it has uploaded, so all its disks were reset to older copies.
+    /// It needs a new lineage, which agrees with the old one at least up to this revision.
     #[doc(hidden)]
     RolledBack(i64),
 }
@@ -97,7 +97,8 @@ pub const MISSING_ENCRYPTION_KEY: &str = "this cluster encrypts its archive and 
 /// The number of a timeline's first segment.
 const FIRST_SEQUENCE: u64 = 0;
 
-/// A position beyond any cluster's. The changes after it have no records, and all metadata.
+/// A revision beyond that of any cluster. Requesting the changes after it returns no records, but
+/// the current position and, because the index is 0, all metadata.
 const END_POSITION: Position = Position {
     revision: i64::MAX,
     index: 0,
@@ -119,7 +120,7 @@ impl Shipper {
         self.head.as_ref()
     }
 
-    /// The timeline in which a successor of this cluster would announce itself.
+    /// The timeline in which a cluster that takes over from this one would write its fence.
     pub fn timeline(&self) -> Option<u32> {
         self.head
             .as_ref()
@@ -151,7 +152,7 @@ impl Shipper {
                 Continuity::Continues => Ok(Shipped::Some),
                 // Only a primary needs a new history after a rollback. A standby uploads nothing
                 // until it is promoted.
-                Continuity::RolledBack if read_current_state(cluster).await?.source.is_none() => {
+                Continuity::RolledBack if is_primary(cluster).await? => {
                     let timeline = self
                         .same_id_timeline
                         .expect("it has been compared with one");
@@ -166,8 +167,8 @@ impl Shipper {
         }
     }
 
-    /// Uploads all that the cluster has, if it has a timeline. That needs no leader, so it suits a
-    /// node that stops.
+    /// Uploads all remaining changes, if the cluster has a timeline. That needs no leader, so a
+    /// node can call it while it shuts down.
     #[doc(hidden)]
     pub async fn finish(&mut self, cluster: &impl Cluster) -> Result<(), ArchiveError> {
         while self.head.is_some()
@@ -193,12 +194,12 @@ impl Shipper {
         let header = self.build_header(Some(head), is_gap, &changes, cluster);
 
         let lineage_id = |header: &Header| header.lineage().map(|lineage| lineage.id);
-        let has_forked = lineage_id(&head.header).is_some_and(|id| Some(id) != lineage_id(&header));
-        if has_forked
-            || Epoch::from_revision(changes.to.revision)
-                > Epoch::from_revision(head.header.to.revision)
-        {
-            // A promotion by force begins another history, and so another timeline.
+        let has_new_lineage =
+            lineage_id(&head.header).is_some_and(|id| Some(id) != lineage_id(&header));
+        let is_new_epoch = Epoch::from_revision(changes.to.revision)
+            > Epoch::from_revision(head.header.to.revision);
+        if has_new_lineage || is_new_epoch {
+            // A forced promotion begins another lineage, and so another timeline.
             self.head = None;
             return Ok(Shipped::Some);
         }
@@ -283,8 +284,8 @@ impl Shipper {
         Ok(Continuity::Unrelated)
     }
 
-    /// The last revision that a cluster provably shares with the timeline that it has fallen
-    /// behind. It may have written others since.
+    /// The last revision that a rolled-back cluster provably shares with its timeline. The cluster
+    /// may have written different revisions after that one.
     async fn find_last_shared_revision(
         &self,
         cluster: &impl Cluster,
@@ -301,7 +302,8 @@ impl Shipper {
         let mut candidates = &objects[..];
         while !candidates.is_empty() {
             let (earlier, rest) = candidates.split_at(candidates.len() / 2);
-            let header = match self.archive.read_newest_segment(timeline, &rest[..1]).await {
+            let (middle, later) = rest.split_at(1);
+            let header = match self.archive.read_newest_segment(timeline, middle).await {
                 Err(ArchiveError::Damaged { .. }) => None,
                 segment => segment?.map(|segment| segment.header),
             };
@@ -317,7 +319,7 @@ impl Shipper {
             candidates = if evidence == Evidence::Contradicts {
                 earlier
             } else {
-                &rest[1..]
+                later
             };
         }
         Ok(shared_revision)
@@ -340,7 +342,7 @@ impl Shipper {
     /// Begins a timeline, unless the cluster is a standby, is unrelated to the archive, or first
     /// needs a new history.
     async fn begin_timeline(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
-        if read_current_state(cluster).await?.source.is_some() {
+        if !is_primary(cluster).await? {
             return Ok(Shipped::Nothing);
         }
 
@@ -350,21 +352,21 @@ impl Shipper {
         let begins_span = true;
         let header = self.build_header(None, begins_span, &initial_changes, cluster);
 
-        let abandoned = timelines
+        // A second bootstrap is a rollback as well, so the cluster needs a new lineage.
+        let same_history = timelines
             .iter()
             .filter(|timeline| is_bootstrapped_again(&header, timeline));
-        if let Some(timeline) = abandoned.map(|timeline| timeline.number).min() {
+        if let Some(timeline) = same_history.map(|timeline| timeline.number).min() {
             return self
                 .find_last_shared_revision(cluster, timeline)
                 .await
                 .map(Shipped::RolledBack);
         }
 
-        if !timelines.is_empty()
-            && !timelines
-                .iter()
-                .any(|timeline| may_begin_beside(cluster, &header, timeline))
-        {
+        let is_related = timelines
+            .iter()
+            .any(|timeline| may_add_timeline_beside(cluster, &header, timeline));
+        if !timelines.is_empty() && !is_related {
             return Err(ArchiveError::Foreign);
         }
         let latest_head = timelines
@@ -401,7 +403,7 @@ impl Shipper {
         cluster: &impl Cluster,
     ) -> Header {
         let previous_header = head.map(|head| &head.header);
-        let sequence = previous_header.map_or(0, |previous_header| previous_header.sequence + 1);
+        let sequence = previous_header.map_or(FIRST_SEQUENCE, |header| header.sequence + 1);
         let span = match previous_header {
             Some(header) if !begins_span => header.span,
             _ => sequence,
@@ -421,9 +423,9 @@ impl Shipper {
             clock.observe(stamp);
         }
 
-        // `source` is set only in changes that are current, so only those can show that the cluster
-        // is a primary. 0 leaves `newest_seen` as it is.
-        let seen_as_primary = if changes.source.is_none() && changes.are_current() {
+        // `source` is set only in changes that reach the cluster's newest revision, so only those
+        // can show that the cluster is a primary. 0 leaves `newest_seen` as it is.
+        let newest_timeline_seen_as_primary = if changes.source.is_none() && changes.are_current() {
             self.newest_timeline
         } else {
             0
@@ -443,7 +445,7 @@ impl Shipper {
             writer: cluster.writer(),
             newest_seen: previous_header
                 .map_or(0, |previous_header| previous_header.newest_seen)
-                .max(seen_as_primary),
+                .max(newest_timeline_seen_as_primary),
             clock,
             log_end: cluster.terms().and_then(|terms| terms.end()),
         }
@@ -471,7 +473,7 @@ impl Shipper {
         }
 
         // Creating the first segment again must fail, or the store ignores conditional writes.
-        if header.sequence == 0 && self.archive.create_if_absent(&name, bytes).await? {
+        if header.sequence == FIRST_SEQUENCE && self.archive.create_if_absent(&name, bytes).await? {
             self.archive.delete(vec![name]).await?;
             return Err(ArchiveError::Unconditional);
         }
@@ -485,9 +487,9 @@ impl Shipper {
     }
 }
 
-/// Whether a cluster with this first header may begin a timeline beside another. An empty one with
-/// the old flags may not: after a disaster, it must not become the default for a restore.
-fn may_begin_beside(cluster: &impl Cluster, header: &Header, other: &Timeline) -> bool {
+/// Whether a cluster with this first header is related to `other`, and so may add its timeline to
+/// the same archive. See [`Cluster::is_descendant`] for the reason.
+fn may_add_timeline_beside(cluster: &impl Cluster, header: &Header, other: &Timeline) -> bool {
     match (header.lineage(), other.lineage()) {
         (Some(lineage), Some(other_lineage)) => lineage.may_descend_from(other_lineage),
         (_, Some(_)) => cluster.is_descendant(),
@@ -514,15 +516,20 @@ fn is_bootstrapped_again(header: &Header, other: &Timeline) -> bool {
     // that, any former standby can be.
     let is_second_bootstrap = writer.lineage.promotions == 0
         && other_writer.is_some_and(|other| other.incarnation != writer.incarnation);
+    let has_other_start_revision = writer.lineage.since != lineage.since;
     header.source.is_none()
         && writer.lineage.id == lineage.id
-        && (is_second_bootstrap || writer.lineage.since != lineage.since)
+        && (is_second_bootstrap || has_other_start_revision)
 }
 
-/// Changes that begin a span: nothing but the current position and all metadata.
+/// Reads the cluster's current position and all metadata, without records. A span begins with this.
 async fn read_current_state(cluster: &impl Cluster) -> Result<Changes, ArchiveError> {
     let changes = cluster.changes(END_POSITION).await?;
     changes.ok_or_else(|| ArchiveError::Cluster("a compaction came in between".to_owned()))
+}
+
+async fn is_primary(cluster: &impl Cluster) -> Result<bool, ArchiveError> {
+    Ok(read_current_state(cluster).await?.source.is_none())
 }
 
 /// How a cluster relates to a timeline with its ID. Clusters with the same flags have the same ID.
@@ -537,7 +544,7 @@ enum Continuity {
     Unrelated,
 }
 
-/// Whether a cluster has had the point at which a segment ends.
+/// Whether the cluster's history contains the position at which a segment ends.
 async fn compare_with_segment(
     cluster: &impl Cluster,
     header: &Header,
@@ -551,6 +558,7 @@ async fn compare_with_segment(
         .changes(header.to)
         .await?
         .and_then(|changes| changes.from_ms);
+    // A revision that was written again after a rollback has a different timestamp.
     let by_time = Evidence::from_timestamps(local_ms, header.to_ms);
 
     // The log decides if it contradicts the segment, or if the times prove nothing.
@@ -586,11 +594,11 @@ async fn check_continuity(
     let end = read_current_state(cluster).await?.to;
     // Only a later epoch matters here. A cluster in an earlier one lacks the segment's revisions,
     // which `evidence` already shows.
-    let is_same_epoch =
+    let has_no_later_epoch =
         Epoch::from_revision(end.revision) <= Epoch::from_revision(header.to.revision);
     let identity =
         |writer: &WriterIdentity| (writer.incarnation, writer.lineage.id, writer.lineage.since);
-    test_only_bug!("compacted-counts-as-same-history" if evidence == Evidence::Inconclusive && is_same_epoch => return Ok(Continuity::Continues));
+    test_only_bug!("compacted-counts-as-same-history" if evidence == Evidence::Inconclusive && has_no_later_epoch => return Ok(Continuity::Continues));
 
     let continues = match (cluster.writer(), &header.writer) {
         (Some(local), Some(writer))
@@ -599,15 +607,16 @@ async fn check_continuity(
             return Ok(Continuity::RolledBack);
         }
         (local, Some(writer)) => local.is_some_and(|local| identity(&local) == identity(writer)),
-        // This cluster names itself in every segment with revisions after `since`. So a segment
-        // without a writer can belong to its history only if it ends by that revision.
+        // `since` is the revision at which the lineage got its ID, and all later revisions are
+        // archived with a writer. So a segment without one can belong to this history only if it
+        // ends by that revision.
         (Some(local), None) if evidence == Evidence::Inconclusive => {
             header.to.revision <= local.lineage.since
         }
         (_, None) => evidence != Evidence::Contradicts,
     };
 
-    Ok(if continues && is_same_epoch {
+    Ok(if continues && has_no_later_epoch {
         Continuity::Continues
     } else {
         Continuity::Unrelated

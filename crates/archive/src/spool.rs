@@ -13,7 +13,7 @@ use kv_process::private;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// A file without a name in a directory, so that nothing is left of it afterwards.
+/// Creates a temporary file in `dir` and unlinks it, so that it disappears when it is closed.
 ///
 /// # Errors
 /// If it cannot be created.
@@ -24,7 +24,8 @@ pub fn scratch_file(dir: &Path) -> io::Result<File> {
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", dir.display())))
 }
 
-/// Runs work that keeps the thread busy, after another thread has taken over its other tasks.
+/// Runs blocking work on this thread. In a multi-threaded runtime, the thread's other tasks first
+/// move to another thread.
 pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => work(),
@@ -32,8 +33,8 @@ pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// A list that is written once, and can then be read several times. Each chunk is decoded from
-/// memory, which is much quicker than decoding from a reader.
+/// A list in a temporary file, which is written once and can then be read several times. Each chunk
+/// is decoded from memory, which is much quicker than decoding from a reader.
 pub(crate) struct Spool<T> {
     file: File,
     /// The length of each chunk in bytes.

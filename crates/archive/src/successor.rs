@@ -20,7 +20,7 @@ pub enum Successor {
     Waiting {
         /// The successor's cluster ID.
         cluster_id: u64,
-        /// Names the attempt.
+        /// Identifies this attempt to take over.
         token: u32,
     },
     /// The successor has taken over by force.
@@ -39,13 +39,14 @@ impl Successor {
         match self {
             Successor::Waiting { cluster_id, token } => {
                 let fence = Source::fenced(cluster_id, token);
-                // A primary is always fenced. A cluster whose source is already the successor needs
-                // the token of this attempt, which the successor waits for. It is left alone if it
-                // has diverged, or is itself taking over, which a nonzero `cutover` shows.
+                // A primary has no source, and is always fenced. A cluster that already follows the
+                // successor still needs the token of this attempt, which the successor waits for.
                 let needs_fence = source.is_none_or(|current| {
+                    let follows_successor = current.cluster_id == cluster_id;
+                    let is_taking_over = current.cutover != 0;
                     current != fence
-                        && current.cluster_id == cluster_id
-                        && current.cutover == 0
+                        && follows_successor
+                        && !is_taking_over
                         && !current.has_diverged()
                 });
                 needs_fence.then_some(fence)
@@ -76,7 +77,7 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// The primary term is inside the variant, where 0.1.2 ignores it.
+    /// Stores the primary term as the field `tenure` inside the variant, where 0.1.2 ignores it.
     fn to_json(self) -> String {
         let mut json = serde_json::json!(self.successor);
         if let Some(fields) = json

@@ -49,7 +49,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// From the first of these backups to the last one, or to a later point.
+    /// The span from the first of these backups to the last one, or to `end` if that is later.
     fn from_backups(backups: &[BackupInfo], end: Option<Reached>) -> Option<Span> {
         let newest = backups.last()?.reached();
         let last = match end {
@@ -112,7 +112,8 @@ impl Timeline {
             .map_or(0, |index| index + 1)
     }
 
-    /// Whether all of its problems are objects that are missing before a later full backup.
+    /// Whether all of its problems are missing objects, and a later full backup makes the newest
+    /// point restorable despite them.
     #[doc(hidden)]
     pub fn has_backup_after_damage(&self) -> bool {
         let missing_range = self
@@ -129,8 +130,8 @@ impl Timeline {
             missing_count += 1;
         }
 
-        self.first_intact_backup_index() < self.backups.len()
-            && missing_count == self.problems.len()
+        let has_intact_backup = self.first_intact_backup_index() < self.backups.len();
+        has_intact_backup && missing_count == self.problems.len()
     }
 
     /// Whether its newest segments are known to be missing, because its last full backup names one
@@ -182,7 +183,7 @@ impl Archive {
         log.next().await
     }
 
-    /// One timeline.
+    /// Lists the objects of one timeline, and reads its newest header and its fence.
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
@@ -254,24 +255,25 @@ impl Archive {
         let mut spans = Vec::new();
         for backups in present.chunk_by(|a, b| timeline.are_contiguous(a, b)) {
             let newest = &backups[backups.len() - 1];
-            let end = match timeline.missing_range_after(newest.after) {
+            let last_sequence = match timeline.missing_range_after(newest.after) {
                 Some((first_missing, _)) => first_missing - 1,
                 None => timeline.objects.last().map_or(0, |object| object.last),
             };
-            let last = self.find_span_end(timeline, newest, end).await?;
+            let span_end = self.find_span_end(timeline, newest, last_sequence).await?;
 
             // A compaction can remove revisions before they are archived, which ends the span. A
             // backup that is taken before the leader notices this lies beyond the last segment of
             // its span, so it is listed as a span of its own.
-            let has_ended = timeline
+            let has_later_span = timeline
                 .head
                 .as_ref()
                 .is_some_and(|head| head.span > newest.span);
             let connected_count = backups.partition_point(|backup| {
-                !has_ended || last.is_none_or(|last| backup.position.revision <= last.revision)
+                !has_later_span
+                    || span_end.is_none_or(|end| backup.position.revision <= end.revision)
             });
             let (connected, isolated) = backups.split_at(connected_count);
-            spans.extend(Span::from_backups(connected, last));
+            spans.extend(Span::from_backups(connected, span_end));
             for backup in isolated.chunks(1) {
                 spans.extend(Span::from_backups(backup, None));
             }
@@ -279,30 +281,31 @@ impl Archive {
         Ok(spans)
     }
 
-    /// Finds the end of the last segment up to `end` in the span of a backup. It searches
-    /// backwards, and skips later spans, because each segment records where its span begins.
+    /// The last restorable point in the span of a backup. The search runs backwards from the
+    /// segment `sequence`. It can skip later spans, because each segment records where its span
+    /// begins.
     async fn find_span_end(
         &self,
         timeline: &Timeline,
         backup: &BackupInfo,
-        mut end: u64,
+        mut sequence: u64,
     ) -> Result<Option<Reached>, ArchiveError> {
-        while end >= backup.after {
-            let mut log = self.log(timeline.number, end);
+        while sequence >= backup.after {
+            let mut log = self.log(timeline.number, sequence);
             log.objects.clone_from(&timeline.objects);
             let first_excluded = match log.next().await {
                 Ok(Some(Segment { header, .. })) if header.span == backup.span => {
                     return Ok(Some(header.restore_point()));
                 }
                 Ok(Some(Segment { header, .. })) => header.span,
-                Ok(None) | Err(ArchiveError::Damaged { .. }) => end,
+                Ok(None) | Err(ArchiveError::Damaged { .. }) => sequence,
                 Err(error) => return Err(error),
             };
 
             let Some(previous) = first_excluded.checked_sub(1) else {
                 break;
             };
-            end = previous;
+            sequence = previous;
         }
         Ok(None)
     }

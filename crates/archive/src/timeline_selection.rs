@@ -24,8 +24,8 @@ use crate::{Archive, ArchiveError, Successor, Timeline};
 const FAILED_BACK_START: u32 = 0;
 
 impl Archive {
-    /// All timelines that have anything. The one that a restore takes by default is the last: of
-    /// the history that began last, that of the latest primary.
+    /// All timelines that are not empty. The last one is the default for a restore: it is the
+    /// timeline of the latest primary in the most recent history.
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
@@ -41,7 +41,7 @@ impl Archive {
         Ok(timelines)
     }
 
-    /// Makes a cluster at this revision the successor of all timelines of earlier epochs.
+    /// Marks all timelines from epochs before that of `revision` as replaced by this cluster.
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
@@ -50,7 +50,8 @@ impl Archive {
         cluster_id: u64,
         revision: i64,
     ) -> Result<(), ArchiveError> {
-        self.replace_ancestors(cluster_id, None, Epoch::from_revision(revision))
+        let lineage = None;
+        self.replace_ancestors(cluster_id, lineage, Epoch::from_revision(revision))
             .await
     }
 
@@ -68,15 +69,15 @@ impl Archive {
         // only inherited its epoch. The exception is a lineage that got its ID when it already had
         // data (`may_have_another_id`), because its ancestors do not show how it began.
         let is_restored = lineage.is_some_and(|lineage| {
-            !lineage.may_have_another_id()
-                && !lineage.ancestors.first().is_some_and(|fork| fork.is_forced)
+            let began_by_force = lineage.ancestors.first().is_some_and(|fork| fork.is_forced);
+            !lineage.may_have_another_id() && !began_by_force
         });
         if epoch == Epoch::FIRST || is_restored {
             return Ok(());
         }
 
         for timeline in self.timelines().await? {
-            if timeline.replaced_by.is_none() && is_replaced(&timeline, lineage, epoch) {
+            if timeline.replaced_by.is_none() && is_replaced_by_force(&timeline, lineage, epoch) {
                 let successor = Successor::Forced {
                     cluster_id,
                     revision: epoch.first_revision(),
@@ -95,15 +96,16 @@ pub fn upcoming_timeline(timelines: &[Timeline]) -> Option<&Timeline> {
 
 /// Sorts timelines so that the default for a restore is the last, and records their conflicts.
 fn sort_by_priority(timelines: &mut [Timeline]) {
-    let starts: BTreeMap<u32, u32> = timelines
+    let history_starts: BTreeMap<u32, u32> = timelines
         .iter()
         .map(|timeline| (timeline.number, history_start(timelines, timeline)))
         .collect();
-    record_conflicts(timelines, &starts);
+    record_conflicts(timelines, &history_starts);
 
     let prefers_lineage = should_prefer_lineage(timelines);
-    let priority =
-        |timeline: &Timeline| Priority::new(timeline, starts[&timeline.number], prefers_lineage);
+    let priority = |timeline: &Timeline| {
+        Priority::new(timeline, history_starts[&timeline.number], prefers_lineage)
+    };
     timelines.sort_by_key(|timeline| (may_have_backup(timeline), priority(timeline)));
 
     if let Some(latest) = timelines
@@ -114,21 +116,22 @@ fn sort_by_priority(timelines: &mut [Timeline]) {
     }
 }
 
-/// Stores in each timeline those that conflict with it. `starts` has each one's [`history_start`].
-fn record_conflicts(timelines: &mut [Timeline], starts: &BTreeMap<u32, u32>) {
+/// Stores in each timeline the numbers of the timelines that conflict with it.
+fn record_conflicts(timelines: &mut [Timeline], history_starts: &BTreeMap<u32, u32>) {
     for index in 0..timelines.len() {
         let timeline = &timelines[index];
         let conflicts = timelines
             .iter()
-            .filter(|other| are_in_conflict(timeline, other, starts))
+            .filter(|other| are_in_conflict(timeline, other, history_starts))
             .map(|other| other.number)
             .collect();
         timelines[index].conflicts = conflicts;
     }
 }
 
-/// Whether timelines with a lineage rank above those without. Timelines of 0.1.2 have only their
-/// times, so the best of each kind is compared by that.
+/// Whether timelines with a lineage rank above those without, which release 0.1.2 wrote. The two
+/// kinds have no common measure of progress, so this compares the best timeline of each kind by
+/// its final role and time.
 fn should_prefer_lineage(timelines: &[Timeline]) -> bool {
     let best_sort_key = |has_lineage: bool| {
         timelines
@@ -143,7 +146,9 @@ fn should_prefer_lineage(timelines: &[Timeline]) -> bool {
             })
             .max()
     };
-    best_sort_key(true) >= best_sort_key(false)
+    let best_with_lineage = best_sort_key(true);
+    let best_without_lineage = best_sort_key(false);
+    best_with_lineage >= best_without_lineage
 }
 
 /// The sort key of a timeline. Fields are compared in order, and a restore prefers the greatest.
@@ -155,24 +160,26 @@ struct Priority {
     history_start: u32,
     promotions: u64,
     is_primary: bool,
-    /// The last revision, or the last time if the timeline has no lineage.
-    end: u64,
+    /// The time is used if the timeline has no lineage.
+    last_revision_or_time: u64,
     number: u32,
 }
 
 impl Priority {
     fn new(timeline: &Timeline, history_start: u32, prefers_lineage: bool) -> Priority {
         let (is_primary, unix_ms) = final_role_and_time(timeline);
-        let (history_start, promotions, end) = match (timeline.lineage(), &timeline.head) {
-            (Some(lineage), Some(head)) => (
-                history_start,
-                lineage.promotions,
-                head.to.revision.unsigned_abs(),
-            ),
-            // A timeline whose last segment is unreadable may have had any number of promotions.
-            (Some(_), None) => (history_start, u64::MAX, i64::MAX.unsigned_abs()),
-            (None, _) => (0, 0, unix_ms),
-        };
+        let (history_start, promotions, last_revision_or_time) =
+            match (timeline.lineage(), &timeline.head) {
+                (Some(lineage), Some(head)) => (
+                    history_start,
+                    lineage.promotions,
+                    head.to.revision.unsigned_abs(),
+                ),
+                // If the last segment is unreadable, there may have been any number of promotions.
+                (Some(_), None) => (history_start, u64::MAX, i64::MAX.unsigned_abs()),
+                // Without a lineage, neither the start of the history nor the promotions are known.
+                (None, _) => (0, 0, unix_ms),
+            };
 
         Priority {
             is_not_replaced: timeline.replaced_by.is_none(),
@@ -180,7 +187,7 @@ impl Priority {
             history_start,
             promotions,
             is_primary,
-            end,
+            last_revision_or_time,
             number: timeline.number,
         }
     }
@@ -220,8 +227,9 @@ fn history_start(timelines: &[Timeline], timeline: &Timeline) -> u32 {
         .unwrap_or(timeline.number)
 }
 
-/// Whether a timeline ends as a standby of the cluster of another, which knows their history by
-/// another ID. Each of them generates one if the other runs 0.1.2 while it is the primary.
+/// Whether the cluster of `timeline` has handed back to that of `primary` and is now its standby,
+/// although their lineage IDs differ. That can happen during an upgrade: a primary generates a new
+/// ID for the same history if the other cluster still runs release 0.1.2, which has no lineages.
 fn has_failed_back(timeline: &Timeline, primary: &Timeline) -> bool {
     let (Some(head), Some(primary_head)) = (&timeline.head, &primary.head) else {
         return false;
@@ -231,19 +239,19 @@ fn has_failed_back(timeline: &Timeline, primary: &Timeline) -> bool {
     };
 
     // A lineage may have another ID if it got its own when it already had data from elsewhere.
-    let is_renamed = lineage.id != primary_lineage.id
+    let may_be_same_history = lineage.id != primary_lineage.id
         && lineage.may_have_another_id()
         && (primary_lineage.may_have_another_id() || primary_lineage.ancestors.is_empty());
     let is_standby = head.source.is_some_and(|source: Source| {
         source.cluster_id == primary_head.cluster_id && !source.has_diverged()
     });
-    is_renamed && is_standby && head.to.revision <= primary_head.to.revision
+    may_be_same_history && is_standby && head.to.revision <= primary_head.to.revision
 }
 
 /// Whether two timelines belong to different histories, neither of which supersedes the other.
-fn are_in_conflict(a: &Timeline, b: &Timeline, starts: &BTreeMap<u32, u32>) -> bool {
-    let a_start = starts[&a.number];
-    let b_start = starts[&b.number];
+fn are_in_conflict(a: &Timeline, b: &Timeline, history_starts: &BTreeMap<u32, u32>) -> bool {
+    let a_start = history_starts[&a.number];
+    let b_start = history_starts[&b.number];
     if a_start == FAILED_BACK_START || b_start == FAILED_BACK_START {
         return false;
     }
@@ -253,8 +261,8 @@ fn are_in_conflict(a: &Timeline, b: &Timeline, starts: &BTreeMap<u32, u32>) -> b
     let (Some(earlier_lineage), Some(later_lineage)) = (earlier.lineage(), later.lineage()) else {
         return false;
     };
-    if earlier_lineage.id == later_lineage.id || earlier.replaced_by.or(later.replaced_by).is_some()
-    {
+    let is_either_replaced = earlier.replaced_by.is_some() || later.replaced_by.is_some();
+    if earlier_lineage.id == later_lineage.id || is_either_replaced {
         return false;
     }
 
@@ -263,18 +271,15 @@ fn are_in_conflict(a: &Timeline, b: &Timeline, starts: &BTreeMap<u32, u32>) -> b
     let has_kept_running = earlier
         .head
         .as_ref()
-        .is_some_and(|head| head.newest_seen >= starts[&later.number]);
-    (has_kept_running || !later_lineage.may_descend_from(earlier_lineage))
-        && !is_replaced(
-            earlier,
-            Some(later_lineage),
-            Epoch::from_revision(later_lineage.since),
-        )
+        .is_some_and(|head| head.newest_seen >= history_starts[&later.number]);
+    let is_superseded = !has_kept_running && later_lineage.may_descend_from(earlier_lineage);
+    let later_epoch = Epoch::from_revision(later_lineage.since);
+    !is_superseded && !is_replaced_by_force(earlier, Some(later_lineage), later_epoch)
 }
 
 /// Whether a cluster with the lineage `successor` in `epoch` has replaced the timeline's cluster by
 /// force. If either lineage is unknown, the epochs alone decide.
-fn is_replaced(timeline: &Timeline, successor: Option<&Lineage>, epoch: Epoch) -> bool {
+fn is_replaced_by_force(timeline: &Timeline, successor: Option<&Lineage>, epoch: Epoch) -> bool {
     let is_earlier = timeline
         .head
         .as_ref()
@@ -292,11 +297,19 @@ mod tests {
     use super::*;
     use crate::{Header, segment::WriterIdentity};
 
-    /// The timeline of the cluster with the same number, which has generated an ID for its history.
-    fn timeline_with_new_lineage(number: u32, revision: i64, source: Option<Source>) -> Timeline {
+    /// A timeline whose cluster ID and lineage ID both equal its number. A `source` of `None` makes
+    /// the cluster a primary.
+    fn timeline_with_new_lineage(
+        number: u32,
+        last_revision: i64,
+        source: Option<Source>,
+    ) -> Timeline {
         let (parent, since, is_forced) = (None, 5, false);
         let lineage = Lineage::new(number.into(), since).forked_from(parent, since, is_forced);
-        let to = Position { revision, index: 1 };
+        let to = Position {
+            revision: last_revision,
+            index: 1,
+        };
         let head = Header {
             cluster_id: number.into(),
             sequence: 0,

@@ -19,7 +19,7 @@ pub(crate) struct FileDigest<'a, F> {
 }
 
 impl<'a, F: ReadAt> FileDigest<'a, F> {
-    /// Continues `hasher` with everything before `end`.
+    /// Prepares to feed `hasher` the bytes of `file` before the offset `end`.
     pub(crate) fn new(file: &'a F, hasher: Sha256, end: u64) -> FileDigest<'a, F> {
         FileDigest {
             file,
@@ -30,7 +30,7 @@ impl<'a, F: ReadAt> FileDigest<'a, F> {
         }
     }
 
-    /// Hashes at least what is before `position`.
+    /// Hashes whole chunks until all bytes before `position` are included.
     pub(crate) fn advance_to(&mut self, position: u64) -> io::Result<()> {
         while self.offset < position.min(self.end) {
             let chunk = &mut self.buffer[..READ_BYTES.min(self.end - self.offset) as usize];

@@ -47,7 +47,7 @@ const AUTHORS_BUCKET: &str = "quorate_authors";
 const BUCKETS_MAX: usize = 64;
 /// The length of a backup is a multiple of this, plus the hash.
 const BLOCK_BYTES: u64 = 512;
-/// Length of a revision: two numbers with a character in between.
+/// Length of an encoded revision: the main revision, `_`, and the sub revision.
 const REVISION_BYTES: usize = 17;
 /// Follows the revision of a deletion.
 const TOMBSTONE_MARK: u8 = b't';
@@ -87,7 +87,7 @@ struct StoredRole {
     permissions: Vec<authpb::Permission>,
 }
 
-/// Removes the hash behind a database, so that a damaged one can be read as far as possible.
+/// Removes the trailing hash of a backup, so that a damaged one can be read as far as possible.
 ///
 /// # Errors
 /// If the file cannot be changed.
@@ -181,7 +181,7 @@ impl<F: ReadAt> Database<F> {
     /// # Errors
     /// [`BackupError`].
     pub fn check(&self) -> Result<Summary, BackupError> {
-        self.check_each(|_, _| {})
+        self.check_each(|_revision, _record| {})
     }
 
     /// Like [`Database::check`], and calls `visit` for the [`Database::records`]. They can
@@ -193,15 +193,15 @@ impl<F: ReadAt> Database<F> {
         let file = self.reader.file();
         let length = file.length()?;
         let has_hash = has_hash(length);
-        let end = length - if has_hash { HASH_BYTES as u64 } else { 0 };
-        let mut digest = FileDigest::new(file, Sha256::new(), end);
+        let database_bytes = length - if has_hash { HASH_BYTES as u64 } else { 0 };
+        let mut digest = FileDigest::new(file, Sha256::new(), database_bytes);
         let totals = self.scan_entries(&mut digest, visit);
 
         // A wrong hash explains any other damage, so it is reported first.
         let hash = Hash(digest.finish()?);
         if has_hash {
             let mut stored = [0; HASH_BYTES];
-            file.read_at(&mut stored, end)?;
+            file.read_at(&mut stored, database_bytes)?;
             if stored != hash.0 {
                 return Err(BackupError::Damaged("its hash does not match"));
             }
@@ -240,8 +240,9 @@ impl<F: ReadAt> Database<F> {
         })
     }
 
-    /// Reads all entries. `digest` keeps in step: the pages of a node's backup are in this order,
-    /// so a file that is larger than the page cache is still read from the disk only once.
+    /// Reads all entries, and advances `digest` as it goes. In a backup of Quorate, the pages are
+    /// in the order of the entries, so even a file that is larger than the page cache is read from
+    /// disk only once.
     fn scan_entries(
         &self,
         digest: &mut FileDigest<'_, F>,
@@ -250,6 +251,7 @@ impl<F: ReadAt> Database<F> {
         let mut totals = ScanTotals {
             checksum: 0,
             entries: 0,
+            // The revision of an empty store.
             revision: 1,
         };
 
@@ -310,8 +312,8 @@ impl<F: ReadAt> Database<F> {
             .filter(|record| !matches!(record, Ok((_, record)) if record.key().is_empty()))
     }
 
-    /// The authors of revisions, in order and in groups, see [`Authorship::group`]. A database that
-    /// etcd has written to since still has those of revisions that it has compacted.
+    /// The authors of revisions, in order and in groups of consecutive revisions. etcd ignores this
+    /// bucket, so the result can include revisions that etcd has compacted since.
     pub fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, BackupError>> {
         self.entries(AUTHORS_BUCKET).map(|entry| {
             Authorship::decode(&entry?.value).ok_or(BackupError::Damaged("invalid authors"))
@@ -466,15 +468,15 @@ fn role_from_stored(role: StoredRole) -> Result<AuthMetadata, BackupError> {
     })
 }
 
-/// A revision, and what follows it.
+/// Parses a revision, and returns the remaining bytes with it.
 fn parse_revision(bytes: &Bytes) -> Result<(Revision, Bytes), BackupError> {
     let mut rest = bytes.clone();
-    if rest.len() < REVISION_BYTES || rest[8] != b'_' {
+    if rest.len() < REVISION_BYTES || rest[size_of::<i64>()] != b'_' {
         return Err(BackupError::Damaged("one of its revisions cannot be read"));
     }
 
     let main = rest.get_i64();
-    rest.advance(1);
+    let _separator = rest.get_u8();
     let sub = rest.get_i64();
     Ok((Revision { main, sub }, rest))
 }
@@ -514,12 +516,11 @@ mod tests {
 
     /// A history in which each write has its own revision.
     fn arbitrary_records() -> impl Strategy<Value = Vec<(Revision, Record)>> {
-        let write = (
-            "[a-d]{1,3}",
-            prop::collection::vec(any::<u8>(), 0..900),
-            0..5_i64,
-            any::<bool>(),
-        );
+        let key = "[a-d]{1,3}";
+        let value = prop::collection::vec(any::<u8>(), 0..900);
+        let sub_revision = 0..5_i64;
+        let is_put = any::<bool>();
+        let write = (key, value, sub_revision, is_put);
 
         prop::collection::vec(write, 0..60).prop_map(|writes| {
             let mut history = Vec::new();
@@ -643,7 +644,7 @@ mod tests {
         write(
             &State::default(),
             || std::iter::once(Ok::<_, Infallible>(record.clone())),
-            &mut |chunk, _| {
+            &mut |chunk, _remaining_bytes| {
                 longest = longest.max(chunk.len());
                 true
             },

@@ -13,6 +13,8 @@ use prost::Message;
 
 /// The type of a record that contains an entry.
 const ENTRY_RECORD_TYPE: i64 = 2;
+/// The type of a Raft entry that does not change the membership.
+const NORMAL_ENTRY_TYPE: i32 = 0;
 const LENGTH_BYTES: usize = 8;
 /// Clears the highest byte of a length field, which describes the padding.
 const LENGTH_MASK: u64 = u64::MAX >> 8;
@@ -27,13 +29,12 @@ struct WalRecord {
 
 #[derive(Clone, PartialEq, Message)]
 struct RaftEntry {
-    /// 0 for a write; the others change the membership.
     #[prost(int32, tag = "1")]
     kind: i32,
     #[prost(uint64, tag = "3")]
     index: u64,
-    /// Empty in the first entry of a leader, which may never be committed if the whole cluster
-    /// stops.
+    /// Empty in the entry that a new leader appends. That entry is not a write, and may never be
+    /// committed if the whole cluster stops.
     #[prost(bytes = "bytes", tag = "4")]
     data: Bytes,
 }
@@ -77,10 +78,12 @@ fn last_write_index(mut file: Bytes) -> Option<u64> {
         if record.kind == ENTRY_RECORD_TYPE
             && let Ok(entry) = RaftEntry::decode(record.data)
         {
-            last = if entry.kind == 0 && !entry.data.is_empty() {
+            let is_write = entry.kind == NORMAL_ENTRY_TYPE && !entry.data.is_empty();
+            last = if is_write {
                 Some(entry.index)
             } else {
-                // This entry is not a write, but it may overwrite entries at or after its index.
+                // This entry overwrites any entries at or after its index, so the last write can be
+                // at most the entry before it.
                 last.map(|last: u64| last.min(entry.index.saturating_sub(1)))
             };
         }

@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::legacy::{BLOCK_BYTES, Decoder, Encoder, MAGIC, Manifest, check};
+use crate::legacy::{BLOCK_BYTES, Decoder, Encoder, LENGTH_BYTES, MAGIC, Manifest, check};
 use crate::{
     error::{BackupError, HASH_BYTES, Hash},
     etcd::Database,
@@ -17,8 +17,8 @@ pub fn file(input: &[u8]) {
     let _ = Database::open(input).and_then(|database| database.check());
     let _ = check_legacy_decoder(input);
 
-    let sealed = with_valid_trailer(input);
-    let result = check_legacy_decoder(&sealed);
+    let repaired = with_valid_trailer(input);
+    let result = check_legacy_decoder(&repaired);
     let has_magic = input.starts_with(MAGIC);
     assert!(has_magic || matches!(result, Err(BackupError::Foreign | BackupError::Newer)));
 }
@@ -33,10 +33,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         keys: 2,
     };
 
-    let encode_backup = |frames: &[usize]| {
+    let encode_backup = |frame_lengths: &[usize]| {
         let (mut encoder, mut file) = Encoder::new(&manifest);
-        for bytes in frames {
-            file.append(&mut encoder.frame(&vec![b'f'; *bytes]));
+        for length in frame_lengths {
+            file.append(&mut encoder.frame(&vec![b'f'; *length]));
         }
         file.append(&mut encoder.finish());
         file
@@ -74,10 +74,10 @@ fn check_legacy_decoder(input: &[u8]) -> Result<(), BackupError> {
     assert!(read_bytes <= input.len());
 
     match (decoded, check(input)) {
-        (Ok((manifest, hash, bytes)), Ok(checked)) => {
+        (Ok((manifest, hash, bytes)), Ok((checked_manifest, checked_hash, checked_bytes))) => {
             assert_eq!(
                 (manifest, hash, bytes),
-                (checked.0, Some(checked.1), checked.2)
+                (checked_manifest, Some(checked_hash), checked_bytes)
             );
             assert_eq!(bytes, input.len() as u64);
             Ok(())
@@ -92,20 +92,25 @@ fn check_legacy_decoder(input: &[u8]) -> Result<(), BackupError> {
 
 /// A backup of the complete frames in the input, with the matching padding and hash.
 fn with_valid_trailer(input: &[u8]) -> Vec<u8> {
+    // Find the end of the last complete frame.
     let mut end = MAGIC.len().min(input.len());
     while let Some(length) = input[end..]
         .first_chunk()
         .map(|bytes| u32::from_le_bytes(*bytes))
     {
-        let next = (end + 4).checked_add(length as usize);
+        let next = (end + LENGTH_BYTES).checked_add(length as usize);
         match next {
             Some(next) if length > 0 && next <= input.len() => end = next,
             _ => break,
         }
     }
 
+    // The zeros are the length field that ends the frames, and the padding.
     let mut file = input[..end].to_vec();
-    file.resize((end + 4).next_multiple_of(BLOCK_BYTES as usize), 0);
+    file.resize(
+        (end + LENGTH_BYTES).next_multiple_of(BLOCK_BYTES as usize),
+        0,
+    );
     let hash: [u8; HASH_BYTES] = Sha256::digest(&file).into();
     file.extend_from_slice(&hash);
     file

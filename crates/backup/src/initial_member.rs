@@ -25,7 +25,7 @@ pub struct Founder {
 }
 
 impl Founder {
-    /// Stores the member durably in a data directory, before the backup is there.
+    /// Stores the member durably in a data directory. Call this before the backup is moved there.
     ///
     /// # Errors
     /// If the file cannot be written.

@@ -22,7 +22,10 @@ use crate::error::{BackupError, HASH_BYTES, Hash};
 pub(crate) const MAGIC: &[u8] = b"quorate backup 1\n";
 /// The beginning of [`MAGIC`], which is the same in all versions.
 pub(crate) const MAGIC_PREFIX: &[u8] = b"quorate backup ";
+/// The data before the hash is padded to a multiple of this.
 pub(crate) const BLOCK_BYTES: u64 = 512;
+/// The size of the length field before each frame.
+pub(crate) const LENGTH_BYTES: usize = 4;
 /// The maximum length of a frame, in bytes.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
@@ -77,8 +80,8 @@ impl Encoder {
 
     /// Returns the last bytes of the file.
     pub fn finish(mut self) -> Vec<u8> {
-        // Four zero bytes end the frames, and more of them fill the block.
-        let length = (self.bytes + 4).next_multiple_of(BLOCK_BYTES) - self.bytes;
+        // A length field of zero ends the frames, and more zeros fill the block.
+        let length = (self.bytes + LENGTH_BYTES as u64).next_multiple_of(BLOCK_BYTES) - self.bytes;
         let mut trailer = self.track_output(vec![0; length as usize]);
         trailer.extend_from_slice(&self.hasher.finalize());
         trailer
@@ -100,6 +103,7 @@ pub struct Decoder<R> {
     hasher: Sha256,
     bytes: u64,
     manifest: Manifest,
+    /// Set once the end has been read and verified.
     hash: Option<Hash>,
 }
 
@@ -170,7 +174,7 @@ impl<R: Read> Decoder<R> {
             return Ok(None);
         }
 
-        let length = self.read_and_hash(4)?;
+        let length = self.read_and_hash(LENGTH_BYTES)?;
         let length = length
             .first_chunk()
             .map_or(0, |bytes| u32::from_le_bytes(*bytes)) as usize;
@@ -198,7 +202,8 @@ impl<R: Read> Decoder<R> {
         if self.read_and_hash(HASH_BYTES)? != actual_hash {
             return Err(BackupError::Damaged("its hash does not match"));
         }
-        if self.input.read(&mut [0])? != 0 {
+        let has_trailing_data = self.input.read(&mut [0])? != 0;
+        if has_trailing_data {
             return Err(BackupError::Damaged("there is data after its end"));
         }
 
@@ -280,12 +285,13 @@ mod tests {
         #[test]
         fn backup_round_trips_and_ends_with_a_hash_like_etcd(frames in arbitrary_frames()) {
             let file = encode(&frames);
-            prop_assert_eq!(file.len() % 512, 32);
+            prop_assert_eq!(file.len() % BLOCK_BYTES as usize, HASH_BYTES);
             prop_assert_eq!(&decode(&file).unwrap(), &frames);
 
             let (decoded, hash, bytes) = check(&file[..]).unwrap();
             prop_assert_eq!((decoded, bytes), (manifest(), file.len() as u64));
-            let expected: [u8; 32] = Sha256::digest(&file[..file.len() - 32]).into();
+            let hashed = &file[..file.len() - HASH_BYTES];
+            let expected: [u8; HASH_BYTES] = Sha256::digest(hashed).into();
             prop_assert_eq!(hash, Hash(expected));
         }
 

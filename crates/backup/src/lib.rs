@@ -4,8 +4,8 @@
 //! migrate in both directions. Release 0.1 had its own format ([`legacy`]).
 //!
 //! A bbolt file begins with the locations of everything else, so a backup reads the store twice:
-//! once to count, once to write. The only library for the format, bbolt-rs, cannot write it in one
-//! go, and maps files into memory that it then trusts.
+//! once to measure, once to write. The only library for the format, bbolt-rs, cannot write it as a
+//! stream, and trusts the contents of the files that it maps into memory.
 
 mod bolt;
 mod digest;
@@ -90,13 +90,16 @@ impl Backup {
     pub fn hash_of(path: &Path) -> Result<Hash, BackupError> {
         match Backup::open(path)? {
             Backup::Etcd(database) => Ok(database.check()?.hash),
-            Backup::Legacy(_) => Ok(legacy::check(BufReader::new(File::open(path)?))?.1),
+            Backup::Legacy(_) => {
+                let (_manifest, hash, _bytes) = legacy::check(BufReader::new(File::open(path)?))?;
+                Ok(hash)
+            }
         }
     }
 }
 
-/// What the beginning of a backup tells about it, so that a stream can be refused before it is
-/// stored.
+/// The format and size of a backup according to its first bytes. With this, a stream can be refused
+/// before it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Beginning {
@@ -110,10 +113,10 @@ pub enum Beginning {
 }
 
 impl Beginning {
-    /// How much [`Beginning::of`] needs: the first two pages, of the largest size.
+    /// The number of bytes that [`Beginning::of`] needs: two pages of the largest size.
     pub const BYTES: u64 = 128 << 10;
 
-    /// Recognizes a backup by its first [`Beginning::BYTES`]. `None` if it is none.
+    /// Recognizes a backup by its first [`Beginning::BYTES`]. `None` if it is not a backup.
     pub fn of(bytes: &[u8]) -> Option<Beginning> {
         if bytes.starts_with(legacy::MAGIC_PREFIX) {
             return Some(Beginning::Legacy);
@@ -123,7 +126,7 @@ impl Beginning {
     }
 }
 
-/// How the restored data differ from the backup.
+/// The adjustments that a node makes to a backup's data when it restores them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
     /// Added to the revision. All revisions up to the new one then count as compacted, so that a
@@ -133,7 +136,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Stores the changes durably in a data directory, before the backup is there.
+    /// Stores the changes durably in a data directory. Call this before the backup is moved there.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -143,7 +146,7 @@ impl Changes {
         file.sync_all()
     }
 
-    /// The changes in a data directory; none without a file.
+    /// Reads the changes from a data directory. Returns the default if it has no such file.
     ///
     /// # Errors
     /// If the file cannot be read.

@@ -19,7 +19,7 @@ const PARTIAL_FILE: &str = "restore.quorate.part";
 /// The top directory of an empty volume often contains this.
 const LOST_AND_FOUND: &str = "lost+found";
 /// Prefixes of the names of all files that an attempt creates.
-const LEFTOVER_PREFIXES: [&str; 3] = ["restore.quorate.", "identity.", "LOCK"];
+const ATTEMPT_FILE_PREFIXES: [&str; 3] = ["restore.quorate.", "identity.", "LOCK"];
 
 /// Why a directory cannot be filled.
 #[derive(Debug, thiserror::Error)]
@@ -35,23 +35,22 @@ pub enum BeginRestoreError {
     Io(#[from] io::Error),
 }
 
-/// A locked, unfinished data directory. If this is dropped, the directory stays marked, and the
-/// space of the backup is freed.
+/// A locked, unfinished data directory. If this is dropped, the directory stays unfinished, and
+/// the space of the backup is freed.
 #[derive(Debug)]
 pub struct PendingRestore {
     dir: PathBuf,
     partial_file: File,
     /// The directories that did not exist, innermost first.
     created_dirs: Vec<PathBuf>,
-    /// Whether an earlier attempt had marked the directory.
+    /// Whether the partial file was left by an earlier attempt.
     is_retry: bool,
-    /// Whether the mark still exists.
-    is_marked: bool,
+    has_partial_file: bool,
 }
 
 impl PendingRestore {
     /// Whether a directory is unfinished. One that already has a `store` is not: an earlier release
-    /// ignores the mark, and may have served from the directory since.
+    /// ignores the partial file, and may have served from the directory since.
     ///
     /// # Errors
     /// When the directory cannot be examined.
@@ -59,8 +58,8 @@ impl PendingRestore {
         Ok(dir.join(PARTIAL_FILE).try_exists()? && !dir.join("store").try_exists()?)
     }
 
-    /// Creates a directory if it is missing, and marks it durably. Removes what an unfinished
-    /// attempt has left there.
+    /// Creates a directory if it is missing, and durably creates the partial file in it. Removes
+    /// the files of an earlier, unfinished attempt.
     ///
     /// # Errors
     /// [`BeginRestoreError`].
@@ -77,10 +76,10 @@ impl PendingRestore {
             partial_file,
             created_dirs,
             is_retry,
-            is_marked: true,
+            has_partial_file: true,
         };
 
-        restore.remove_leftovers()?;
+        restore.remove_files_of_attempt()?;
         restore.sync_dirs()?;
         Ok(restore)
     }
@@ -95,8 +94,8 @@ impl PendingRestore {
         self.dir.join(PARTIAL_FILE)
     }
 
-    /// Gives the backup its final name, which removes the mark. The contents of all other files
-    /// must be durable.
+    /// Gives the backup its final name, which finishes the directory. The contents of all other
+    /// files must be durable.
     ///
     /// # Errors
     /// When a file operation fails.
@@ -105,30 +104,30 @@ impl PendingRestore {
         // The backup must not appear without the files beside it.
         sync_dir(&self.dir)?;
         fs::rename(self.path(), self.dir.join(RESTORE_FILE))?;
-        self.is_marked = false;
+        self.has_partial_file = false;
         sync_dir(&self.dir)
     }
 
-    /// Leaves the directory as it was found: missing, empty, or marked by an earlier attempt.
-    /// Returns whether the mark is gone.
+    /// Leaves the directory as it was found: missing, empty, or unfinished after an earlier
+    /// attempt. Returns whether the partial file is gone.
     pub fn abort(mut self) -> bool {
-        if self.is_retry || self.remove_leftovers().is_err() {
+        if self.is_retry || self.remove_files_of_attempt().is_err() {
             return false;
         }
 
-        // If this fails, the directory stays marked, which is safe.
-        self.is_marked = fs::remove_file(self.path()).is_err();
+        // If this fails, the directory stays unfinished, which is safe.
+        self.has_partial_file = fs::remove_file(self.path()).is_err();
         for dir in &self.created_dirs {
             let _ = fs::remove_dir(dir);
         }
-        !self.is_marked
+        !self.has_partial_file
     }
 
-    /// Removes all that an attempt has written, except the mark.
-    fn remove_leftovers(&self) -> io::Result<()> {
+    /// Empties the partial file, and removes all other files that an attempt has written.
+    fn remove_files_of_attempt(&self) -> io::Result<()> {
         self.partial_file.set_len(0)?;
         for name in list_file_names(&self.dir)? {
-            if name != PARTIAL_FILE && is_leftover(&name) {
+            if name != PARTIAL_FILE && is_file_of_attempt(&name) {
                 fs::remove_file(self.dir.join(name))?;
             }
         }
@@ -150,9 +149,9 @@ impl PendingRestore {
 
 impl Drop for PendingRestore {
     fn drop(&mut self) {
-        if self.is_marked {
+        if self.has_partial_file {
             // A partial backup could keep the disk full. The next attempt removes what remains.
-            let _ = self.remove_leftovers();
+            let _ = self.remove_files_of_attempt();
         }
     }
 }
@@ -161,14 +160,14 @@ impl Drop for PendingRestore {
 fn has_unfinished_attempt(dir: &Path) -> Result<bool, BeginRestoreError> {
     let mut names = list_file_names(dir)?;
     names.retain(|name| name != LOST_AND_FOUND);
-    let is_marked = names.iter().any(|name| name == PARTIAL_FILE);
-    if names.is_empty() || (is_marked && names.iter().all(|name| is_leftover(name))) {
-        return Ok(is_marked);
+    let has_partial_file = names.iter().any(|name| name == PARTIAL_FILE);
+    if names.is_empty() || (has_partial_file && names.iter().all(|name| is_file_of_attempt(name))) {
+        return Ok(has_partial_file);
     }
     Err(BeginRestoreError::NotEmpty)
 }
 
-/// Opens the mark, or creates it, and keeps other attempts out.
+/// Opens or creates the partial file, and locks it to keep other attempts out.
 fn lock_partial_file(dir: &Path, exists: bool) -> Result<File, BeginRestoreError> {
     let path = dir.join(PARTIAL_FILE);
     // Refuse a symbolic link, with which the owner of the directory could make root write to
@@ -196,8 +195,8 @@ fn lock_partial_file(dir: &Path, exists: bool) -> Result<File, BeginRestoreError
     }
 }
 
-fn is_leftover(name: &str) -> bool {
-    LEFTOVER_PREFIXES
+fn is_file_of_attempt(name: &str) -> bool {
+    ATTEMPT_FILE_PREFIXES
         .iter()
         .any(|prefix| name.starts_with(prefix))
 }

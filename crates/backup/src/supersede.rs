@@ -13,8 +13,8 @@ use crate::{
     etcd::{Database, origin::BackupOrigin},
 };
 
-/// Whether `newer` is complete, and its cluster had all the writes in `older`. Each comes with its
-/// revision, and must have been checked.
+/// Whether `newer` is complete, and its cluster had all the writes in `older`. Both must have
+/// passed [`Database::check`], which also returns their revisions.
 ///
 /// # Errors
 /// If one of them cannot be read.
@@ -33,19 +33,20 @@ pub fn supersedes(
         return Ok(false);
     }
 
+    // If the cluster was rolled back and wrote that revision again, the two times differ.
     let time_evidence = Evidence::from_timestamps(
         write_time_ms(newer, older_revision)?,
         write_time_ms(older, older_revision)?,
     );
     let older_end = older_origin.terms.and_then(|terms| terms.end());
-    let (Some(terms), Some(end)) = (newer_origin.terms, older_end) else {
+    let (Some(newer_terms), Some(older_end)) = (newer_origin.terms, older_end) else {
         // Earlier releases record no terms, and a compaction removes the times, so there may be no
         // proof. It is then enough that nothing contradicts, or such backups could never be
         // deleted.
         return Ok(time_evidence != Evidence::Contradicts);
     };
 
-    let evidence = [time_evidence, terms.check_contains(end)];
+    let evidence = [time_evidence, newer_terms.check_contains(older_end)];
     Ok(evidence.contains(&Evidence::Confirms) && !evidence.contains(&Evidence::Contradicts))
 }
 

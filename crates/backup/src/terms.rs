@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// A term that has entries in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Term {
-    /// Its number in Raft.
+    /// The Raft term.
     pub number: u64,
     /// The index of its first known entry.
     pub first_index: u64,
@@ -54,7 +54,8 @@ impl LogTerms {
         })
     }
 
-    /// Whether this log contains the last entry of another one.
+    /// Whether this log contains `end`, the last entry of another log. An equal index and term
+    /// number are no proof, because a rolled-back cluster reuses both.
     pub fn check_contains(&self, end: LogEnd) -> Evidence {
         if end.index > self.last_index {
             return Evidence::Contradicts;
@@ -99,19 +100,23 @@ mod tests {
 
     #[test]
     fn log_end_is_contradicted_only_by_a_missing_or_different_entry() {
-        let first = (1, 1, Some(11));
-        let full_log = log_terms(&[first, (2, 21, Some(22))], 30);
+        let first_term = (1, 1, Some(11));
+        let full_log = log_terms(&[first_term, (2, 21, Some(22))], 30);
         let end = full_log.clone().truncate_to(20).unwrap().end().unwrap();
 
         for (later, expected) in [
             (full_log, Evidence::Confirms),
-            (log_terms(&[first], 19), Evidence::Contradicts),
+            // The log ends before index 20.
+            (log_terms(&[first_term], 19), Evidence::Contradicts),
+            // Index 20 belongs to another term.
             (
-                log_terms(&[first, (2, 20, Some(22))], 30),
+                log_terms(&[first_term, (2, 20, Some(22))], 30),
                 Evidence::Contradicts,
             ),
+            // The term has the same number, but another ID or none.
             (log_terms(&[(1, 1, Some(12))], 30), Evidence::Contradicts),
             (log_terms(&[(1, 1, None)], 30), Evidence::Inconclusive),
+            // The term of index 20 is no longer known.
             (log_terms(&[(70, 25, Some(77))], 30), Evidence::Inconclusive),
         ] {
             assert_eq!(later.check_contains(end), expected, "{later:?}");

@@ -42,11 +42,13 @@ use crate::{
 const UNDECIDED_EXIT_CODE: u8 = 2;
 /// Log entries between two purges during upgrades, so few that an empty node needs a snapshot.
 const UPGRADE_SNAPSHOT_COUNT: u64 = 200;
+/// Default duration of a soak, in seconds.
+const SOAK_DEFAULT_S: u64 = 60;
 /// Default duration of the fault `busy`, in seconds.
 const BUSY_DEFAULT_S: u64 = 40;
 /// The parent directory of runs without `--out`.
 const RUNS_DIR: &str = "quorate-chaos";
-/// Precedes the reason why a run does not begin on the user's cluster.
+/// The context of setup errors, which tells the user that the run never began.
 const NO_FAULT_INJECTED: &str = "no fault was injected";
 
 /// Arguments of `quorate chaos`.
@@ -143,7 +145,7 @@ pub fn run(args: Args, shutdown: BoxFuture<'_, ()>) -> LocalBoxFuture<'_, ExitCo
 async fn run_to_exit_code(args: Args, shutdown: BoxFuture<'_, ()>) -> ExitCode {
     let conclusion = match (&args.again, args.fault) {
         (Some(dir), _) => recheck_history(dir),
-        (None, Some(fault)) => try_run(fault, &args, shutdown).await,
+        (None, Some(fault)) => run_scenario(fault, &args, shutdown).await,
         (None, None) => unreachable!("clap requires one of them"),
     };
 
@@ -173,7 +175,9 @@ fn recheck_history(dir: &Path) -> anyhow::Result<Conclusion> {
 
     match report::read_if_present::<SiteHistory>(dir, report::VISITORS_FILE)? {
         Some(site) => {
-            outln!("{}", VisitorStats::new(&site, &[]));
+            let no_fault_starts_ns = &[];
+            outln!("{}", VisitorStats::new(&site, no_fault_starts_ns));
+            // The checks of the form come first in the report.
             history_report.checks.splice(..0, visitors::check(&site));
         }
         None => outln!("The form was not tested: the run had no visitors."),
@@ -183,7 +187,8 @@ fn recheck_history(dir: &Path) -> anyhow::Result<Conclusion> {
     Ok(Conclusion::from_checks(&history_report.checks))
 }
 
-async fn try_run(
+/// Sets up a cluster, injects faults under load, checks the history, and writes the report.
+async fn run_scenario(
     fault: Scenario,
     args: &Args,
     shutdown: impl Future<Output = ()>,
@@ -226,6 +231,7 @@ async fn try_run(
     cluster.shut_down().await?;
 
     let history = run.recorder.into_history();
+    // Only `busy` yields statistics on stability. Quorate's come first, and then etcd's.
     let mut stability = Vec::from_iter(StabilityStats::from_run("Quorate", &run.faults, &history));
     if let Some(etcd) = &args.etcd
         && !run.interrupted
@@ -237,19 +243,19 @@ async fn try_run(
     }
 
     outln!("checking {} operations …", history.len());
+    let has_other_writers = is_user_cluster || run.site.is_some();
     let settings = Settings {
         older_release: args.fault == Some(Scenario::Upgrade),
-        ..checker_settings(&run.faults, is_user_cluster || run.site.is_some())
+        ..checker_settings(&run.faults, has_other_writers)
     };
     let history_report =
         quorate_checkers::internals::check(&history, &settings, &run.outside_writes);
     let mut harness_checks = run.site.as_ref().map(visitors::check).unwrap_or_default();
     harness_checks.extend(run.checks);
     harness_checks.push(check_load_coverage(&run.faults, &history, run.interrupted));
-    harness_checks.extend(
-        run.loss
-            .map(|loss| loss.check(&history, Duration::from_millis(args.lack))),
-    );
+    // Only `lose-cluster` may lose acknowledged writes, and only those of this last period.
+    let tolerated_loss = Duration::from_millis(args.lack);
+    harness_checks.extend(run.loss.map(|loss| loss.check(&history, tolerated_loss)));
     harness_checks.extend(stability.first().map(check_no_elections));
 
     let info = RunInfo {
@@ -278,7 +284,8 @@ async fn try_run(
 fn prepare_capabilities(fault: Scenario, args: &Args) -> anyhow::Result<Capabilities> {
     let (capabilities, skip_reasons) = choose_capabilities(fault, args)?;
     if capabilities.partitioning == PartitionSupport::Packets || capabilities.disks {
-        // Restarts this program in private network and mount namespaces.
+        // Dropping packets and injecting disk faults need private network and mount namespaces, so
+        // this restarts the program in such namespaces.
         sandbox::enter()?;
     }
     for reason in skip_reasons {
@@ -306,7 +313,7 @@ fn build_schedule(fault: Scenario, args: &Args, capabilities: Capabilities, seed
 fn build_load(fault: Scenario, args: &Args, seed: u64) -> LoadConfig {
     let (default_clients, mix) = match fault {
         Scenario::Busy => (64, RequestMix::Writes),
-        // The check of sets needs a cluster that has lost no writes.
+        // The set workload checks that every added element is kept, but this fault loses writes.
         Scenario::LoseCluster => (12, RequestMix::WithoutSets),
         _ => (12, RequestMix::Everything),
     };
@@ -349,6 +356,7 @@ async fn measure_etcd(
     remove_node_data(args, &dir)?;
 
     let history = run.recorder.into_history();
+    // Without statistics, the fault did not take place. A failed check may say why.
     StabilityStats::from_run("etcd", &run.faults, &history).with_context(|| {
         let violation = run
             .checks
@@ -492,30 +500,30 @@ fn choose_capabilities(
     };
 
     if args.compose {
-        let containers = Capabilities {
+        let compose_capabilities = Capabilities {
             partitioning: PartitionSupport::Nodes,
             members: true,
             ..Capabilities::default()
         };
         ensure!(
-            containers.includes(required),
+            compose_capabilities.includes(required),
             "{} is not supported with --compose",
             fault.name()
         );
-        return Ok((containers, Vec::new()));
+        return Ok((compose_capabilities, Vec::new()));
     }
 
     if args.demo.is_some() {
-        let demo = Capabilities {
+        let demo_capabilities = Capabilities {
             members: true,
             ..Capabilities::default()
         };
         ensure!(
-            demo.includes(required),
+            demo_capabilities.includes(required),
             "{} is not supported with --demo",
             fault.name()
         );
-        return Ok((demo, Vec::new()));
+        return Ok((demo_capabilities, Vec::new()));
     }
 
     let (possible, skip_reasons) = sandbox::detect_capabilities();
@@ -583,7 +591,7 @@ fn run_length(fault: Scenario, args: &Args) -> RunLength {
         // An upgrade can happen only once. For `busy`, `--seconds` is the length of its one round.
         (_, Scenario::Upgrade | Scenario::Busy) => RunLength::Rounds(1),
         (Some(seconds), _) => RunLength::Time(Duration::from_secs(seconds)),
-        (None, Scenario::Soak) => RunLength::Time(Duration::from_secs(60)),
+        (None, Scenario::Soak) => RunLength::Time(Duration::from_secs(SOAK_DEFAULT_S)),
         (None, _) => RunLength::Rounds(args.rounds),
     }
 }
@@ -606,7 +614,8 @@ fn checker_settings(faults: &[InjectedFault], has_other_writers: bool) -> Settin
 /// Checks that the cluster kept its leader, because no node failed.
 fn check_no_elections(stats: &StabilityStats) -> Check {
     let elections = stats.elections;
-    let verdict = match elections.terms {
+    let elections_started = elections.terms;
+    let verdict = match elections_started {
         0 => Verdict::Ok,
         _ => Verdict::Violation {
             explanation: format!(

@@ -17,7 +17,7 @@ use crate::{
     timeline_selection::upcoming_timeline,
 };
 
-/// A time between two timelines.
+/// A restore whose target time lies between two timelines.
 pub(super) struct TimelineGap<'a> {
     target_ms: u64,
     /// The last revision of the earlier timeline, and its time.
@@ -42,14 +42,15 @@ impl<'a> TimelineGap<'a> {
             return None;
         }
 
+        // A timeline that has no full backup yet can also be the next one.
         let next_timeline = timelines
             .iter()
             .skip_while(|other| other.number != timeline.number)
             .skip(1)
             .chain(upcoming_timeline(timelines))
             .find(|other| !timeline.conflicts.contains(&other.number))?;
-        // A new lineage records where it began. Otherwise the next cluster has continued from the
-        // end of this timeline.
+        // A new lineage records in `since` the revision at which it began. Otherwise the next
+        // cluster has continued from the end of this timeline.
         let lineage_id = timeline.lineage().map(|lineage| lineage.id);
         let takeover_revision = match next_timeline.lineage() {
             Some(lineage) if Some(lineage.id) != lineage_id => lineage.since,
@@ -78,9 +79,12 @@ impl<'a> TimelineGap<'a> {
             .find(|backup| backup.is_present());
         let first_backup =
             first_backup.ok_or_else(|| self.ambiguous_time_error("has no full backup"))?;
-        let revision = first_backup.position.revision;
-        let too_early_error =
-            || self.ambiguous_time_error(&format!("can be restored from revision {revision} on"));
+        let backup_revision = first_backup.position.revision;
+        let too_early_error = || {
+            self.ambiguous_time_error(&format!(
+                "can be restored from revision {backup_revision} on"
+            ))
+        };
 
         let restore = archive.restore_from(
             self.next_timeline,
@@ -96,7 +100,7 @@ impl<'a> TimelineGap<'a> {
         // If the restore has replayed revisions after the backup, they precede the target time, and
         // so does the backup. Its later timestamp came from a fast clock, and the restored state is
         // the right one.
-        if restored.reached.revision > revision {
+        if restored.reached.revision > backup_revision {
             restored.reached.unix_ms = self.target_ms;
             return Ok(Some(restored));
         }
@@ -114,15 +118,15 @@ impl<'a> TimelineGap<'a> {
         }
     }
 
-    /// The time of the last revision up to the wanted time, among those that the full backup has
+    /// The time of the last revision up to the target time, among those that the full backup has
     /// not compacted.
     fn last_change_ms(&self, restored: &Restored) -> Result<Option<u64>, ArchiveError> {
         let mut latest_ms = None;
         for group in restored.database.authors() {
-            let stamps = group?
+            let recorded_times = group?
                 .into_iter()
                 .map(|author| (author.revision, author.unix_ms));
-            let times = stamps.map(|stamp| restored.clock.corrected_time_ms(stamp));
+            let times = recorded_times.map(|recorded| restored.clock.corrected_time_ms(recorded));
             latest_ms = latest_ms.max(times.filter(|time| *time <= self.target_ms).max());
         }
         Ok(latest_ms)

@@ -1,17 +1,18 @@
 //! Tests restores to times between the end of one timeline and the first full backup of the next.
 //!
 //! A timeline is the part of an archive that one cluster wrote. A `Shipper` uploads a leader's
-//! changes, and its `head` is the newest uploaded segment. `complete_archive` lets a new leader
-//! upload everything that is missing.
+//! changes, and its `head` is the newest uploaded segment.
 
 use kv_archive::{ArchiveError, Point, Shipped, Shipper};
 use kv_core::{Command, Put};
 
-use crate::{Fixture, source::SourceCluster};
+use crate::{Fixture, ignore_progress, source::SourceCluster};
 
 /// The time at which the second cluster starts. Its revisions 2, 3 and 4 follow 10, 20 and 30 ms
 /// later.
 const SUCCESSOR_START_MS: u64 = 2_000_000;
+const OLD_TIMELINE: u32 = 1;
+const SUCCESSOR_TIMELINE: u32 = 2;
 const OLD_END_REVISION: i64 = 11;
 
 impl Fixture {
@@ -20,9 +21,9 @@ impl Fixture {
     async fn with_successor() -> Fixture {
         let seed = 0;
         let mut fixture = Fixture::new(seed);
-        fixture.complete_archive().await;
+        fixture.bring_archive_up_to_date().await;
         fixture.put_keys(10);
-        fixture.complete_archive().await;
+        fixture.bring_archive_up_to_date().await;
 
         let cluster_id = 8;
         let read_bytes_max = 1 << 20;
@@ -52,10 +53,12 @@ impl Fixture {
     async fn restore_to_time(&self, unix_ms: u64) -> Result<(u32, i64), ArchiveError> {
         let dir = tempfile::tempdir()?;
         let timelines = self.archive.timelines().await?;
-        // The callback ignores progress reports.
-        let restore =
-            self.archive
-                .restore(&timelines, Point::Time(unix_ms), dir.path(), &|_, _, _| {});
+        let restore = self.archive.restore(
+            &timelines,
+            Point::Time(unix_ms),
+            dir.path(),
+            &ignore_progress,
+        );
         restore
             .await
             .map(|restored| (restored.timeline, restored.reached.revision))
@@ -65,12 +68,14 @@ impl Fixture {
 #[tokio::test]
 async fn restore_between_timelines_is_rejected_once_the_successor_has_written() {
     let fixture = Fixture::with_successor().await;
-    fixture.complete_archive().await;
+    fixture.bring_archive_up_to_date().await;
 
+    // Before the successor's first write, the end of the old timeline is the right state.
     assert_eq!(
         fixture.restore_to_time(SUCCESSOR_START_MS).await.unwrap(),
-        (1, OLD_END_REVISION)
+        (OLD_TIMELINE, OLD_END_REVISION)
     );
+    // Revision 2 was current at this time, but precedes the successor's first backup.
     let error = fixture
         .restore_to_time(SUCCESSOR_START_MS + 15)
         .await
@@ -85,7 +90,7 @@ async fn restore_between_timelines_is_rejected_once_the_successor_has_written() 
             .restore_to_time(SUCCESSOR_START_MS + 30)
             .await
             .unwrap(),
-        (2, 4)
+        (SUCCESSOR_TIMELINE, 4)
     );
 }
 
@@ -94,6 +99,7 @@ async fn first_backup_stamped_by_a_fast_clock_does_not_hide_later_writes() {
     let mut fixture = Fixture::with_successor().await;
     let shipper = fixture.upload_all_changes().await;
 
+    // The successor takes its first backup while its clock is an hour ahead.
     let correct_ms = fixture.source.now_ms;
     fixture.source.now_ms += 3_600_000;
     fixture.back_up(shipper.head().unwrap()).await.unwrap();
@@ -104,10 +110,11 @@ async fn first_backup_stamped_by_a_fast_clock_does_not_hide_later_writes() {
 
     assert_eq!(
         fixture.restore_to_time(SUCCESSOR_START_MS).await.unwrap(),
-        (1, OLD_END_REVISION)
+        (OLD_TIMELINE, OLD_END_REVISION)
     );
+    // Revisions 5, 6 and 7 were written 10, 20 and 30 ms after `correct_ms`.
     assert_eq!(
         fixture.restore_to_time(correct_ms + 25).await.unwrap(),
-        (2, 6)
+        (SUCCESSOR_TIMELINE, 6)
     );
 }

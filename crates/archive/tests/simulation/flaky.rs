@@ -11,6 +11,17 @@ use object_store::{
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng};
 
+// The results of `draw_fault` that stand for faults. A request succeeds with any other result.
+const REQUEST_LOST: u32 = 0;
+const RESPONSE_LOST: u32 = 1;
+/// The request arrives after its sender has timed out.
+const REQUEST_DELAYED: u32 = 2;
+/// The response is lost, and the client library sends the request again.
+const REQUEST_REPEATED: u32 = 3;
+const NO_FAULT: u32 = u32::MAX;
+/// The number of equally likely results of `draw_fault`.
+const DRAW_OUTCOMES: u32 = 24;
+
 #[derive(Debug, Default)]
 pub(crate) struct FlakyStore {
     objects: InMemory,
@@ -20,7 +31,7 @@ pub(crate) struct FlakyStore {
 }
 
 impl FlakyStore {
-    /// Executes an upload that its sender has given up, if there is one.
+    /// Executes one of the uploads that were delayed past their timeout, if there is any.
     pub(crate) async fn deliver_delayed_upload(&self, index: usize) {
         if let Some((path, payload, options)) = self.take_delayed_upload(index) {
             let result = self.objects.put_opts(&path, payload, options).await;
@@ -35,12 +46,12 @@ impl FlakyStore {
         Some(uploads.swap_remove(index))
     }
 
-    /// Draws the number that selects a request's fault. Only the lowest numbers stand for faults.
+    /// Draws the random number that selects a request's fault.
     fn draw_fault(&self) -> u32 {
         self.fault_rng
             .lock()
             .as_mut()
-            .map_or(u32::MAX, |rng| rng.random_range(0..24))
+            .map_or(NO_FAULT, |rng| rng.random_range(0..DRAW_OUTCOMES))
     }
 }
 
@@ -66,23 +77,19 @@ impl ObjectStore for FlakyStore {
         options: PutOptions,
     ) -> Result<PutResult> {
         match self.draw_fault() {
-            // The request is lost.
-            0 => timeout_error(),
-            // The response is lost.
-            1 => self
+            REQUEST_LOST => timeout_error(),
+            RESPONSE_LOST => self
                 .objects
                 .put_opts(path, payload, options)
                 .await
                 .and_then(|_| timeout_error()),
-            // The request arrives after its sender has given up.
-            2 => {
+            REQUEST_DELAYED => {
                 self.delayed_uploads
                     .lock()
                     .push((path.clone(), payload, options));
                 timeout_error()
             }
-            // The response is lost, and the library sends the request again.
-            3 => {
+            REQUEST_REPEATED => {
                 self.objects
                     .put_opts(path, payload.clone(), options.clone())
                     .await?;
@@ -98,7 +105,7 @@ impl ObjectStore for FlakyStore {
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
         match self.draw_fault() {
-            0 => timeout_error(),
+            REQUEST_LOST => timeout_error(),
             _ => self.objects.put_multipart_opts(path, options).await,
         }
     }
@@ -106,7 +113,7 @@ impl ObjectStore for FlakyStore {
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
         match self.draw_fault() {
             // The second draw makes this fault six times rarer than the others.
-            0 if self.draw_fault() < 4 => timeout_error(),
+            REQUEST_LOST if self.draw_fault() < DRAW_OUTCOMES / 6 => timeout_error(),
             _ => self.objects.get_opts(path, options).await,
         }
     }
@@ -116,7 +123,8 @@ impl ObjectStore for FlakyStore {
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
         match self.draw_fault() {
-            0 | 1 => Box::pin(futures::stream::iter([timeout_error()])),
+            // Both faults fail the request before it deletes anything.
+            REQUEST_LOST | RESPONSE_LOST => Box::pin(futures::stream::iter([timeout_error()])),
             _ => self.objects.delete_stream(paths),
         }
     }

@@ -1,10 +1,9 @@
 //! Tests that an archive keeps diverged histories apart, and reports a timeline whose newest
 //! segments are lost.
 //!
-//! A lineage is one continuous sequence of revisions, which got its ID at revision `since`; a fork
-//! branches off from it. An incarnation tells apart clusters with the same ID. A timeline is the
-//! part of an archive that one cluster wrote, and its `Head` is its newest segment. A `Shipper`
-//! uploads changes.
+//! A lineage is one continuous sequence of revisions, and a fork branches off from it. An
+//! incarnation tells apart clusters with the same ID. A timeline is the part of an archive that one
+//! cluster wrote, and its `Head` is its newest segment. A `Shipper` uploads changes.
 
 use std::time::Duration;
 
@@ -13,8 +12,16 @@ use kv_archive::{ArchiveError, Digest, Head, Point, Shipped, Shipper, internals:
 use kv_core::{Command, Compact, internals::Lineage};
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::{Fixture, source::SourceCluster};
+use crate::{
+    Fixture, ignore_progress,
+    source::{FIRST_CLUSTER_ID, SourceCluster},
+};
 
+const OTHER_CLUSTER_ID: u64 = 8;
+const FIRST_INCARNATION: u64 = 1;
+const OTHER_INCARNATION: u64 = 2;
+/// The prefix of all objects of the first timeline.
+const FIRST_TIMELINE_DIR: &str = "0001";
 const LINEAGE_ID: u64 = 11;
 const FORK_LINEAGE_ID: u64 = 12;
 /// The revision of the disk images to which the tests roll the cluster back.
@@ -22,10 +29,14 @@ const IMAGE_REVISION: i64 = 4;
 /// The cluster's last revision before the rollback.
 const LOST_END_REVISION: i64 = 14;
 
-fn bootstrap_identity(incarnation: u64, lineage_id: u64, since: i64) -> Option<WriterIdentity> {
+fn bootstrap_identity(
+    incarnation: u64,
+    lineage_id: u64,
+    lineage_start_revision: i64,
+) -> Option<WriterIdentity> {
     Some(WriterIdentity {
         incarnation,
-        lineage: Lineage::new(lineage_id, since),
+        lineage: Lineage::new(lineage_id, lineage_start_revision),
     })
 }
 
@@ -36,15 +47,15 @@ impl Fixture {
         let seed = 0;
         let mut fixture = Fixture::new(seed);
         fixture.put_keys(3);
-        fixture.source.writer = bootstrap_identity(1, LINEAGE_ID, IMAGE_REVISION);
-        fixture.complete_archive().await;
+        fixture.source.writer = bootstrap_identity(FIRST_INCARNATION, LINEAGE_ID, IMAGE_REVISION);
+        fixture.bring_archive_up_to_date().await;
         fixture.put_keys(10);
-        fixture.complete_archive().await;
+        fixture.bring_archive_up_to_date().await;
         fixture
     }
 
-    /// Replaces the cluster by its image. Later writes have other times and values than the lost
-    /// ones.
+    /// Replaces the cluster by one at [`IMAGE_REVISION`], as if its disks were reset to an old
+    /// image. Its later writes have different times than the lost ones.
     fn roll_back(&mut self, cluster_id: u64, writer: Option<WriterIdentity>) {
         let read_bytes_max = 1 << 20;
         self.source = SourceCluster::with_cluster_id(cluster_id, read_bytes_max);
@@ -70,7 +81,7 @@ impl Fixture {
     }
 
     async fn list_objects(&self, prefix: &str) -> Vec<object_store::path::Path> {
-        let listing = self.objects.list(Some(&format!("archive/{prefix}").into()));
+        let listing = self.bucket.list(Some(&format!("archive/{prefix}").into()));
         listing
             .map_ok(|object| object.location)
             .try_collect()
@@ -80,30 +91,66 @@ impl Fixture {
 
     async fn delete_objects(&self, prefix: &str) {
         for name in self.list_objects(prefix).await {
-            self.objects.delete(&name).await.unwrap();
+            self.bucket.delete(&name).await.unwrap();
         }
     }
 }
 
 #[tokio::test]
 async fn history_bootstrapped_twice_is_treated_as_a_fork() {
-    // The cluster ID, the incarnation, `since`, the writes before the first upload, and whether
-    // those are compacted. The original cluster has the ID 7 and the incarnation 1.
-    for case @ (cluster_id, incarnation, since, writes, is_compacted) in [
-        (7, 2, IMAGE_REVISION, 0, false),
-        (7, 2, IMAGE_REVISION, 10, false),
-        (7, 2, IMAGE_REVISION, 15, true),
-        (7, 2, IMAGE_REVISION + 2, 2, false),
-        (7, 1, IMAGE_REVISION + 15, 15, true),
-        (8, 2, IMAGE_REVISION, 15, false),
+    // Each case describes the cluster after the rollback. It makes `write_count` writes before its
+    // first upload, and may compact them.
+    for case @ (cluster_id, incarnation, lineage_start_revision, write_count, is_compacted) in [
+        (
+            FIRST_CLUSTER_ID,
+            OTHER_INCARNATION,
+            IMAGE_REVISION,
+            0,
+            false,
+        ),
+        (
+            FIRST_CLUSTER_ID,
+            OTHER_INCARNATION,
+            IMAGE_REVISION,
+            10,
+            false,
+        ),
+        (
+            FIRST_CLUSTER_ID,
+            OTHER_INCARNATION,
+            IMAGE_REVISION,
+            15,
+            true,
+        ),
+        (
+            FIRST_CLUSTER_ID,
+            OTHER_INCARNATION,
+            IMAGE_REVISION + 2,
+            2,
+            false,
+        ),
+        (
+            FIRST_CLUSTER_ID,
+            FIRST_INCARNATION,
+            IMAGE_REVISION + 15,
+            15,
+            true,
+        ),
+        (
+            OTHER_CLUSTER_ID,
+            OTHER_INCARNATION,
+            IMAGE_REVISION,
+            15,
+            false,
+        ),
     ] {
         let mut fixture = Fixture::with_history().await;
-        let old_objects = fixture.list_objects("0001").await;
+        let old_objects = fixture.list_objects(FIRST_TIMELINE_DIR).await;
         fixture.roll_back(
             cluster_id,
-            bootstrap_identity(incarnation, LINEAGE_ID, since),
+            bootstrap_identity(incarnation, LINEAGE_ID, lineage_start_revision),
         );
-        fixture.put_keys(writes);
+        fixture.put_keys(write_count);
         let revision = fixture.source.store.revision();
         if is_compacted {
             fixture.source.apply(Command::Compact(Compact { revision }));
@@ -128,13 +175,15 @@ async fn history_bootstrapped_twice_is_treated_as_a_fork() {
             shared_revision,
             is_forced_promotion,
         );
-        fixture.complete_archive().await;
+        fixture.bring_archive_up_to_date().await;
 
+        // A restore takes the new timeline, and returns the state after the rollback.
         let dir = tempfile::tempdir().unwrap();
         let timelines = fixture.archive.timelines().await.unwrap();
-        let restore = fixture
-            .archive
-            .restore(&timelines, Point::Newest, dir.path(), &|_, _, _| {});
+        let restore =
+            fixture
+                .archive
+                .restore(&timelines, Point::Newest, dir.path(), &ignore_progress);
         let restored = restore.await.unwrap();
         assert_eq!(restored.timeline, 2, "{case:?}");
         let digest = Digest::of(restored.records()).unwrap().finish();
@@ -143,10 +192,15 @@ async fn history_bootstrapped_twice_is_treated_as_a_fork() {
             "{case:?}"
         );
 
+        // Retention expires old backups of the new timeline, but keeps all of the first one.
         let head = fixture.advance_past_retention().await;
         fixture.expire(&head).await;
         assert_eq!(fixture.archive.timeline(2).await.unwrap().backups.len(), 1);
-        assert_eq!(fixture.list_objects("0001").await, old_objects, "{case:?}");
+        assert_eq!(
+            fixture.list_objects(FIRST_TIMELINE_DIR).await,
+            old_objects,
+            "{case:?}"
+        );
     }
 }
 
@@ -156,7 +210,7 @@ async fn promoted_standby_with_the_original_cluster_id_continues_the_history() {
     assert_eq!(fixture.source.store.revision(), LOST_END_REVISION);
     let writer = fixture.source.writer.as_mut().unwrap();
     // After a failover and a failback, a rebuilt cluster with the original ID is the primary.
-    writer.incarnation = 2;
+    writer.incarnation = OTHER_INCARNATION;
     writer.lineage.promotions = 2;
 
     let shipped = Shipper::new(fixture.archive.clone())
@@ -164,24 +218,32 @@ async fn promoted_standby_with_the_original_cluster_id_continues_the_history() {
         .await;
     assert_eq!(shipped.unwrap(), Shipped::Some);
 
+    // The second timeline continues the history of the first, so the first may expire.
     let head = fixture.advance_past_retention().await;
     fixture.expire(&head).await;
     assert_eq!(head.timeline, 2);
-    assert!(fixture.list_objects("0001").await.is_empty());
+    assert!(fixture.list_objects(FIRST_TIMELINE_DIR).await.is_empty());
 }
 
 #[tokio::test]
 async fn retention_keeps_another_history_that_reuses_the_timeline_number() {
     let mut fixture = Fixture::with_history().await;
     let stale_head = fixture.upload_all_changes().await.head().unwrap().clone();
-    fixture.delete_objects("0001").await;
-    fixture.roll_back(8, bootstrap_identity(2, FORK_LINEAGE_ID, IMAGE_REVISION));
-    fixture.complete_archive().await;
+    fixture.delete_objects(FIRST_TIMELINE_DIR).await;
+    fixture.roll_back(
+        OTHER_CLUSTER_ID,
+        bootstrap_identity(OTHER_INCARNATION, FORK_LINEAGE_ID, IMAGE_REVISION),
+    );
+    fixture.bring_archive_up_to_date().await;
     let current_head = fixture.advance_past_retention().await;
-    let objects_before = fixture.list_objects("0001").await;
+    let objects_before = fixture.list_objects(FIRST_TIMELINE_DIR).await;
 
+    // The old cluster must not expire the new timeline 1. The new cluster may.
     fixture.expire(&stale_head).await;
-    assert_eq!(fixture.list_objects("0001").await, objects_before);
+    assert_eq!(
+        fixture.list_objects(FIRST_TIMELINE_DIR).await,
+        objects_before
+    );
 
     fixture.expire(&current_head).await;
     assert_eq!(fixture.archive.timeline(1).await.unwrap().backups.len(), 1);
@@ -197,7 +259,7 @@ async fn restore_fails_if_segments_are_deleted_meanwhile() {
     fixture.delete_objects("0001/log").await;
     let restore = fixture
         .archive
-        .restore(&timelines, Point::Newest, dir.path(), &|_, _, _| {});
+        .restore(&timelines, Point::Newest, dir.path(), &ignore_progress);
     let reached = restore.await.map(|restored| restored.reached);
 
     assert!(
@@ -218,16 +280,22 @@ async fn restore_fails_if_segments_are_deleted_meanwhile() {
 async fn cluster_that_missed_a_promotion_does_not_expire_the_promoted_timeline() {
     let mut fixture = Fixture::with_history().await;
     fixture.source.writer.as_mut().unwrap().lineage.promotions = 2;
-    fixture.complete_archive().await;
-    let promoted_objects = fixture.list_objects("0001").await;
+    fixture.bring_archive_up_to_date().await;
+    let promoted_objects = fixture.list_objects(FIRST_TIMELINE_DIR).await;
 
-    fixture.roll_back(8, bootstrap_identity(2, LINEAGE_ID, IMAGE_REVISION));
+    fixture.roll_back(
+        OTHER_CLUSTER_ID,
+        bootstrap_identity(OTHER_INCARNATION, LINEAGE_ID, IMAGE_REVISION),
+    );
     fixture.source.writer.as_mut().unwrap().lineage.promotions = 1;
     let head = fixture.advance_past_retention().await;
     fixture.expire(&head).await;
 
     assert_eq!(head.timeline, 2);
-    assert_eq!(fixture.list_objects("0001").await, promoted_objects);
+    assert_eq!(
+        fixture.list_objects(FIRST_TIMELINE_DIR).await,
+        promoted_objects
+    );
 }
 
 #[tokio::test]
@@ -236,7 +304,7 @@ async fn the_only_backups_are_kept_although_their_descriptions_are_lost() {
     let head = fixture.upload_all_changes().await.head().unwrap().clone();
     for name in fixture.list_objects("0001/backup").await {
         if name.extension() == Some("info") {
-            fixture.objects.delete(&name).await.unwrap();
+            fixture.bucket.delete(&name).await.unwrap();
         }
     }
     let backups = fixture.list_objects("0001/backup").await;

@@ -25,8 +25,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use self::{flaky::FlakyStore, source::SourceCluster};
 
-/// Seeds that have found faults: a backup within a gap, one just after it, and one after a segment
-/// that readers ignore.
+/// Seeds that have found bugs: with a backup taken within a gap, with one taken just after a gap,
+/// and with one that follows a segment that readers ignore.
 const REGRESSION_SEEDS: [u64; 3] = [83, 203, 158];
 const STEPS: usize = 700;
 /// About the last third of a run.
@@ -35,9 +35,10 @@ const RETENTION: Duration = Duration::from_millis(1_000);
 /// A cluster, and its archive in an unreliable object store.
 struct Fixture {
     source: SourceCluster,
-    objects: Arc<FlakyStore>,
+    bucket: Arc<FlakyStore>,
     archive: Archive,
-    leaders: [Shipper; 2],
+    /// One for each of two leaders.
+    shippers: [Shipper; 2],
     has_compactions: bool,
     has_retention: bool,
 }
@@ -45,15 +46,16 @@ struct Fixture {
 impl Fixture {
     /// The three lowest bits of the seed select small reads, compactions and retention.
     fn new(seed: u64) -> Fixture {
-        let read_bytes_max = if seed & 1 == 0 { 1 << 20 } else { 30 };
-        let objects = Arc::new(FlakyStore::default());
-        let archive = Archive::in_store(objects.clone(), "archive".into(), "simulated://archive");
+        let has_small_reads = seed & 1 != 0;
+        let read_bytes_max = if has_small_reads { 30 } else { 1 << 20 };
+        let bucket = Arc::new(FlakyStore::default());
+        let archive = Archive::in_store(bucket.clone(), "archive".into(), "simulated://archive");
         Fixture {
             source: SourceCluster::new(read_bytes_max),
-            leaders: [(); 2].map(|()| Shipper::new(archive.clone())),
+            shippers: [(); 2].map(|()| Shipper::new(archive.clone())),
             has_compactions: seed & 2 != 0,
             has_retention: seed & 4 != 0,
-            objects,
+            bucket,
             archive,
         }
     }
@@ -73,16 +75,18 @@ impl Fixture {
             0 => 1,
             _ => 0,
         };
+        // The width of each range below is the probability of its action, in percent.
         let action = rng.random_range(0..100);
 
-        match (action, self.leaders[leader].head().cloned()) {
-            (0, _) => self.leaders[leader] = Shipper::new(self.archive.clone()),
+        match (action, self.shippers[leader].head().cloned()) {
+            // The leader restarts, and forgets the head.
+            (0, _) => self.shippers[leader] = Shipper::new(self.archive.clone()),
             (1, _) if self.has_compactions => {
                 let revision = self.source.store.revision() - rng.random_range(0..3);
                 self.source.apply(Command::Compact(Compact { revision }));
             }
             (2 | 3, _) => {
-                self.objects
+                self.bucket
                     .deliver_delayed_upload(rng.random_range(0..100))
                     .await
             }
@@ -94,18 +98,18 @@ impl Fixture {
                     .await?
             }
             (..55, _) => self.source.apply_random_write(rng),
-            _ => drop(self.leaders[leader].step(&self.source).await?),
+            _ => drop(self.shippers[leader].step(&self.source).await?),
         }
         Ok(())
     }
 
-    /// Stops injecting faults, and lets a new leader complete the archive.
-    async fn complete_archive(&self) {
-        *self.objects.fault_rng.lock() = None;
-        let mut leader = Shipper::new(self.archive.clone());
-        while leader.step(&self.source).await.unwrap() != Shipped::All {}
+    /// Stops injecting faults. A new leader then uploads all changes, and a backup if one is due.
+    async fn bring_archive_up_to_date(&self) {
+        *self.bucket.fault_rng.lock() = None;
+        let mut shipper = Shipper::new(self.archive.clone());
+        while shipper.step(&self.source).await.unwrap() != Shipped::All {}
 
-        let head = leader.head().unwrap();
+        let head = shipper.head().unwrap();
         // With these values, a backup is not due merely because of the age of the last one.
         let now_ms = 0;
         let retention = Duration::MAX;
@@ -133,7 +137,7 @@ impl Fixture {
                 &pair[0],
                 Point::UpTo(to),
                 dir.path(),
-                &|_step, _bytes, _total| {},
+                &ignore_progress,
             );
             let restored = restored.await.unwrap();
 
@@ -183,7 +187,7 @@ impl Fixture {
             };
             let restored = match self
                 .archive
-                .restore(timelines, point, dir.path(), &|_step, _bytes, _total| {})
+                .restore(timelines, point, dir.path(), &ignore_progress)
                 .await
             {
                 Ok(restored) => restored,
@@ -205,7 +209,7 @@ impl Fixture {
                 "{point:?}"
             );
 
-            // Changes of leases and roles just before a gap may be in it.
+            // The last changes to leases and roles before a gap may have been lost in the gap.
             let is_before_gap =
                 revision < newest && spans.iter().any(|span| span.last.revision == revision);
             if point == Point::Revision(revision) && !is_before_gap {
@@ -218,6 +222,8 @@ impl Fixture {
         }
     }
 }
+
+fn ignore_progress(_step: &str, _done_bytes: u64, _total_bytes: u64) {}
 
 /// The metadata that a backup preserves.
 ///
@@ -240,9 +246,10 @@ async fn simulate(seed: u64) {
     println!("seed {seed}");
     let mut fixture = Fixture::new(seed);
     let mut rng = StdRng::seed_from_u64(seed);
-    fixture.complete_archive().await;
+    fixture.bring_archive_up_to_date().await;
 
-    *fixture.objects.fault_rng.lock() = Some(StdRng::seed_from_u64(!seed));
+    // The faults get a different random sequence than the actions.
+    *fixture.bucket.fault_rng.lock() = Some(StdRng::seed_from_u64(!seed));
     let mut failures = 0;
     for _ in 0..STEPS {
         match fixture.run_random_step(&mut rng).await {
@@ -252,9 +259,9 @@ async fn simulate(seed: u64) {
         }
     }
 
-    fixture.complete_archive().await;
+    fixture.bring_archive_up_to_date().await;
     for index in 0..STEPS {
-        fixture.objects.deliver_delayed_upload(index).await;
+        fixture.bucket.deliver_delayed_upload(index).await;
     }
 
     let timelines = fixture.archive.timelines().await.unwrap();
@@ -268,9 +275,9 @@ async fn simulate(seed: u64) {
 
 #[tokio::test]
 async fn every_revision_is_restored_exactly_after_failed_repeated_and_late_uploads() {
-    let seeds: u64 =
-        std::env::var("QUORATE_ARCHIVE_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
-    for seed in REGRESSION_SEEDS.into_iter().chain(0..seeds) {
+    let seed_count: u64 =
+        std::env::var("QUORATE_ARCHIVE_SEEDS").map_or(16, |count| count.parse().unwrap());
+    for seed in REGRESSION_SEEDS.into_iter().chain(0..seed_count) {
         simulate(seed).await;
     }
 }
@@ -278,21 +285,22 @@ async fn every_revision_is_restored_exactly_after_failed_repeated_and_late_uploa
 #[tokio::test]
 async fn retention_deletes_nothing_with_a_fast_clock_or_a_corrupt_backup() {
     const HOUR: Duration = Duration::from_secs(3600);
-    let mut fixture = Fixture::new(0);
-    let mut rng = StdRng::seed_from_u64(0);
+    let seed = 0;
+    let mut fixture = Fixture::new(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
-    let mut leader = Shipper::new(fixture.archive.clone());
+    let mut shipper = Shipper::new(fixture.archive.clone());
 
     for age in [3 * HOUR, 2 * HOUR, Duration::ZERO] {
         fixture.source.now_ms = now_ms - age.as_millis() as u64;
         for _ in 0..10 {
             fixture.source.apply_random_write(&mut rng);
         }
-        while leader.step(&fixture.source).await.unwrap() != Shipped::All {}
-        fixture.back_up(leader.head().unwrap()).await.unwrap();
+        while shipper.step(&fixture.source).await.unwrap() != Shipped::All {}
+        fixture.back_up(shipper.head().unwrap()).await.unwrap();
     }
 
-    let head = leader.head().unwrap();
+    let head = shipper.head().unwrap();
     let list_backups = async || fixture.archive.timeline(1).await.unwrap().backups;
     let all_backups = list_backups().await;
 
@@ -310,7 +318,7 @@ async fn retention_deletes_nothing_with_a_fast_clock_or_a_corrupt_backup() {
     // long as the second is corrupt.
     let second_path = format!("archive/{}", all_backups[1].name).into();
     let intact_bytes = fixture
-        .objects
+        .bucket
         .get(&second_path)
         .await
         .unwrap()
@@ -318,7 +326,7 @@ async fn retention_deletes_nothing_with_a_fast_clock_or_a_corrupt_backup() {
         .await
         .unwrap();
     fixture
-        .objects
+        .bucket
         .put(&second_path, vec![0; intact_bytes.len()].into())
         .await
         .unwrap();
@@ -332,7 +340,7 @@ async fn retention_deletes_nothing_with_a_fast_clock_or_a_corrupt_backup() {
 
     // Once the second backup is intact again, the same call deletes the first.
     fixture
-        .objects
+        .bucket
         .put(&second_path, intact_bytes.into())
         .await
         .unwrap();

@@ -12,9 +12,9 @@ use kv_core::{
 use kv_store::{HistoryError, Options, Store};
 use rand::{RngExt, rngs::StdRng};
 
-const FIRST_CLUSTER_ID: u64 = 7;
+pub(crate) const FIRST_CLUSTER_ID: u64 = 7;
 
-/// The state just before the next revision.
+/// The state at a revision, with all changes to leases and roles before the next one.
 pub(crate) struct RevisionState {
     /// When its revision was written.
     pub(crate) unix_ms: u64,
@@ -30,7 +30,7 @@ pub(crate) struct SourceCluster {
     pub(crate) states: BTreeMap<i64, RevisionState>,
     /// The cluster's identity, if it has a cluster configuration.
     pub(crate) writer: Option<WriterIdentity>,
-    /// The size limit of one read, in bytes.
+    /// The size limit of one call of `changes`.
     read_bytes_max: usize,
     cluster_id: u64,
 }
@@ -81,10 +81,11 @@ impl SourceCluster {
             5 => Command::Auth(AuthCommand::RoleDelete {
                 name: format!("role{id}"),
             }),
-            kind => Command::Put(Put {
+            // One of the six remaining draws attaches a lease to the key.
+            draw => Command::Put(Put {
                 key: random_key(rng),
                 value: self.now_ms.to_string().into(),
-                lease: if kind == 6 { id } else { 0 },
+                lease: if draw == 6 { id } else { 0 },
                 ..Put::default()
             }),
         });
@@ -126,6 +127,7 @@ impl SourceCluster {
             .with_state(|state| SharedMetadata::of(state.metadata()));
     }
 
+    /// The current position, and a full backup in chunks.
     pub(crate) fn backup(&self) -> (Position, Vec<Bytes>) {
         let view = self.store.snapshot().unwrap();
         let header = view.header();
@@ -141,8 +143,9 @@ impl SourceCluster {
             &state,
             || view.records(),
             || view.authors(),
-            &mut |chunk, _| {
+            &mut |chunk, _remaining_bytes| {
                 chunks.push(Bytes::from(chunk));
+                // Asks for the next chunk.
                 true
             },
         )

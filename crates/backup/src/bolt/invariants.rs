@@ -5,7 +5,10 @@
 //! no code and no constant with the writer or the reader, and `tests/system/etcdctl/backups.rs`
 //! also runs it on files of etcd. The offsets below follow the layout in `bolt/mod.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 /// The entries of a bucket.
 pub(crate) type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -19,6 +22,28 @@ const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
 const BUCKET_HEADER_BYTES: usize = 16;
 const KEY_BYTES_MAX: usize = 32_768;
+const PAGE_ID_BYTES: usize = 8;
+const MAGIC: usize = 0xED0C_DAED;
+const VERSION: usize = 2;
+/// The count in a page header that means that the real count does not fit there.
+const COUNT_OVERFLOW: usize = 0xFFFF;
+const BUCKET_FLAG: usize = 1;
+
+// The fields of a page header.
+const PAGE_ID: Range<usize> = 0..8;
+const PAGE_KIND: Range<usize> = 8..10;
+const PAGE_ELEMENT_COUNT: Range<usize> = 10..12;
+const PAGE_OVERFLOW: Range<usize> = 12..16;
+
+// The fields of a meta page.
+const META_MAGIC: Range<usize> = 16..20;
+const META_VERSION: Range<usize> = 20..24;
+const META_PAGE_SIZE: Range<usize> = 24..28;
+const META_ROOT: Range<usize> = 32..40;
+const META_FREELIST: Range<usize> = 48..56;
+const META_PAGE_COUNT: Range<usize> = 56..64;
+const META_TRANSACTION: Range<usize> = 64..72;
+const META_CHECKSUM: Range<usize> = 72..80;
 
 // The kinds of pages.
 const BRANCH: usize = 1;
@@ -42,14 +67,14 @@ macro_rules! require {
 pub(crate) fn check(file: &[u8]) -> CheckResult<BTreeMap<String, Pairs>> {
     let meta = MetaPage::current(file)?;
     require!(
-        meta.pages * meta.page_bytes <= file.len(),
+        meta.page_count * meta.page_bytes <= file.len(),
         "the file is too short"
     );
 
     let mut walker = PageWalker {
         file,
         page_bytes: meta.page_bytes,
-        page_count: meta.pages,
+        page_count: meta.page_count,
         // The two meta pages.
         used: [0, 1].into(),
     };
@@ -75,7 +100,7 @@ pub(crate) fn check(file: &[u8]) -> CheckResult<BTreeMap<String, Pairs>> {
         );
     }
 
-    let has_no_leak = meta.freelist == NO_FREELIST || walker.used.len() == meta.pages;
+    let has_no_leak = meta.freelist == NO_FREELIST || walker.used.len() == meta.page_count;
     require!(has_no_leak, "a page is neither used nor free");
     Ok(buckets)
 }
@@ -91,21 +116,21 @@ fn read_le(bytes: &[u8], offset: usize, length: usize) -> CheckResult<usize> {
     Ok(digits.fold(0, |number, digit| number << 8 | usize::from(*digit)))
 }
 
-fn page_kind(page: &[u8]) -> CheckResult<usize> {
-    read_le(page, 8, 2)
+fn read_field(page: &[u8], field: Range<usize>) -> CheckResult<usize> {
+    read_le(page, field.start, field.len())
 }
 
 struct MetaPage {
     page_bytes: usize,
     root: usize,
     freelist: usize,
-    pages: usize,
+    page_count: usize,
     transaction: usize,
 }
 
 impl MetaPage {
-    /// The later of the two. Both must be valid, because the next transaction overwrites one of
-    /// them.
+    /// The meta page of the later transaction. Both meta pages must be valid, because the next
+    /// transaction overwrites one of them.
     fn current(file: &[u8]) -> CheckResult<MetaPage> {
         let first = MetaPage::parse(file, 0)?;
         let second = MetaPage::parse(read_bytes(file, first.page_bytes, first.page_bytes)?, 1)?;
@@ -115,27 +140,29 @@ impl MetaPage {
 
     fn parse(page: &[u8], id: usize) -> CheckResult<MetaPage> {
         require!(
-            read_le(page, 0, 8)? == id && page_kind(page)? == META,
+            read_field(page, PAGE_ID)? == id && read_field(page, PAGE_KIND)? == META,
             "page {id} is no meta page"
         );
-        let is_supported = read_le(page, 16, 4)? == 0xED0C_DAED && read_le(page, 20, 4)? == 2;
+        let is_supported =
+            read_field(page, META_MAGIC)? == MAGIC && read_field(page, META_VERSION)? == VERSION;
         require!(is_supported, "page {id} has another magic or version");
 
         let mut checksum = FNV_OFFSET_BASIS;
-        for byte in read_bytes(page, 16, 56)? {
+        let checksummed_length = META_CHECKSUM.start - PAGE_HEADER_BYTES;
+        for byte in read_bytes(page, PAGE_HEADER_BYTES, checksummed_length)? {
             checksum = (checksum ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
         }
         require!(
-            read_bytes(page, 72, 8)? == checksum.to_le_bytes(),
+            read_bytes(page, META_CHECKSUM.start, META_CHECKSUM.len())? == checksum.to_le_bytes(),
             "page {id} has a wrong checksum"
         );
 
         Ok(MetaPage {
-            page_bytes: read_le(page, 24, 4)?,
-            root: read_le(page, 32, 8)?,
-            freelist: read_le(page, 48, 8)?,
-            pages: read_le(page, 56, 8)?,
-            transaction: read_le(page, 64, 8)?,
+            page_bytes: read_field(page, META_PAGE_SIZE)?,
+            root: read_field(page, META_ROOT)?,
+            freelist: read_field(page, META_FREELIST)?,
+            page_count: read_field(page, META_PAGE_COUNT)?,
+            transaction: read_field(page, META_TRANSACTION)?,
         })
     }
 }
@@ -148,7 +175,7 @@ struct PageWalker<'a> {
     used: BTreeSet<usize>,
 }
 
-/// What is below a page.
+/// The leaf entries below a page, and the number of branch levels above them.
 struct Subtree<'a> {
     entries: Vec<Element<'a>>,
     depth: usize,
@@ -162,16 +189,16 @@ impl<'a> PageWalker<'a> {
         Ok(())
     }
 
-    /// A page with its overflow.
+    /// Marks a page and its overflow pages as used, and returns their bytes.
     fn visit_page(&mut self, id: usize) -> CheckResult<&'a [u8]> {
         self.mark_used(id)?;
         let offset = id * self.page_bytes;
         require!(
-            read_le(self.file, offset, 8)? == id,
+            read_le(self.file, offset, PAGE_ID_BYTES)? == id,
             "page {id} has another number"
         );
 
-        let overflow = read_le(self.file, offset + 12, 4)?;
+        let overflow = read_le(self.file, offset + PAGE_OVERFLOW.start, PAGE_OVERFLOW.len())?;
         for overflow_id in id + 1..=id + overflow {
             self.mark_used(overflow_id)?;
         }
@@ -180,15 +207,25 @@ impl<'a> PageWalker<'a> {
 
     fn visit_freelist(&mut self, id: usize) -> CheckResult<()> {
         let page = self.visit_page(id)?;
-        require!(page_kind(page)? == FREELIST, "page {id} is no freelist");
+        require!(
+            read_field(page, PAGE_KIND)? == FREELIST,
+            "page {id} is no freelist"
+        );
 
-        // A count that does not fit into the header is stored before the page IDs.
-        let (count, ids_offset) = match read_le(page, 10, 2)? {
-            0xFFFF => (read_le(page, PAGE_HEADER_BYTES, 8)?, PAGE_HEADER_BYTES + 8),
+        // A count that does not fit into the header takes the place of the first page ID.
+        let (count, ids_offset) = match read_field(page, PAGE_ELEMENT_COUNT)? {
+            COUNT_OVERFLOW => (
+                read_le(page, PAGE_HEADER_BYTES, PAGE_ID_BYTES)?,
+                PAGE_HEADER_BYTES + PAGE_ID_BYTES,
+            ),
             count => (count, PAGE_HEADER_BYTES),
         };
         for index in 0..count {
-            self.mark_used(read_le(page, ids_offset + 8 * index, 8)?)?;
+            self.mark_used(read_le(
+                page,
+                ids_offset + PAGE_ID_BYTES * index,
+                PAGE_ID_BYTES,
+            )?)?;
         }
         Ok(())
     }
@@ -198,14 +235,17 @@ impl<'a> PageWalker<'a> {
             value.len() >= BUCKET_HEADER_BYTES,
             "a bucket without a header"
         );
-        match read_le(value, 0, 8)? {
+        match read_le(value, 0, PAGE_ID_BYTES)? {
             // The root page 0 marks an inline bucket, whose only page follows the header.
             0 => {
                 let (is_leaf, entries) = parse_elements(&value[BUCKET_HEADER_BYTES..])?;
                 require!(is_leaf, "an inline bucket is a branch");
                 Ok(entries)
             }
-            root => Ok(self.visit_tree(root, true)?.entries),
+            root => {
+                let is_root = true;
+                Ok(self.visit_tree(root, is_root)?.entries)
+            }
         }
     }
 
@@ -233,12 +273,13 @@ impl<'a> PageWalker<'a> {
         let mut entries = Vec::new();
         let mut depths = BTreeSet::new();
         for element in page_elements {
-            let child = self.visit_tree(element.child, false)?;
+            let is_child_root = false;
+            let child = self.visit_tree(element.child, is_child_root)?;
             // If the branch had a smaller key than the child's first one, lookups would work, but
             // bbolt would add the child to the branch a second time when it rewrites the child.
-            let is_first = child.entries[0].key == element.key;
+            let is_first_key_of_child = child.entries[0].key == element.key;
             require!(
-                is_first,
+                is_first_key_of_child,
                 "a key of branch {id} is not the first key of its child"
             );
             depths.insert(child.depth);
@@ -274,39 +315,45 @@ fn is_ascending(elements: &[Element<'_>]) -> bool {
 
 /// Whether a page is a leaf, and its elements.
 fn parse_elements(page: &[u8]) -> CheckResult<(bool, Vec<Element<'_>>)> {
-    let kind = page_kind(page)?;
-    let count = read_le(page, 10, 2)?;
+    let kind = read_field(page, PAGE_KIND)?;
+    let count = read_field(page, PAGE_ELEMENT_COUNT)?;
     require!(
         kind == BRANCH || kind == LEAF,
         "neither a leaf nor a branch"
     );
     // bbolt panics if it has to write a page with this many elements.
-    require!(count < 0xFFFF, "too many elements");
+    require!(count < COUNT_OVERFLOW, "too many elements");
     let is_leaf = kind == LEAF;
 
     let mut elements = Vec::new();
     let mut data_end = PAGE_HEADER_BYTES + ELEMENT_BYTES * count;
     for offset in (PAGE_HEADER_BYTES..data_end).step_by(ELEMENT_BYTES) {
+        // A leaf element has four `u32` fields. A branch element has two, and then a page ID.
         let field = |index: usize| read_le(page, offset + 4 * index, 4);
-        let (flags, position, key_bytes, value_bytes, child) = if is_leaf {
+        let (flags, key_offset, key_bytes, value_bytes, child) = if is_leaf {
             (field(0)?, field(1)?, field(2)?, field(3)?, 0)
         } else {
-            (0, field(0)?, field(1)?, 0, read_le(page, offset + 8, 8)?)
+            (
+                0,
+                field(0)?,
+                field(1)?,
+                0,
+                read_le(page, offset + 8, PAGE_ID_BYTES)?,
+            )
         };
 
-        // The only flag is 1, which marks a bucket.
-        require!(flags <= 1, "unknown flags");
+        require!(flags <= BUCKET_FLAG, "unknown flags");
         require!(
             (1..=KEY_BYTES_MAX).contains(&key_bytes),
             "a key of {key_bytes} bytes"
         );
-        require!(offset + position >= data_end, "elements overlap");
+        require!(offset + key_offset >= data_end, "elements overlap");
 
-        data_end = offset + position + key_bytes + value_bytes;
+        data_end = offset + key_offset + key_bytes + value_bytes;
         elements.push(Element {
-            key: read_bytes(page, offset + position, key_bytes)?,
-            value: read_bytes(page, offset + position + key_bytes, value_bytes)?,
-            is_bucket: flags == 1,
+            key: read_bytes(page, offset + key_offset, key_bytes)?,
+            value: read_bytes(page, offset + key_offset + key_bytes, value_bytes)?,
+            is_bucket: flags == BUCKET_FLAG,
             child,
         });
     }

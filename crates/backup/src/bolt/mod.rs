@@ -13,8 +13,8 @@
 //!
 //! All numbers are little-endian, and positions count from their element.
 //!
-//! The meta page with the later transaction counts. [`Reader`] trusts nothing in the file: damage
-//! results in an error.
+//! The meta page with the higher transaction ID is the current one. [`Reader`] trusts nothing in
+//! the file: damage results in an error.
 
 #[cfg(test)]
 mod invariants;
@@ -30,6 +30,7 @@ pub(crate) use write::{BucketOutline, FileLayout};
 
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
+const PAGE_ID_BYTES: usize = 8;
 /// Length of the header of a page.
 const PAGE_HEADER_BYTES: usize = 16;
 /// Length of an element of a leaf or branch.
@@ -47,9 +48,12 @@ const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 const FREELIST: u16 = 0x10;
 
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x100_0000_01b3;
+
 /// The 64-bit FNV-1a hash.
 fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+    bytes.iter().fold(FNV_OFFSET_BASIS, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME)
     })
 }

@@ -6,12 +6,15 @@ use bytes::{Buf, Bytes};
 
 use super::{
     BRANCH, BUCKET_FLAG, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, MAGIC, META, META_BYTES,
-    PAGE_HEADER_BYTES, VERSION, fnv1a,
+    PAGE_HEADER_BYTES, PAGE_ID_BYTES, VERSION, fnv1a,
 };
 use crate::error::BackupError;
 
 /// The page sizes of the machines that etcd runs on.
 const PAGE_SIZES: [u64; 5] = [4096, 8192, 16_384, 32_768, 65_536];
+const CHECKSUM_BYTES: usize = 8;
+/// The root page ID of a bucket whose only page is stored in its entry.
+const INLINE_ROOT: u64 = 0;
 
 const fn damage_error(reason: &'static str) -> BackupError {
     BackupError::Damaged(reason)
@@ -24,10 +27,10 @@ pub trait ReadAt {
     /// # Errors
     /// If it cannot be determined.
     fn length(&self) -> io::Result<u64>;
-    /// Fills the buffer with what begins at this position.
+    /// Fills the buffer with the bytes at `offset`.
     ///
     /// # Errors
-    /// If there is less.
+    /// If the data ends before the buffer is full.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 }
 
@@ -82,9 +85,9 @@ struct MetaPage {
 }
 
 impl MetaPage {
-    /// The later one of the valid meta pages.
+    /// The valid meta page with the higher transaction ID.
     fn find_latest(file: &impl ReadAt) -> Result<MetaPage, BackupError> {
-        let mut page = [0; PAGE_HEADER_BYTES + META_BYTES + 8];
+        let mut page = [0; PAGE_HEADER_BYTES + META_BYTES + CHECKSUM_BYTES];
         let mut metas = Vec::new();
         // The offset of the second meta page is the page size, which is unknown if the first meta
         // page is damaged. So every possible page size is tried.
@@ -104,20 +107,19 @@ impl MetaPage {
 
     fn parse(page: &[u8]) -> Option<MetaPage> {
         let (mut header, mut meta) = page.split_at_checked(PAGE_HEADER_BYTES)?;
-        // Skip the page ID.
-        header.advance(8);
-        let hashed = meta.get(..META_BYTES)?;
-        let hash = meta.get(META_BYTES..META_BYTES + 8)?;
+        header.advance(PAGE_ID_BYTES);
+        let checksummed = meta.get(..META_BYTES)?;
+        let checksum = meta.get(META_BYTES..META_BYTES + CHECKSUM_BYTES)?;
         let is_valid = header.get_u16_le() & META != 0
             && meta.get_u32_le() == MAGIC
             && meta.get_u32_le() == VERSION
-            && hash == fnv1a(hashed).to_le_bytes();
+            && checksum == fnv1a(checksummed).to_le_bytes();
 
         let page_bytes = u64::from(meta.get_u32_le());
         // Skip the flags.
         meta.advance(4);
         let root = meta.get_u64_le();
-        // The sequence of the root, and the list of free pages.
+        // Skip the sequence number of the root bucket, and the page ID of the freelist.
         meta.advance(16);
         is_valid.then(|| MetaPage {
             page_bytes,
@@ -137,7 +139,7 @@ impl<F: ReadAt> Reader<F> {
     /// Opens a database.
     ///
     /// # Errors
-    /// [`BackupError::Foreign`] if it is not one.
+    /// [`BackupError::Foreign`] if the file is not a bbolt database.
     pub(crate) fn open(file: F) -> Result<Reader<F>, BackupError> {
         let meta = MetaPage::find_latest(&file)?;
         if file.length()? / meta.page_bytes < meta.page_count {
@@ -175,13 +177,13 @@ impl<F: ReadAt> Reader<F> {
         &self,
         bucket: &BucketEntry,
     ) -> Result<BucketEntries<'_, F>, BackupError> {
-        let root = match bucket.value.first_chunk::<8>() {
+        let root = match bucket.value.first_chunk::<PAGE_ID_BYTES>() {
             Some(root) if bucket.is_bucket => u64::from_le_bytes(*root),
             _ => return Err(damage_error("one of its buckets has no root")),
         };
 
-        let first = match root {
-            0 => PageLocation::Inline(
+        let root_location = match root {
+            INLINE_ROOT => PageLocation::Inline(
                 bucket
                     .value
                     .get(BUCKET_HEADER_BYTES..)
@@ -189,7 +191,7 @@ impl<F: ReadAt> Reader<F> {
             ),
             root => PageLocation::Page(root),
         };
-        Ok(BucketEntries::new(self, first))
+        Ok(BucketEntries::new(self, root_location))
     }
 
     /// The page with this number, including its overflow.
@@ -204,7 +206,8 @@ impl<F: ReadAt> Reader<F> {
         let stored_id = fields.get_u64_le();
         // Skip the kind and the count.
         fields.advance(4);
-        let length_pages = u64::from(fields.get_u32_le()) + 1;
+        let overflow_pages = u64::from(fields.get_u32_le());
+        let length_pages = 1 + overflow_pages;
         if stored_id != id || length_pages > self.page_count - id {
             return Err(damage_error("a page is in the wrong place"));
         }
@@ -227,7 +230,7 @@ enum PageLocation {
 struct PageCursor {
     page: Bytes,
     kind: u16,
-    count: usize,
+    element_count: usize,
     next_index: usize,
 }
 
@@ -268,10 +271,10 @@ impl<'a, F: ReadAt> BucketEntries<'a, F> {
             return Err(damage_error("its pages overlap"));
         }
 
-        // The kind and the count follow the page ID.
-        let mut header = page.get(8..12).ok_or(damage_error("a page is too short"))?;
+        let kind_and_count = page.get(PAGE_ID_BYTES..PAGE_ID_BYTES + 2 * size_of::<u16>());
+        let mut header = kind_and_count.ok_or(damage_error("a page is too short"))?;
         let kind = header.get_u16_le();
-        let count = usize::from(header.get_u16_le());
+        let element_count = usize::from(header.get_u16_le());
         if kind != LEAF && kind != BRANCH {
             return Err(damage_error("a page has the wrong kind"));
         }
@@ -279,7 +282,7 @@ impl<'a, F: ReadAt> BucketEntries<'a, F> {
         self.path.push(PageCursor {
             page,
             kind,
-            count,
+            element_count,
             next_index: 0,
         });
         Ok(())
@@ -291,7 +294,7 @@ impl<'a, F: ReadAt> BucketEntries<'a, F> {
         }
 
         while let Some(cursor) = self.path.last_mut() {
-            if cursor.next_index == cursor.count {
+            if cursor.next_index == cursor.element_count {
                 self.path.pop();
                 continue;
             }
@@ -344,11 +347,11 @@ fn parse_leaf_entry(page: &Bytes, index: usize) -> Result<BucketEntry, BackupErr
     let mut element = element_bytes(page, index)?;
     let flags = element.get_u32_le();
     let mut read_u32 = || element.get_u32_le() as usize;
-    let position = read_u32();
+    let offset_from_element = read_u32();
     let key_bytes = read_u32();
     let value_bytes = read_u32();
 
-    let start = PAGE_HEADER_BYTES + index * ELEMENT_BYTES + position;
+    let start = PAGE_HEADER_BYTES + index * ELEMENT_BYTES + offset_from_element;
     if start + key_bytes + value_bytes > page.len() {
         return Err(damage_error("an entry is longer than its page"));
     }

@@ -9,6 +9,9 @@ use super::{
     *,
 };
 
+/// etcd uses revisions of this length as keys.
+const REVISION_KEY_BYTES: usize = 17;
+
 fn write_database(buckets: &BTreeMap<String, Pairs>) -> Vec<u8> {
     let mut outlines = Vec::new();
     for (name, pairs) in buckets {
@@ -75,23 +78,26 @@ proptest! {
         buckets in arbitrary_buckets(),
         offset in any::<prop::sample::Index>(),
         byte: u8,
-        cut in any::<prop::sample::Index>()
+        truncated_length in any::<prop::sample::Index>()
     ) {
         let mut file = write_database(&buckets);
         let offset = offset.index(file.len());
         file[offset] = byte;
         let _ = read_database(&file);
 
-        file.truncate(cut.index(file.len()));
+        file.truncate(truncated_length.index(file.len()));
         let _ = read_database(&file);
     }
 }
 
-/// Random damage rarely hits the few bytes that describe the others.
+/// Random damage rarely hits the page headers and elements, so this test targets them.
 #[test]
 fn damage_to_the_beginning_of_any_page_never_panics() {
-    let mut buckets = bucket_with_leaves(3, 17);
-    buckets.insert("meta".to_owned(), pairs_with_lengths(vec![(17, 8); 2]));
+    let mut buckets = bucket_with_leaves(3, REVISION_KEY_BYTES);
+    buckets.insert(
+        "meta".to_owned(),
+        pairs_with_lengths(vec![(REVISION_KEY_BYTES, 8); 2]),
+    );
     let mut file = write_database(&buckets);
 
     for offset in (0..file.len()).filter(|offset| offset % write::PAGE_BYTES < 128) {
@@ -113,10 +119,11 @@ fn page_that_points_to_itself_is_rejected() {
         .collect();
     let mut file = write_database(&[("key".to_owned(), pairs)].into());
 
-    let root = file.len() - write::PAGE_BYTES;
-    let root_id = file[root..root + 8].to_vec();
-    // The page of the first element.
-    file[root + PAGE_HEADER_BYTES + 8..root + PAGE_HEADER_BYTES + 16].copy_from_slice(&root_id);
+    // The root branch is the last page. Make its first element refer to the root itself.
+    let root_offset = file.len() - write::PAGE_BYTES;
+    let root_id = file[root_offset..root_offset + PAGE_ID_BYTES].to_vec();
+    let element_end = root_offset + PAGE_HEADER_BYTES + ELEMENT_BYTES;
+    file[element_end - PAGE_ID_BYTES..element_end].copy_from_slice(&root_id);
 
     assert!(read_database(&file).is_err());
 }
@@ -133,7 +140,7 @@ fn pairs_with_lengths(lengths: impl IntoIterator<Item = (usize, usize)>) -> Pair
 
 /// Buckets with runs of entries of equal lengths. Long keys make trees deep with few entries.
 fn arbitrary_entry_lengths() -> impl Strategy<Value = Vec<Vec<(usize, usize)>>> {
-    // Key lengths near that of a revision, and lengths at which three, two and one fill a branch.
+    // Key lengths near that of a revision, and lengths at which 3, 2 or 1 keys fill a branch.
     // The last one is bbolt's limit.
     let key_bytes = prop_oneof![
         8 => 17..=18_usize,
@@ -144,22 +151,24 @@ fn arbitrary_entry_lengths() -> impl Strategy<Value = Vec<Vec<(usize, usize)>>> 
         1 => Just(32_768_usize),
     ];
 
-    let run = (
-        key_bytes,
-        0..4_usize,
-        0..3_usize,
-        0..5000_usize,
-        1..140_usize,
-    );
+    let size_class = 0..4_usize;
+    let extra_bytes = 0..3_usize;
+    let random_bytes = 0..5000_usize;
+    let count = 1..140_usize;
+    let run = (key_bytes, size_class, extra_bytes, random_bytes, count);
     let run = run.prop_map(
         |(key_bytes, size_class, extra_bytes, random_bytes, count)| {
             let value_bytes = match size_class {
                 0 => random_bytes % 200,
                 1 => random_bytes,
-                // With its key, it fills one or two pages exactly, or differs from that by a byte.
-                _ => ((size_class - 1) * write::PAGE_BYTES + extra_bytes)
-                    .saturating_sub(PAGE_HEADER_BYTES + ELEMENT_BYTES + key_bytes + 1),
+                // The entry fills one or two pages exactly, or is a byte shorter or longer.
+                _ => {
+                    let pages = size_class - 1;
+                    let overhead_bytes = PAGE_HEADER_BYTES + ELEMENT_BYTES + key_bytes;
+                    (pages * write::PAGE_BYTES + extra_bytes).saturating_sub(overhead_bytes + 1)
+                }
             };
+            // Runs of long keys are shortened to keep the database small.
             vec![(key_bytes, value_bytes); count.min(200_000 / key_bytes)]
         },
     );
@@ -181,8 +190,8 @@ proptest! {
     #![proptest_config(seeded_config())]
 
     #[test]
-    fn every_database_keeps_the_invariants_of_bbolt(shapes in arbitrary_entry_lengths()) {
-        let named = shapes.into_iter().zip('a'..);
+    fn every_database_keeps_the_invariants_of_bbolt(entry_lengths in arbitrary_entry_lengths()) {
+        let named = entry_lengths.into_iter().zip('a'..);
         let buckets = named.map(|(lengths, name)| (name.to_string(), pairs_with_lengths(lengths))).collect();
         let actual = invariants::check(&write_database(&buckets)).map_err(TestCaseError::fail)?;
         prop_assert!(actual == buckets, "the contents differ");
@@ -203,7 +212,9 @@ fn every_number_of_leaves_keeps_the_invariants_of_bbolt() {
     // A branch holds 123 keys of 17 bytes, the length of a revision, so these counts are around one
     // and two full branches. It holds three keys of 1024 bytes, the longest name of a user, so 82
     // such leaves make four levels of branches.
-    let revisions = (122..=125).chain(246..=248).map(|count| (count, 17));
+    let revisions = (122..=125)
+        .chain(246..=248)
+        .map(|count| (count, REVISION_KEY_BYTES));
     for (count, key_bytes) in revisions.chain((0..=83).map(|count| (count, 1024))) {
         let buckets = bucket_with_leaves(count, key_bytes);
         let is_same = invariants::check(&write_database(&buckets)).map(|actual| actual == buckets);
@@ -218,7 +229,8 @@ fn every_number_of_leaves_keeps_the_invariants_of_bbolt() {
 #[test]
 fn leaves_of_several_pages_keep_the_invariants_of_bbolt() {
     // Enough values of 2 to 5 kB that the writer begins to make larger leaves.
-    let lengths = (0..4 * write::LEAVES_PER_DOUBLING).map(|number| (17, 2000 + number * 7 % 3000));
+    let lengths = (0..4 * write::LEAVES_PER_DOUBLING)
+        .map(|number| (REVISION_KEY_BYTES, 2000 + number * 7 % 3000));
     let buckets = [("key".to_owned(), pairs_with_lengths(lengths))].into();
     let file = write_database(&buckets);
     assert_eq!(
@@ -230,11 +242,11 @@ fn leaves_of_several_pages_keep_the_invariants_of_bbolt() {
 
 #[test]
 fn a_large_database_is_little_larger_than_its_entries() {
-    // A Kubernetes pod takes about 2800 bytes, and its key is a revision of 17 bytes.
+    // A Kubernetes pod takes about 2800 bytes.
     const PODS: u64 = 2_000_000;
     let mut outline = BucketOutline::default();
     for _ in 0..PODS {
-        outline.add(&[0; 17], 2800);
+        outline.add(&[0; REVISION_KEY_BYTES], 2800);
     }
 
     let (layout, _) = FileLayout::new(vec![("key", outline)]);
@@ -246,28 +258,34 @@ fn a_large_database_is_little_larger_than_its_entries() {
 
 #[test]
 fn invariant_checker_detects_each_kind_of_corruption() {
-    // Pages 4 to 9 are leaves of two pages each, and 10 is their branch.
+    // Pages 0 and 1 are meta pages, and 2 is the freelist. Pages 4 to 9 are leaves of two pages
+    // each, and 10 is their branch.
     let file = write_database(&bucket_with_leaves(3, 100));
     let page = |id: usize| id * write::PAGE_BYTES;
     let element = |id: usize, index: usize| page(id) + PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
+    // The offsets of fields in a page header, a meta page and a leaf element.
+    let (kind, count, overflow) = (8, 10, 12);
+    let (version, transaction) = (20, 64);
+    let (key_position, key_length) = (4, 8);
     // The offset to overwrite, the new byte, and part of the expected error.
     let corruptions = [
-        (page(1) + 20, 9, "magic or version"),
-        (page(0) + 64, 9, "checksum"),
-        (page(2) + 8, LEAF as u8, "no freelist"),
-        (page(2) + 10, 1, "page 0 has two uses"),
+        (page(1) + version, 9, "magic or version"),
+        (page(0) + transaction, 9, "checksum"),
+        (page(2) + kind, LEAF as u8, "no freelist"),
+        (page(2) + count, 1, "page 0 has two uses"),
         (page(4), 5, "another number"),
-        (page(4) + 8, META as u8, "neither a leaf nor a branch"),
-        (page(4) + 10, 0, "empty leaf"),
-        (page(4) + 12, 0, "beyond its page"),
-        (page(4) + 12, 2, "page 6 has two uses"),
-        (page(10) + 12, 1, "page 11 is beyond"),
-        (page(10) + 10, 1, "fewer than two children"),
-        (page(10) + 10, 2, "neither used nor free"),
+        (page(4) + kind, META as u8, "neither a leaf nor a branch"),
+        (page(4) + count, 0, "empty leaf"),
+        (page(4) + overflow, 0, "beyond its page"),
+        (page(4) + overflow, 2, "page 6 has two uses"),
+        (page(10) + overflow, 1, "page 11 is beyond"),
+        (page(10) + count, 1, "fewer than two children"),
+        (page(10) + count, 2, "neither used nor free"),
         (element(4, 0), 2, "unknown flags"),
-        (element(4, 0) + 4, 0, "overlap"),
-        (element(4, 0) + 8, 0, "a key of 0 bytes"),
+        (element(4, 0) + key_position, 0, "overlap"),
+        (element(4, 0) + key_length, 0, "a key of 0 bytes"),
         // The branch has three elements, so its first key begins where a fourth would be.
+        // These cases change the last and the first of that key's 100 bytes.
         (element(10, 3) + 99, b'a', "not the first key"),
         (element(10, 3), 9, "out of order"),
     ];

@@ -1,6 +1,6 @@
 //! Writes a database from front to back.
 //!
-//! The first pages say where everything else is. So all entries are counted first
+//! The first pages say where everything else is. So all entries are measured first
 //! ([`BucketOutline`]), which decides the place of every page, and written afterwards
 //! ([`BucketWriter`]). Memory only holds one key per leaf.
 //!
@@ -10,7 +10,7 @@
 
 use super::{
     BRANCH, BUCKET_FLAG, BUCKET_HEADER_BYTES, ELEMENT_BYTES, FREELIST, LEAF, MAGIC, META,
-    PAGE_HEADER_BYTES, VERSION, fnv1a,
+    PAGE_HEADER_BYTES, PAGE_ID_BYTES, VERSION, fnv1a,
 };
 
 /// Size of a page.
@@ -30,9 +30,11 @@ const ROOT_PAGE: u64 = 3;
 /// Decides which entries share a page. The same entries always result in the same pages.
 #[derive(Debug, Clone, Copy, Default)]
 struct PagePacker {
+    /// The number of elements in the current page.
     elements: usize,
+    /// The size of the current page so far.
     bytes: usize,
-    /// Number of pages begun, each with its overflow.
+    /// The number of pages begun. A page and its overflow pages count as one.
     started_pages: usize,
 }
 
@@ -41,8 +43,8 @@ impl PagePacker {
     /// a page.
     fn add(&mut self, data_bytes: usize) -> bool {
         let bytes = ELEMENT_BYTES + data_bytes;
-        let capacity_bytes =
-            PAGE_BYTES << (self.started_pages / LEAVES_PER_DOUBLING).min(DOUBLINGS_MAX);
+        let doublings = (self.started_pages / LEAVES_PER_DOUBLING).min(DOUBLINGS_MAX);
+        let capacity_bytes = PAGE_BYTES << doublings;
         let starts_page = self.elements == 0
             || self.elements == ELEMENTS_MAX
             || self.bytes + bytes > capacity_bytes;
@@ -73,7 +75,7 @@ pub(crate) struct BucketOutline {
 }
 
 impl BucketOutline {
-    /// Counts the next entry.
+    /// Measures the next entry.
     pub(crate) fn add(&mut self, key: &[u8], value_bytes: usize) {
         if self.packer.add(key.len() + value_bytes) {
             self.leaves.push((key.into(), 0));
@@ -120,7 +122,7 @@ impl FileLayout {
         let mut root_page = PageBuilder::new(LEAF);
         for (name, root) in &self.roots {
             let mut bucket = [0; BUCKET_HEADER_BYTES];
-            bucket[..8].copy_from_slice(&root.to_le_bytes());
+            bucket[..PAGE_ID_BYTES].copy_from_slice(&root.to_le_bytes());
             root_page.add_entry(BUCKET_FLAG, name.as_bytes(), &bucket);
         }
         let root_page = root_page.finish(ROOT_PAGE);
@@ -132,12 +134,19 @@ impl FileLayout {
 
     fn meta_page(&self, id: u64) -> Vec<u8> {
         let mut meta = Vec::new();
-        // The last field is the flags.
-        for number in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
+        let flags = 0;
+        for number in [MAGIC, VERSION, PAGE_BYTES as u32, flags] {
             meta.extend_from_slice(&number.to_le_bytes());
         }
-        // The root bucket and its sequence, the freelist, the page count, and the transaction ID.
-        for number in [ROOT_PAGE, 0, FREELIST_PAGE, self.page_count, id] {
+        let root_sequence = 0;
+        let transaction_id = id;
+        for number in [
+            ROOT_PAGE,
+            root_sequence,
+            FREELIST_PAGE,
+            self.page_count,
+            transaction_id,
+        ] {
             meta.extend_from_slice(&u64::to_le_bytes(number));
         }
         meta.extend_from_slice(&fnv1a(&meta).to_le_bytes());
@@ -153,11 +162,13 @@ impl FileLayout {
 pub(crate) struct BucketWriter {
     /// The lengths of the leaves that are still to be written, the last one first.
     pending_leaf_lengths: Vec<usize>,
+    /// The encoded branch pages, which are written after the leaves.
     branches: Vec<u8>,
     packer: PagePacker,
     page: PageBuilder,
     next_page_id: u64,
     root_page_id: u64,
+    /// The first page after this bucket.
     end_page_id: u64,
 }
 
@@ -193,23 +204,25 @@ impl BucketWriter {
                 }
                 let id = allocate_page(page.size_bytes());
                 branches.extend(page.finish(id));
-                parents.push((group[0].0.clone(), id));
+                let (first_key, _) = &group[0];
+                parents.push((first_key.clone(), id));
             }
             children = parents;
         }
 
+        let (_, root_page_id) = children[0];
         BucketWriter {
             pending_leaf_lengths: lengths,
             branches,
             packer: PagePacker::default(),
             page: PageBuilder::new(LEAF),
             next_page_id: first_page_id,
-            root_page_id: children[0].1,
+            root_page_id,
             end_page_id: next_page_id,
         }
     }
 
-    /// Adds the next entry, which must be the next one that was counted. Returns the previous page
+    /// Adds the next entry, which must be the next one of the outline. Returns the previous page
     /// if that is complete.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let starts_page = self.packer.add(key.len() + value.len());
@@ -218,7 +231,8 @@ impl BucketWriter {
         } else {
             None
         };
-        self.page.add_entry(0, key, value);
+        let flags = 0;
+        self.page.add_entry(flags, key, value);
         completed_page
     }
 
@@ -236,9 +250,8 @@ impl BucketWriter {
     fn finish_leaf(&mut self) -> Vec<u8> {
         let page = std::mem::replace(&mut self.page, PageBuilder::new(LEAF));
         let expected_bytes = self.pending_leaf_lengths.pop();
-        self.page
-            .data
-            .reserve(self.pending_leaf_lengths.last().copied().unwrap_or(0));
+        let next_leaf_bytes = self.pending_leaf_lengths.last().copied().unwrap_or(0);
+        self.page.data.reserve(next_leaf_bytes);
         assert_eq!(
             expected_bytes,
             Some(page.size_bytes()),
@@ -260,19 +273,20 @@ type ChildRef = (Box<[u8]>, u64);
 /// entries, it merges a small page with another child of its branch, and panics if there is none.
 fn group_children(children: &[ChildRef]) -> Vec<&[ChildRef]> {
     let mut packer = PagePacker::default();
-    let mut starts: Vec<usize> = Vec::new();
+    let mut group_starts: Vec<usize> = Vec::new();
     for (index, (key, _)) in children.iter().enumerate() {
         let starts_page = packer.add(key.len());
-        let has_two_before = starts.last().is_none_or(|start| index - start >= 2);
-        if starts_page && has_two_before && children.len() - index >= 2 {
-            starts.push(index);
+        let previous_group_has_two = group_starts.last().is_none_or(|start| index - start >= 2);
+        let has_two_remaining = children.len() - index >= 2;
+        if starts_page && previous_group_has_two && has_two_remaining {
+            group_starts.push(index);
         }
     }
 
-    let ends = starts.iter().copied().skip(1).chain([children.len()]);
-    starts
+    let group_ends = group_starts.iter().copied().skip(1).chain([children.len()]);
+    group_starts
         .iter()
-        .zip(ends)
+        .zip(group_ends)
         .map(|(start, end)| &children[*start..end])
         .collect()
 }
@@ -316,11 +330,12 @@ impl PageBuilder {
         self.data.extend_from_slice(value);
     }
 
-    fn add_child(&mut self, key: &[u8], page: u64) {
+    /// Adds a branch element, which has the key's position, its length, and the child's page ID.
+    fn add_child(&mut self, key: &[u8], page_id: u64) {
         let mut element = [0; ELEMENT_BYTES];
         element[..4].copy_from_slice(&(self.data.len() as u32).to_le_bytes());
         element[4..8].copy_from_slice(&(key.len() as u32).to_le_bytes());
-        element[8..].copy_from_slice(&page.to_le_bytes());
+        element[8..].copy_from_slice(&page_id.to_le_bytes());
         self.elements.push(element);
         self.data.extend_from_slice(key);
     }
@@ -331,7 +346,8 @@ impl PageBuilder {
         page.extend_from_slice(&id.to_le_bytes());
         page.extend_from_slice(&self.kind.to_le_bytes());
         page.extend_from_slice(&(self.elements.len() as u16).to_le_bytes());
-        page.extend_from_slice(&(pages as u32 - 1).to_le_bytes());
+        let overflow_pages = pages as u32 - 1;
+        page.extend_from_slice(&overflow_pages.to_le_bytes());
 
         // In a leaf, the flags come first.
         let position_field = if self.kind == LEAF { 4..8 } else { 0..4 };

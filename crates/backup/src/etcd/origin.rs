@@ -16,16 +16,16 @@ pub struct BackupOrigin {
     /// The random ID of the cluster's lineage: one continuous sequence of revisions, which a
     /// restore or a forced promotion ends.
     pub lineage_id: Option<u64>,
-    /// What the backup lacks, if it is incomplete.
+    /// A description of the missing data, if the backup is incomplete.
     pub incomplete: Option<String>,
     /// Whether the cluster was a copy of another one, which may have had later writes.
     pub is_standby: bool,
-    /// The terms of the cluster's log, up to the last entry in the backup.
+    /// The Raft terms of the cluster's log, up to the last entry in the backup.
     pub terms: Option<LogTerms>,
 }
 
 impl BackupOrigin {
-    /// What every reader of the backup must tell its user, if anything.
+    /// A warning that every command that reads the backup must show, if it may lack data.
     pub fn warning(&self) -> Option<String> {
         match &self.incomplete {
             Some(losses) => Some(format!("this backup is incomplete: {losses}")),
@@ -128,7 +128,7 @@ mod tests {
                 &origin,
                 records,
                 authors,
-                &mut |chunk, _| {
+                &mut |chunk, _remaining_bytes| {
                     file.extend(chunk);
                     true
                 },

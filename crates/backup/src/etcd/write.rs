@@ -26,7 +26,7 @@ pub(super) const CHUNK_BYTES: usize = 256 << 10;
 pub struct State {
     /// The compacted revision; -1 for none.
     pub compacted: i64,
-    /// The last applied entry of the log, and its term.
+    /// The index and the term of the last applied Raft entry.
     pub applied: (u64, u64),
     /// Leases, users and roles.
     pub metadata: Vec<MetadataEntry>,
@@ -83,11 +83,11 @@ where
     I: Iterator<Item = Result<(Revision, Record), E>>,
     A: Iterator<Item = Result<Vec<Authorship>, E>>,
 {
-    let mut small_buckets = state.small_buckets();
-    small_buckets.push((origin::BUCKET, origin.entries()));
+    let mut metadata_buckets = state.metadata_buckets();
+    metadata_buckets.push((origin::BUCKET, origin.entries()));
 
     // The first pass measures all entries, which decides the layout of the file.
-    let outlines = measure_buckets(&small_buckets, &records, &authors)?;
+    let outlines = measure_buckets(&metadata_buckets, &records, &authors)?;
     let names: Vec<&'static str> = outlines.iter().map(|(name, _)| *name).collect();
     let (layout, buckets) = FileLayout::new(outlines);
 
@@ -107,7 +107,12 @@ where
             AUTHORS_BUCKET => {
                 Box::new(authors().map(|group| group.map(|group| authors_entry(&group))))
             }
-            _ => Box::new(bucket_entries(&small_buckets, name).iter().cloned().map(Ok)),
+            _ => Box::new(
+                bucket_entries(&metadata_buckets, name)
+                    .iter()
+                    .cloned()
+                    .map(Ok),
+            ),
         };
         for entry in entries {
             let (key, value) = entry?;
@@ -128,7 +133,7 @@ where
 
 /// The sizes of the entries in each bucket that the file will contain.
 fn measure_buckets<I, A, E>(
-    small_buckets: &[(&str, Entries)],
+    metadata_buckets: &[(&str, Entries)],
     records: &impl Fn() -> I,
     authors: &impl Fn() -> A,
 ) -> Result<Vec<(&'static str, BucketOutline)>, E>
@@ -141,12 +146,13 @@ where
         .into_iter()
         .chain([AUTHORS_BUCKET, origin::BUCKET])
     {
-        // Our own buckets are left out if they are empty.
+        // etcd's buckets always exist. Quorate's buckets get an outline only with their first
+        // entry, so they are left out if they are empty.
         let mut outline = ETCD_BUCKETS.contains(&name).then(BucketOutline::default);
         let mut add =
             |key: &[u8], value_bytes| outline.get_or_insert_default().add(key, value_bytes);
 
-        for (key, value) in bucket_entries(small_buckets, name) {
+        for (key, value) in bucket_entries(metadata_buckets, name) {
             add(key, value.len());
         }
         if name == "key" {
@@ -186,6 +192,7 @@ fn record_entry(revision: Revision, record: &Record) -> Entry {
     )
 }
 
+/// The entry for a group of authors, whose key is the group's first revision.
 fn authors_entry(group: &[Authorship]) -> Entry {
     let first_revision = group.first().map_or(0, |author| author.revision);
     (
@@ -204,7 +211,8 @@ struct ChunkSender<'a, F> {
 
 impl<F: FnMut(Vec<u8>, u64) -> bool> ChunkSender<'_, F> {
     fn add(&mut self, bytes: &[u8]) -> bool {
-        // The branches of a large bucket are longer than the messages that clients accept.
+        // The branch pages of a large bucket arrive at once, and would exceed the message size that
+        // clients accept.
         for part in bytes.chunks(CHUNK_BYTES) {
             self.buffer.extend_from_slice(part);
             if self.buffer.len() >= CHUNK_BYTES && !self.flush() {
@@ -224,7 +232,8 @@ impl<F: FnMut(Vec<u8>, u64) -> bool> ChunkSender<'_, F> {
     fn finish(mut self) {
         if self.flush() {
             let hash = self.hasher.finalize().to_vec();
-            (self.send)(hash, 0);
+            let remaining_bytes = 0;
+            (self.send)(hash, remaining_bytes);
         }
     }
 }
@@ -234,8 +243,9 @@ type Entry = (Vec<u8>, Vec<u8>);
 type Entries = Vec<Entry>;
 
 impl State {
-    /// The entries of the small buckets, in the order of their keys.
-    fn small_buckets(&self) -> Vec<(&'static str, Entries)> {
+    /// The buckets for leases, users, roles and etcd's own metadata, each with its entries in the
+    /// order of their keys.
+    fn metadata_buckets(&self) -> Vec<(&'static str, Entries)> {
         let mut leases = Entries::new();
         let mut users = Entries::new();
         let mut roles = Entries::new();
@@ -345,6 +355,7 @@ fn stored_role(name: &str, permissions: &[Permission]) -> StoredRole {
     }
 }
 
+/// etcd's encoding: the main revision, `_`, and the sub revision, each in 8 big-endian bytes.
 fn encode_revision(revision: Revision) -> [u8; REVISION_BYTES] {
     let mut bytes = [b'_'; REVISION_BYTES];
     bytes[..8].copy_from_slice(&revision.main.to_be_bytes());

@@ -20,7 +20,7 @@ use crate::minio::Minio;
 const HEALTHY_LAG_MS: u64 = 500;
 
 impl Cluster {
-    /// The server of the archive.
+    /// The MinIO server that stores the archive.
     pub(crate) fn archive(&self) -> anyhow::Result<&Minio> {
         match &self.deployment {
             Deployment::Temporary(launcher) => launcher.archive(),
@@ -72,11 +72,11 @@ impl Cluster {
     /// restored revision.
     pub(crate) async fn restore(&mut self) -> anyhow::Result<u64> {
         let url = self.archive()?.url(ARCHIVE_NAME);
-        let variables = self.archive()?.variables();
+        let env_vars = self.archive()?.variables();
         let run_quorate = async |arguments: &[&str]| {
             let output = Command::new(current_binary()?)
                 .args(arguments)
-                .envs(variables.clone())
+                .envs(env_vars.clone())
                 .output()
                 .await?;
             ensure!(
@@ -94,7 +94,7 @@ impl Cluster {
             .as_array()
             .map(Vec::as_slice);
         let has_one_timeline = listing["timelines"][1].is_null();
-        let (Some([span]), true) = (spans, has_one_timeline) else {
+        let Some([span]) = spans.filter(|_| has_one_timeline) else {
             bail!("the archive has a gap, or several timelines: {listing}");
         };
         let revision = span["last"]["revision"]

@@ -1,5 +1,5 @@
-//! Upgrade support for a cluster that the run has started: the binaries of both builds, and a
-//! standby.
+//! Upgrade support for a cluster that the run has started: moves nodes from the initial build to
+//! this one, runs commands of either build, and starts a standby.
 
 use anyhow::{Context, bail, ensure};
 use tokio::process::Command;
@@ -7,8 +7,8 @@ use tokio::process::Command;
 use super::{Build, Cluster, Deployment, NodeLauncher, current_binary};
 
 impl Cluster {
-    /// Restarts a node with this program and its existing data, and waits until every node serves
-    /// requests.
+    /// Restarts a node with the currently running binary and its existing data, and waits until
+    /// every node serves requests.
     pub(crate) async fn upgrade(&mut self, name: &str) -> anyhow::Result<()> {
         self.terminate(name).await?;
         self.node_mut(name)?.as_local_mut()?.process.program.binary = current_binary()?;
@@ -24,7 +24,7 @@ impl Cluster {
         standby.context("the standby did not start")
     }
 
-    /// The client URLs of all nodes, as flags take them.
+    /// The client URLs of all nodes, separated by commas.
     pub(crate) fn client_urls(&self) -> String {
         let urls: Vec<&str> = self
             .nodes
@@ -41,8 +41,8 @@ impl Cluster {
         arguments: &[&str],
     ) -> anyhow::Result<String> {
         let mut command = Command::new(self.node_launcher()?.binary(build)?);
-        // Ctrl-C in the terminal must not end the command halfway: the current fault is completed
-        // first.
+        // A new process group (0) does not get Ctrl-C from the terminal. An interrupted run still
+        // has to complete the current fault.
         let output = command.args(arguments).process_group(0).output().await?;
 
         ensure!(

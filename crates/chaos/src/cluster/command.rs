@@ -14,11 +14,12 @@ use crate::harness_check::HarnessError;
 ///
 /// # Errors
 /// If the program cannot be started or fails. The error includes its standard error output.
-pub(crate) fn run(line: &[&str]) -> anyhow::Result<String> {
-    let (program, arguments) = line.split_first().context("an empty command")?;
+pub(crate) fn run(words: &[&str]) -> anyhow::Result<String> {
+    let (program, arguments) = words.split_first().context("an empty command")?;
     let output = Command::new(program)
         .args(arguments)
-        // Ctrl-C in the terminal must not end it halfway: the current fault is completed first.
+        // A new process group (0) does not get Ctrl-C from the terminal. An interrupted run still
+        // has to complete the current fault.
         .process_group(0)
         .output()
         .with_context(|| HarnessError(format!("cannot run {program}: is it installed?")))?;
@@ -27,7 +28,7 @@ pub(crate) fn run(line: &[&str]) -> anyhow::Result<String> {
         output.status.success(),
         HarnessError(format!(
             "`{}` failed with {}: {}",
-            line.join(" "),
+            words.join(" "),
             output.status,
             String::from_utf8_lossy(&output.stderr).trim()
         ))

@@ -61,9 +61,10 @@ impl ComposeProject {
         let mut containers = Vec::new();
         for id in self.run_compose(&["ps", "--all", "-q", service])?.lines() {
             let container = Container::new(id);
-            if container.inspect(r#"{{index .Config.Labels "com.docker.compose.oneoff"}}"#)?
-                != "True"
-            {
+            let is_from_compose_run = container
+                .inspect(r#"{{index .Config.Labels "com.docker.compose.oneoff"}}"#)?
+                == "True";
+            if !is_from_compose_run {
                 containers.push(container);
             }
         }
@@ -90,9 +91,9 @@ impl ComposeProject {
     pub(super) fn scale_up(&self, service: &str) -> anyhow::Result<Container> {
         // This fails if a container is stopped: Compose would start that one again, or the new one
         // would continue with its data.
-        let before = self.running_containers(service)?;
+        let existing = self.running_containers(service)?;
 
-        let scale = format!("{service}={}", before.len() + 1);
+        let scale = format!("{service}={}", existing.len() + 1);
         self.run_compose(&[
             "up",
             "-d",
@@ -108,7 +109,7 @@ impl ComposeProject {
         let added = self
             .containers(service)?
             .into_iter()
-            .find(|container| before.iter().all(|existing| existing.id != container.id));
+            .find(|container| existing.iter().all(|old| old.id != container.id));
         added.context(HarnessError(format!(
             "Compose did not start another {service}"
         )))
@@ -147,8 +148,8 @@ pub(crate) async fn check_reachable(nodes: &[Node]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether any attempt to connect gets an answer in time. A refusal is one, from a container whose
-/// node does not listen yet.
+/// Whether any attempt to connect gets an answer in time. A refusal counts as an answer: it comes
+/// from a container whose node does not listen yet.
 async fn is_any_reachable<T>(
     attempts: Vec<impl Future<Output = io::Result<T>>>,
     timeout: Duration,
@@ -159,6 +160,7 @@ async fn is_any_reachable<T>(
     }
 
     let outcomes = join_all(timed_attempts).await;
+    // `flatten` drops the attempts that timed out.
     outcomes.into_iter().flatten().any(|outcome| match outcome {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,

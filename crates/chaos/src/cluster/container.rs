@@ -43,7 +43,7 @@ impl Container {
 
     pub(super) fn check_running(&self) -> anyhow::Result<()> {
         let status = self.inspect("{{.State.Status}}")?;
-        let verb = match status.as_str() {
+        let subcommand = match status.as_str() {
             "running" => return Ok(()),
             "paused" => "unpause",
             _ => "start",
@@ -52,7 +52,7 @@ impl Container {
         let name = self.inspect("{{.Name}}")?;
         let name = name.trim_start_matches('/');
         Err(HarnessError(format!(
-            "{name} is not running ({status}): run `docker {verb} {name}` first"
+            "{name} is not running ({status}): run `docker {subcommand} {name}` first"
         ))
         .into())
     }
@@ -62,7 +62,7 @@ impl Container {
         run(&["docker", "update", "--restart=no", &self.id]).map(drop)
     }
 
-    /// Waits until the container has stopped by itself.
+    /// Waits until the container has exited, without sending it a signal.
     pub(crate) async fn wait_for_exit(&self, timeout: Duration) -> anyhow::Result<()> {
         let started = Instant::now();
         while self.inspect("{{.State.Running}}")? == "true" {
@@ -81,7 +81,7 @@ impl Container {
         Ok(format!("http://{}:{CLIENT_PORT}", self.ip_address()?))
     }
 
-    /// The URL of a port. A fixed port on the host is preferred, because visitors use it, and it
+    /// The URL of a port. A fixed port on the host is preferred, because browsers use it, and it
     /// stays the same after a restart.
     pub(super) fn url(&self, port: u16) -> anyhow::Result<String> {
         let bindings = serde_json::from_str(&self.inspect("{{json .HostConfig.PortBindings}}")?)?;
@@ -165,7 +165,8 @@ impl Container {
     }
 }
 
-/// Where the host publishes a port, unless Docker chooses that anew at each start.
+/// The host address at which a container's port is published. `None` unless the host port is fixed:
+/// if it is 0, empty or a range, Docker chooses a new one at each start.
 fn published_address(bindings: &serde_json::Value, port: u16) -> Option<SocketAddr> {
     let binding = &bindings[format!("{port}/tcp")][0];
     let host_port = binding["HostPort"]

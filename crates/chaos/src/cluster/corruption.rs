@@ -28,7 +28,7 @@ impl DataPart {
     }
 }
 
-/// Flips one bit in the written part of a file. Returns its position as text.
+/// Flips one bit of a nonzero byte in a random file. Returns a description of the bit's position.
 pub(crate) fn flip_random_bit(
     data_dir: &Path,
     part: DataPart,
@@ -38,23 +38,23 @@ pub(crate) fn flip_random_bit(
     collect_files(&data_dir.join(part.directory()), &mut files)?;
     files.sort();
 
-    let mut written_files = Vec::new();
+    let mut files_with_data = Vec::new();
     for path in files {
         if nonzero_offsets(&read(&path)?).next().is_some() {
-            written_files.push(path);
+            files_with_data.push(path);
         }
     }
     ensure!(
-        !written_files.is_empty(),
+        !files_with_data.is_empty(),
         "{} has no data to damage",
         data_dir.display()
     );
 
-    let path = &written_files[rng.random_range(0..written_files.len())];
+    let path = &files_with_data[rng.random_range(0..files_with_data.len())];
     let bytes = read(path)?;
-    let chosen = rng.random_range(0..nonzero_offsets(&bytes).count());
+    let nonzero_index = rng.random_range(0..nonzero_offsets(&bytes).count());
     let offset = nonzero_offsets(&bytes)
-        .nth(chosen)
+        .nth(nonzero_index)
         .context("there are as many as counted")?;
     let bit = rng.random_range(0..8);
 
