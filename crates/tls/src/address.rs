@@ -28,8 +28,8 @@ pub enum AddressError {
     /// The part after the colon is not a port.
     #[error("{0:?} is not a port (1 to 65535): expected HOST:PORT")]
     Port(String),
-    /// The address has a path, a query or a user, which would have no effect. The text is without
-    /// the password of the user.
+    /// The address has more than a host and a port: a path, a query or a user, which would have no
+    /// effect. Any password in the text is hidden.
     #[error("{0:?} has more than a host and a port: expected HOST:PORT")]
     More(String),
 }

@@ -21,7 +21,7 @@ use crate::{
 pub struct ClientFiles {
     /// The trusted CAs or certificates of servers. `None` for the CAs of the system.
     pub ca: Option<PathBuf>,
-    /// Which of those servers are accepted.
+    /// Further restrictions on trusted servers: their permitted names, and revoked certificates.
     pub allowed: Allowed,
     /// The client's certificate and its chain, for servers that require one.
     pub cert: Option<PathBuf>,
@@ -30,7 +30,7 @@ pub struct ClientFiles {
     /// Accept any server certificate, for any host. Anyone between client and server can then read
     /// and change everything.
     pub insecure_skip_verify: bool,
-    /// The flags that name these files.
+    /// The names of the command-line flags for these files, for use in messages.
     pub flags: Flags,
 }
 
@@ -46,6 +46,7 @@ pub enum Alpn {
 struct ClientConfigs {
     http2: Arc<ClientConfig>,
     http1: Arc<ClientConfig>,
+    /// The validity periods of the client's certificate and of the CAs, for expiry warnings.
     validities: Vec<Validity>,
 }
 
@@ -67,7 +68,7 @@ impl ClientFiles {
                 source,
             })?;
 
-        let trusted = match &self.ca {
+        let trust_store = match &self.ca {
             _ if self.insecure_skip_verify => None,
             Some(ca) => Some(TrustStore::from_file(flags.ca, ca)?),
             None => Some(TrustStore::from_system(flags.ca)?),
@@ -75,12 +76,12 @@ impl ClientFiles {
         let mut validities = Vec::new();
         // Expiry is reported only for CAs from a file, and not for those of the system.
         if self.ca.is_some()
-            && let Some(trusted) = &trusted
+            && let Some(trust_store) = &trust_store
         {
-            validities.extend(trusted.validity(flags.ca));
+            validities.extend(trust_store.validity(flags.ca));
         }
 
-        let verifier = ServerVerifier::new(trusted, self.allowed.clone(), provider.clone())?;
+        let verifier = ServerVerifier::new(trust_store, self.allowed.clone(), provider.clone())?;
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
@@ -89,12 +90,13 @@ impl ClientFiles {
             match files::require_both_or_neither(flags, self.cert.as_ref(), self.key.as_ref())? {
                 None => builder.with_no_client_auth(),
                 Some((cert, key)) => {
-                    let pair = files::load_certified_key(flags, cert, key, &provider)?;
-                    validities.extend(Validity::from_chain(flags.cert, &pair.cert));
+                    let certified_key = files::load_certified_key(flags, cert, key, &provider)?;
+                    validities.extend(Validity::from_chain(flags.cert, &certified_key.cert));
                     if is_for_proxy {
-                        files::reject_common_name(flags.cert, cert, &pair)?;
+                        files::reject_common_name(flags.cert, cert, &certified_key)?;
                     }
-                    builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
+                    builder
+                        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)))
                 }
             };
 
@@ -109,12 +111,12 @@ impl ClientFiles {
     }
 }
 
-/// The status of the files that a client uses now.
+/// The validity periods of a client's current certificates, and the error of a failed reload.
 #[must_use]
 pub fn client_certificate_status(tls: &ClientTls) -> CertificateStatus {
     CertificateStatus {
-        validities: tls.0.files.current().validities.clone(),
-        failure: tls.0.files.failure(),
+        validities: tls.0.configs.current().validities.clone(),
+        failure: tls.0.configs.reload_error(),
     }
 }
 
@@ -125,7 +127,8 @@ pub struct ClientTls(ClientState);
 
 #[derive(Clone)]
 struct ClientState {
-    files: Arc<ReloadingValue<ClientConfigs>>,
+    /// Rebuilt when a file changes.
+    configs: Arc<ReloadingValue<ClientConfigs>>,
     expiry_log: ExpiryLog,
 }
 
@@ -155,17 +158,17 @@ impl ClientTls {
     }
 
     fn load_with(files: ClientFiles, is_for_proxy: bool) -> Result<ClientTls, TlsError> {
-        let revoked = files.allowed.revoked.as_ref().map(|file| &file.path);
+        let revocation_path = files.allowed.revoked.as_ref().map(|file| &file.path);
         let paths = [&files.ca, &files.cert, &files.key].map(Option::as_ref);
         let paths = paths
             .into_iter()
-            .chain([revoked])
+            .chain([revocation_path])
             .flatten()
             .cloned()
             .collect();
 
         Ok(ClientTls(ClientState {
-            files: Arc::new(ReloadingValue::new(paths, move || {
+            configs: Arc::new(ReloadingValue::new(paths, move || {
                 files.load(is_for_proxy)
             })?),
             expiry_log: ExpiryLog::default(),
@@ -192,9 +195,9 @@ impl ClientTls {
                 format!("{host:?} is not a host name"),
             )
         })?;
-        self.0.expiry_log.start(&self.0.files);
+        self.0.expiry_log.start(&self.0.configs);
 
-        let configs = self.0.files.current();
+        let configs = self.0.configs.current();
         let config = match alpn {
             Alpn::Http2 => &configs.http2,
             Alpn::Http1 => &configs.http1,

@@ -12,14 +12,16 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The type of a frame with headers, and its flag for a request without a body (RFC 9113, 6.2).
+/// The type of a frame with headers (RFC 9113, 6.2).
 const HEADERS: u8 = 0x1;
+/// The flag of such a frame if no body follows.
 const END_STREAM: u8 = 0x1;
 /// Larger writes are not held back, because they would have to be copied.
 const BUFFERED_BYTES_MAX: usize = 1 << 10;
 
-/// The stream of an HTTP/2 client. It holds back the headers of a request until the tasks that are
-/// ready have run once. The bytes and their order do not change.
+/// The stream of an HTTP/2 client, which delays a small write as `TCP_CORK` does. It buffers the
+/// headers of a request until the tasks that are ready have run once. The bytes and their order do
+/// not change.
 #[derive(Debug)]
 pub struct Corked<S> {
     stream: S,
@@ -48,8 +50,8 @@ fn is_headers_before_body(data: &[u8]) -> bool {
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
-    /// Writes all that is held, and with it as much of `extra` as the stream takes. Returns the
-    /// number of bytes written from `extra`.
+    /// Writes the whole buffer, and in the same call as much of `extra` as the stream accepts.
+    /// Returns the number of bytes written from `extra`.
     fn poll_write_buffered(
         &mut self,
         cx: &mut Context<'_>,
@@ -148,6 +150,7 @@ mod tests {
     fn headers_are_buffered_for_one_flush() {
         let mut corked = Corked::new(Vec::new());
         let cx = &mut Context::from_waker(Waker::noop());
+        // Polls the flush once, and returns the bytes that have reached the underlying stream.
         let mut write_and_flush = |data: &[u8]| {
             if !data.is_empty() {
                 assert!(matches!(
@@ -188,9 +191,8 @@ mod tests {
             };
 
             let mut received = Vec::new();
-            tokio::join!(sending, remote.read_to_end(&mut received))
-                .1
-                .unwrap();
+            let ((), read_result) = tokio::join!(sending, remote.read_to_end(&mut received));
+            read_result.unwrap();
             assert_eq!(received, frames.concat(), "{capacity}");
         }
     }

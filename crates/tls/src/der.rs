@@ -54,9 +54,11 @@ pub(crate) fn parse_sequence(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
 pub(crate) fn encode_element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let contents = parts.concat();
     let length = contents.len().to_be_bytes();
-    let length_bytes = &length[length.iter().take_while(|digit| **digit == 0).count()..];
+    let leading_zeros = length.iter().take_while(|byte| **byte == 0).count();
+    let length_bytes = &length[leading_zeros..];
 
-    // A length below 128 takes one byte. Otherwise that byte counts the bytes of the length.
+    // A length below 128 takes one byte. Otherwise that byte has its top bit set, and counts the
+    // bytes of the length, which follow it.
     match u8::try_from(contents.len()) {
         Ok(short @ ..0x80) => [&[tag, short][..], &contents].concat(),
         _ => [

@@ -7,7 +7,7 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 /// Why certificate files cannot be used. Each message names the flag.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A flag was given without another one that it needs.
+    /// Only one half of a pair of flags was given, such as a certificate without its key.
     #[error("{given} needs {missing}")]
     Half {
         /// The flag that was given.
@@ -71,7 +71,7 @@ pub enum TlsError {
 /// Explains why a handshake or connection failed.
 pub fn explain(error: &io::Error) -> String {
     match error.get_ref().and_then(find_tls_error) {
-        Some(tls) => explain_tls(tls),
+        Some(tls) => explain_tls_error(tls),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             "the connection was closed during the TLS handshake".to_owned()
         }
@@ -100,7 +100,7 @@ fn find_tls_error<'e>(
     None
 }
 
-fn explain_tls(error: &Error) -> String {
+fn explain_tls_error(error: &Error) -> String {
     let text = match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the other side's certificate is not from a trusted CA"
@@ -161,7 +161,7 @@ fn explain_tls(error: &Error) -> String {
     text.to_owned()
 }
 
-/// In the error for a certificate of the CA that `quorate certs` makes for members.
+/// Part of the error for a certificate of the CA that `quorate certs` makes for members.
 pub const PEER_CA_HINT: &str = "it belongs to a node's peer port";
 /// Part of the error for a certificate of the CA that `quorate certs` makes for clients.
 pub const CLIENT_CA_HINT: &str = "it belongs to a client port";

@@ -10,20 +10,23 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::validity::renewal_notice_s;
 
-/// Clients that a listener remembers. Further ones are not reported until there is room.
+/// How many clients a listener remembers. Further ones are not reported until there is room.
 const EXPIRING_CLIENTS_MAX: usize = 256;
 /// How long a client is reported after its handshake, and the interval between its log lines.
 const RETENTION_S: i64 = 60 * 60;
 const SUBJECT_CHARS_MAX: usize = 200;
 
-/// Includes the address, because the instances of a program are renewed one by one.
+/// Identifies a client. It includes the address, because the instances of a program share a
+/// subject, but their certificates are renewed one at a time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct ClientKey {
     subject: String,
     address: IpAddr,
 }
 
+/// All times are in seconds since 1970.
 struct LastHandshake {
+    /// When the client's certificate expires.
     not_after: i64,
     seen_at_s: i64,
     logged_at_s: i64,
@@ -34,7 +37,7 @@ struct LastHandshake {
 pub(crate) struct ExpiringClients(Mutex<BTreeMap<ClientKey, LastHandshake>>);
 
 impl ExpiringClients {
-    /// Takes note of a certificate that a handshake has verified.
+    /// Records a certificate that a handshake has verified, and logs a warning if one is due.
     pub(crate) fn observe(&self, certificate: &CertificateDer<'_>, address: IpAddr, now_s: i64) {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
             return;
@@ -48,12 +51,13 @@ impl ExpiringClients {
         let client = ClientKey { subject, address };
         let dates = parsed.validity();
 
-        if self.record(
+        let is_warning_due = self.record_handshake(
             &client,
             dates.not_before.timestamp(),
             dates.not_after.timestamp(),
             now_s,
-        ) {
+        );
+        if is_warning_due {
             tracing::warn!(
                 client = %address,
                 subject = ?client.subject,
@@ -65,7 +69,13 @@ impl ExpiringClients {
 
     /// Remembers a client whose certificate is overdue for renewal, or forgets one that has renewed
     /// it. Returns whether a warning is due.
-    fn record(&self, client: &ClientKey, not_before: i64, not_after: i64, now_s: i64) -> bool {
+    fn record_handshake(
+        &self,
+        client: &ClientKey,
+        not_before: i64,
+        not_after: i64,
+        now_s: i64,
+    ) -> bool {
         let mut clients = self.0.lock();
         // The notice period is how long before its expiry a certificate should be renewed.
         if not_after - now_s > renewal_notice_s(not_before, not_after) {
@@ -78,15 +88,17 @@ impl ExpiringClients {
             return false;
         }
 
-        let logged_at_s = clients.get(client).map(|handshake| handshake.logged_at_s);
-        let logged_at_s = logged_at_s.filter(|&at_s| is_recent(at_s, now_s));
+        let recent_warning_at_s = clients
+            .get(client)
+            .map(|handshake| handshake.logged_at_s)
+            .filter(|&at_s| is_recent(at_s, now_s));
         let handshake = LastHandshake {
             not_after,
             seen_at_s: now_s,
-            logged_at_s: logged_at_s.unwrap_or(now_s),
+            logged_at_s: recent_warning_at_s.unwrap_or(now_s),
         };
         clients.insert(client.clone(), handshake);
-        logged_at_s.is_none()
+        recent_warning_at_s.is_none()
     }
 
     /// When the first of the certificates expires, among those that are still valid.
@@ -97,7 +109,7 @@ impl ExpiringClients {
             .filter(|handshake| is_recent(handshake.seen_at_s, now_s));
         recent
             .map(|handshake| handshake.not_after)
-            .filter(|&end| end >= now_s)
+            .filter(|&not_after| not_after >= now_s)
             .min()
     }
 }
@@ -113,6 +125,7 @@ mod tests {
     use super::*;
     use crate::validity::DAY_S;
 
+    const NOT_BEFORE: i64 = 0;
     const NOT_AFTER: i64 = 365 * DAY_S;
     const NOW: i64 = NOT_AFTER - DAY_S;
 
@@ -128,21 +141,25 @@ mod tests {
         let clients = ExpiringClients::default();
         let later = NOW + RETENTION_S;
 
-        assert!(clients.record(&client(0), 0, NOT_AFTER, NOW));
-        assert!(!clients.record(&client(0), 0, NOT_AFTER, later - 1));
-        assert!(clients.record(&client(0), 0, NOT_AFTER, later));
+        assert!(clients.record_handshake(&client(0), NOT_BEFORE, NOT_AFTER, NOW));
+        assert!(!clients.record_handshake(&client(0), NOT_BEFORE, NOT_AFTER, later - 1));
+        assert!(clients.record_handshake(&client(0), NOT_BEFORE, NOT_AFTER, later));
         assert_eq!(clients.next_expiry(later), Some(NOT_AFTER));
 
-        assert!(!clients.record(&client(0), NOW, NOW + NOT_AFTER, later));
+        // The client presents a renewed certificate.
+        assert!(!clients.record_handshake(&client(0), NOW, NOW + NOT_AFTER, later));
         assert_eq!(clients.next_expiry(later), None);
     }
 
     #[test]
     fn a_short_lived_certificate_is_reported_only_in_its_last_quarter() {
         let clients = ExpiringClients::default();
+        let not_after = 400;
+        let is_warning_due_at =
+            |now_s| clients.record_handshake(&client(0), NOT_BEFORE, not_after, now_s);
 
-        assert!(!clients.record(&client(0), 0, 400, 299));
-        assert!(clients.record(&client(0), 0, 400, 300));
+        assert!(!is_warning_due_at(299));
+        assert!(is_warning_due_at(300));
     }
 
     #[test]
@@ -150,13 +167,18 @@ mod tests {
         let clients = ExpiringClients::default();
         for number in 0..=EXPIRING_CLIENTS_MAX {
             assert_eq!(
-                clients.record(&client(number), 0, NOT_AFTER, NOW),
+                clients.record_handshake(&client(number), NOT_BEFORE, NOT_AFTER, NOW),
                 number < EXPIRING_CLIENTS_MAX
             );
         }
 
         let later = NOW + RETENTION_S;
         assert_eq!(clients.next_expiry(later), None);
-        assert!(clients.record(&client(EXPIRING_CLIENTS_MAX), 0, NOT_AFTER, later));
+        assert!(clients.record_handshake(
+            &client(EXPIRING_CLIENTS_MAX),
+            NOT_BEFORE,
+            NOT_AFTER,
+            later
+        ));
     }
 }

@@ -37,8 +37,8 @@ async fn run_expiry_checks<T: AsRef<[Validity]>>(files: Arc<ReloadingValue<T>>) 
     let mut throttle = WarningThrottle::default();
     loop {
         for validity in T::as_ref(&files.current()) {
-            if let Some(problem) = throttle.poll_warning(validity, unix_now_s()) {
-                let text = describe(problem, validity);
+            if let Some(problem) = throttle.warning_if_due(validity, unix_now_s()) {
+                let text = describe_problem(problem, validity);
                 tracing::warn!(flag = validity.flag, files = ?files.paths(), "{text}");
             }
         }
@@ -47,7 +47,7 @@ async fn run_expiry_checks<T: AsRef<[Validity]>>(files: Arc<ReloadingValue<T>>) 
     }
 }
 
-fn describe(problem: DateProblem, validity: &Validity) -> String {
+fn describe_problem(problem: DateProblem, validity: &Validity) -> String {
     let start = format_date(validity.not_before);
     let end = format_date(validity.not_after);
     match problem {
@@ -65,18 +65,19 @@ fn format_date(unix_s: i64) -> String {
     ASN1Time::from_timestamp(unix_s).map_or_else(|_| unix_s.to_string(), |time| time.to_string())
 }
 
-/// The last warning for each flag, and its time.
+/// The last warning and its time, for each command-line flag that names a certificate file.
 #[derive(Default)]
 struct WarningThrottle(BTreeMap<&'static str, (DateProblem, i64)>);
 
 impl WarningThrottle {
     /// The problem to log now. One that persists is repeated daily.
-    fn poll_warning(&mut self, validity: &Validity, now_s: i64) -> Option<DateProblem> {
-        let (problem, _) = DateProblem::find(validity.not_before, validity.not_after, now_s)?;
+    fn warning_if_due(&mut self, validity: &Validity, now_s: i64) -> Option<DateProblem> {
+        let (problem, _seconds_to_date) =
+            DateProblem::find(validity.not_before, validity.not_after, now_s)?;
         // The elapsed time is negative if the clock was set back, which must not silence warnings.
-        if let Some(&(last, at_s)) = self.0.get(validity.flag)
-            && last == problem
-            && (0..DAY_S).contains(&(now_s - at_s))
+        if let Some(&(last_problem, logged_at_s)) = self.0.get(validity.flag)
+            && last_problem == problem
+            && (0..DAY_S).contains(&(now_s - logged_at_s))
         {
             return None;
         }
@@ -109,7 +110,7 @@ mod tests {
             (365 * DAY_S + 1, Some(DateProblem::Expired)),
         ] {
             assert_eq!(
-                throttle.poll_warning(&validity, now_s),
+                throttle.warning_if_due(&validity, now_s),
                 expected,
                 "at {now_s}"
             );

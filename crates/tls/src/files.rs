@@ -12,16 +12,16 @@ use rustls::{
 
 use crate::{PeerCertificate, TlsError, pem, stand_in::StandIn};
 
-/// The flags that name the files, for errors.
+/// The names of the command-line flags for TLS files, for use in error messages.
 #[derive(Debug, Clone, Copy)]
 pub struct Flags {
-    /// Certificate.
+    /// The flag for the certificate.
     pub cert: &'static str,
     /// The flag for the private key.
     pub key: &'static str,
-    /// The CAs that are trusted.
+    /// The flag for the trusted CAs.
     pub ca: &'static str,
-    /// Whether clients must present a certificate; empty if there is no such flag.
+    /// The flag that makes clients present a certificate; empty if there is no such flag.
     pub client_auth: &'static str,
 }
 
@@ -31,6 +31,7 @@ pub(crate) fn require_both_or_neither<'p>(
     cert: Option<&'p PathBuf>,
     key: Option<&'p PathBuf>,
 ) -> Result<Option<(&'p Path, &'p Path)>, TlsError> {
+    // `Half` is the error for a flag that was given without its counterpart.
     let missing_flag = |given, missing| Err(TlsError::Half { given, missing });
     match (cert, key) {
         (Some(cert), Some(key)) => Ok(Some((cert, key))),
@@ -40,8 +41,8 @@ pub(crate) fn require_both_or_neither<'p>(
     }
 }
 
-/// Reads a certificate with its chain, and its key. The certificate of the key comes first,
-/// wherever it is in the file.
+/// Reads a certificate chain and a private key. The returned chain begins with the leaf, which is
+/// the certificate that matches the key, wherever that is in the file.
 pub(crate) fn load_certified_key(
     flags: Flags,
     cert: &Path,
@@ -57,7 +58,8 @@ pub(crate) fn load_certified_key(
     })?;
 
     let parse_public_key = |certificate: &CertificateDer<'_>| {
-        // The stand-in is the certificate in a form that webpki can parse. Usually it is unchanged.
+        // webpki cannot parse some certificates that Go accepts. A `StandIn` is an equivalent copy
+        // that it can parse.
         let stand_in = StandIn::for_leaf(certificate).certificate;
         ParsedCertificate::try_from(&stand_in).map(|parsed| parsed.subject_public_key_info())
     };
@@ -66,7 +68,7 @@ pub(crate) fn load_certified_key(
         parse_public_key(certificate).is_ok_and(|actual| Some(&actual) == expected_key.as_ref())
     });
     let Some(leaf_index) = leaf_index else {
-        // A certificate that cannot be parsed may be the key's own, so that error takes precedence.
+        // A certificate that cannot be parsed may be the leaf, so that error takes precedence.
         let parse_error = chain
             .iter()
             .find_map(|certificate| parse_public_key(certificate).err());
@@ -84,7 +86,7 @@ pub(crate) fn load_certified_key(
         });
     };
 
-    // The certificates before the key's own are its issuers, from the root down.
+    // If the leaf is not first, the file lists the chain from the root down. TLS needs the reverse.
     chain[..=leaf_index].reverse();
     Ok(CertifiedKey::new(chain, private_key))
 }
@@ -97,9 +99,13 @@ pub(crate) fn load_certified_key(
 pub(crate) fn reject_common_name(
     flag: &'static str,
     path: &Path,
-    pair: &CertifiedKey,
+    certified_key: &CertifiedKey,
 ) -> Result<(), TlsError> {
-    match pair.cert.first().map(PeerCertificate::from_certificate) {
+    match certified_key
+        .cert
+        .first()
+        .map(PeerCertificate::from_certificate)
+    {
         Some(leaf) if !leaf.common_name.is_empty() => Err(TlsError::Content {
             flag,
             path: path.to_owned(),

@@ -18,12 +18,12 @@ use tokio::{
 
 use crate::error::explain;
 
-/// A stream that reports when data is read for the first time.
+/// A stream that reports when the server is first heard from, that is, when its first read ends.
 #[derive(Debug)]
 pub struct Heard<S> {
     stream: S,
     /// Reports the result of the first read; `None` once it has.
-    first_read: Option<oneshot::Sender<io::Result<()>>>,
+    first_read_sender: Option<oneshot::Sender<io::Result<()>>>,
 }
 
 /// Wraps a stream. The receiver resolves once the first bytes are read, or with the reason why
@@ -32,7 +32,7 @@ pub fn heard<S>(stream: S) -> (Heard<S>, oneshot::Receiver<io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     let stream = Heard {
         stream,
-        first_read: Some(sender),
+        first_read_sender: Some(sender),
     };
     (stream, receiver)
 }
@@ -47,7 +47,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heard<S> {
         let filled_before = buf.filled().len();
         let result = ready!(Pin::new(&mut this.stream).poll_read(cx, buf));
 
-        if let Some(sender) = this.first_read.take() {
+        if let Some(sender) = this.first_read_sender.take() {
             let _ = sender.send(match &result {
                 Ok(()) if buf.filled().len() > filled_before => Ok(()),
                 Ok(()) => Err(io::Error::new(

@@ -40,7 +40,8 @@ impl Default for Protocols {
 }
 
 impl Protocols {
-    /// Whether anybody can connect: whether there is a cipher suite for one of the versions.
+    /// Whether a handshake is possible with these settings: at least one of the accepted versions
+    /// must have an accepted cipher suite.
     #[must_use]
     pub fn are_possible(&self) -> bool {
         let versions = self.versions();
@@ -57,6 +58,7 @@ impl Protocols {
         accepted.map(|(_, version)| version).collect()
     }
 
+    /// The default crypto provider, restricted to the accepted cipher suites.
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = default_provider();
         if let Some(suites) = &self.suites {
@@ -69,13 +71,13 @@ impl Protocols {
     }
 }
 
-/// The cipher suite with a name that Go knows, and whether it is supported. `None` if there is no
-/// such suite.
+/// Looks up a cipher suite by its name in Go, which etcd's flags use. Returns the suite and whether
+/// rustls supports it, or `None` if the name is unknown.
 #[must_use]
 pub fn cipher_suite(name: &str) -> Option<(CipherSuite, bool)> {
-    // rustls distinguishes the suites of TLS 1.3 by a prefix, and Go has two names without the
-    // hash.
-    let names = [
+    // rustls names the suites of TLS 1.3 `TLS13_*` instead of `TLS_*`. Go also accepts the names of
+    // the two ChaCha20 suites without their `_SHA256` suffix.
+    let spellings = [
         name.to_owned(),
         name.replacen("TLS_", "TLS13_", 1),
         format!("{name}_SHA256"),
@@ -84,7 +86,7 @@ pub fn cipher_suite(name: &str) -> Option<(CipherSuite, bool)> {
     let suite = (0..=u16::MAX).map(CipherSuite::from).find(|suite| {
         suite
             .as_str()
-            .is_some_and(|suite_name| names.iter().any(|name| name == suite_name))
+            .is_some_and(|suite_name| spellings.iter().any(|spelling| spelling == suite_name))
     })?;
 
     let supported = default_provider().cipher_suites;

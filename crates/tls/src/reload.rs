@@ -22,8 +22,8 @@ struct FileVersion {
     inode: u64,
     modified: Option<SystemTime>,
     length: u64,
-    /// The owner, group and mode. A file that was unreadable is loaded once they are corrected.
-    access: [u32; 3],
+    /// Included so that an unreadable file is loaded once its permissions are corrected.
+    owner_group_mode: [u32; 3],
 }
 
 /// `None` if the file is missing or cannot be examined.
@@ -33,7 +33,7 @@ fn file_version(path: &PathBuf) -> Option<FileVersion> {
         inode: meta.ino(),
         modified: meta.modified().ok(),
         length: meta.len(),
-        access: [meta.uid(), meta.gid(), meta.mode()],
+        owner_group_mode: [meta.uid(), meta.gid(), meta.mode()],
     })
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct ReloadingValue<T> {
     load: Loader<T>,
     current: ArcSwap<T>,
     last_check: Mutex<LastCheck>,
-    failure: Mutex<Option<String>>,
+    reload_error: Mutex<Option<String>>,
 }
 
 impl<T> ReloadingValue<T> {
@@ -63,7 +63,7 @@ impl<T> ReloadingValue<T> {
         paths: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<ReloadingValue<T>, TlsError> {
-        // Before loading, so that the next check notices changes made in the meantime.
+        // Read the versions before loading, so that the next check notices any change in between.
         let versions = paths.iter().map(file_version).collect();
         Ok(ReloadingValue {
             current: ArcSwap::from_pointee(load()?),
@@ -73,7 +73,7 @@ impl<T> ReloadingValue<T> {
                 time: Instant::now(),
                 versions,
             }),
-            failure: Mutex::default(),
+            reload_error: Mutex::default(),
         })
     }
 
@@ -102,13 +102,13 @@ impl<T> ReloadingValue<T> {
     }
 
     /// Why the files could not be used when they last changed; `None` if they were loaded.
-    pub(crate) fn failure(&self) -> Option<String> {
-        self.failure.lock().clone()
+    pub(crate) fn reload_error(&self) -> Option<String> {
+        self.reload_error.lock().clone()
     }
 
     fn reload(&self) {
         let loaded = (self.load)();
-        *self.failure.lock() = loaded.as_ref().err().map(ToString::to_string);
+        *self.reload_error.lock() = loaded.as_ref().err().map(ToString::to_string);
 
         match loaded {
             Ok(value) => {

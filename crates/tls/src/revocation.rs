@@ -13,7 +13,7 @@ use crate::{TlsError, files, pem};
 /// A file with revocation lists, in PEM or DER.
 #[derive(Debug, Clone)]
 pub struct RevocationFile {
-    /// The flag that names it.
+    /// The command-line flag that names the file, for error messages.
     pub flag: &'static str,
     /// The file.
     pub path: PathBuf,
@@ -47,6 +47,7 @@ impl RevocationFile {
     }
 }
 
+/// Parses a revocation list, and checks that one of the `trusted` certificates has signed it.
 fn verify_list(
     der: &[u8],
     trusted: &[X509Certificate<'_>],
@@ -63,6 +64,7 @@ fn verify_list(
             "none of the trusted CAs has signed the revocation list of {issuer}"
         ));
     }
+    // Version 1 has no version field, and webpki supports only version 2.
     if list.version().is_none() {
         return Err("a revocation list has version 1: create it with version 2, which openssl does if there are crl_extensions".to_owned());
     }

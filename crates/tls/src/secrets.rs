@@ -1,12 +1,12 @@
-//! Removes secrets from messages that repeat what somebody typed: a password in a URL, or a private
-//! key in the place of its path.
+//! Removes secrets from messages that quote user input: a password in a URL, or a private key that
+//! was given instead of its path.
 
 /// What a message shows in the place of a secret.
 pub const HIDDEN: &str = "(hidden)";
 
-/// How the label of every private key in PEM ends.
-const KEY_LABEL: &str = "PRIVATE KEY-----";
-/// How PEM begins when it is encoded once more, as in a secret of Kubernetes.
+/// The end of both the BEGIN and the END marker of every private key in PEM.
+const KEY_MARKER_SUFFIX: &str = "PRIVATE KEY-----";
+/// `-----BEGIN` in base64. A Kubernetes secret holds PEM that is encoded again in this way.
 pub(crate) const BASE64_PEM_PREFIX: &str = "LS0tLS1CRUdJTi";
 /// The length of the shortest private key in base64, which is one for Ed25519.
 const BASE64_KEY_CHARS_MIN: usize = 64;
@@ -38,30 +38,36 @@ pub fn hide_in_url(url: &str) -> String {
 /// The text without private keys in PEM or base64.
 pub(crate) fn hide_keys(text: &str) -> String {
     // Every second part lies between BEGIN and END, or is a key whose end has been cut off.
-    let parts = text.split(KEY_LABEL).enumerate().map(|(index, part)| {
-        if index.is_multiple_of(2) {
-            return hide_base64(part);
-        }
+    let parts = text
+        .split(KEY_MARKER_SUFFIX)
+        .enumerate()
+        .map(|(index, part)| {
+            if index.is_multiple_of(2) {
+                return hide_base64_keys(part);
+            }
 
-        // The start of the END marker is hidden with the key, so put it back.
-        let end_marker = if part.contains("-----END") {
-            "-----END "
-        } else {
-            ""
-        };
-        format!("{HIDDEN}{end_marker}")
-    });
-    parts.collect::<Vec<_>>().join(KEY_LABEL)
+            // The start of the END marker is hidden with the key, so put it back.
+            let end_marker = if part.contains("-----END") {
+                "-----END "
+            } else {
+                ""
+            };
+            format!("{HIDDEN}{end_marker}")
+        });
+    parts.collect::<Vec<_>>().join(KEY_MARKER_SUFFIX)
 }
 
 /// Hides keys in base64 that have no PEM markers. A key may span several lines.
-fn hide_base64(text: &str) -> String {
+///
+/// The text is split into runs of base64 digits, each with the separator that follows it. The first
+/// run of a key is replaced with [`HIDDEN`], and its other runs are dropped.
+fn hide_base64_keys(text: &str) -> String {
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/".contains(c);
     let mut is_in_key = false;
     let runs = text.split_inclusive(|c| !is_base64(c)).map(|run| {
         let (digits, separator) = run.split_at(run.trim_end_matches(|c| !is_base64(c)).len());
         let begins_key = digits.len() >= BASE64_KEY_CHARS_MIN && starts_like_der_or_pem(digits);
-        let shown = match (is_in_key, begins_key) {
+        let replacement = match (is_in_key, begins_key) {
             (true, _) => "",
             (false, true) => HIDDEN,
             (false, false) => digits,
@@ -70,10 +76,12 @@ fn hide_base64(text: &str) -> String {
         // A key continues only after a full line. A run of at most one character is a part of a
         // line end: the `n` or `r` of an escape, or the empty run between two separators.
         let may_continue = digits.len() >= BASE64_KEY_CHARS_MIN || digits.len() <= 1;
-        is_in_key = (is_in_key || begins_key)
-            && may_continue
-            && matches!(separator, "\n" | "\r" | "\\" | " ");
-        [shown, if is_in_key { "" } else { separator }].concat()
+        // A line break may have been escaped, or replaced with a space.
+        let is_line_break = matches!(separator, "\n" | "\r" | "\\" | " ");
+        is_in_key = (is_in_key || begins_key) && may_continue && is_line_break;
+
+        let visible_separator = if is_in_key { "" } else { separator };
+        [replacement, visible_separator].concat()
     });
     runs.collect()
 }

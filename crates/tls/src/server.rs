@@ -42,16 +42,17 @@ pub struct ServerFiles {
     /// The trusted CAs or certificates of clients. If this is set, clients must present a
     /// certificate, as in etcd.
     pub trusted_ca: Option<PathBuf>,
-    /// Which of those clients are accepted.
+    /// Further restrictions on trusted clients: their permitted names, and revoked certificates.
     pub allowed: Allowed,
     /// Which versions and cipher suites are accepted.
     pub protocols: Protocols,
-    /// The flags that name these files.
+    /// The names of the command-line flags for these files, for use in messages.
     pub flags: Flags,
 }
 
 impl ServerFiles {
-    /// Combines the files given by flags; `None` if there are none.
+    /// Builds the settings from the values of command-line flags; `None` if no file is given.
+    /// `flags` holds the names of those flags.
     ///
     /// # Errors
     /// If a file is given without another one that it needs.
@@ -60,17 +61,17 @@ impl ServerFiles {
         cert: Option<&PathBuf>,
         key: Option<&PathBuf>,
         trusted_ca: Option<&PathBuf>,
-        client_auth: bool,
+        requires_client_cert: bool,
     ) -> Result<Option<ServerFiles>, TlsError> {
-        let pair = files::require_both_or_neither(flags, cert, key)?;
-        if client_auth && trusted_ca.is_none() {
+        let cert_and_key = files::require_both_or_neither(flags, cert, key)?;
+        if requires_client_cert && trusted_ca.is_none() {
             return Err(TlsError::NoClientCa {
                 auth_flag: flags.client_auth,
                 ca_flag: flags.ca,
             });
         }
 
-        match pair {
+        match cert_and_key {
             Some((cert, key)) => Ok(Some(ServerFiles {
                 cert: cert.to_owned(),
                 key: key.to_owned(),
@@ -80,8 +81,8 @@ impl ServerFiles {
                 flags,
             })),
             // `Half` is the error for one of two flags that need each other.
-            None if client_auth || trusted_ca.is_some() => Err(TlsError::Half {
-                given: if client_auth {
+            None if requires_client_cert || trusted_ca.is_some() => Err(TlsError::Half {
+                given: if requires_client_cert {
                     flags.client_auth
                 } else {
                     flags.ca
@@ -109,8 +110,8 @@ impl ServerFiles {
     fn load(&self) -> Result<LoadedConfig, TlsError> {
         let flags = self.flags;
         let provider = self.protocols.provider();
-        let pair = files::load_certified_key(flags, &self.cert, &self.key, &provider)?;
-        let mut validities = Vec::from_iter(Validity::from_chain(flags.cert, &pair.cert));
+        let certified_key = files::load_certified_key(flags, &self.cert, &self.key, &provider)?;
+        let mut validities = Vec::from_iter(Validity::from_chain(flags.cert, &certified_key.cert));
 
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&self.protocols.versions())
@@ -121,14 +122,15 @@ impl ServerFiles {
         let builder = match &self.trusted_ca {
             None => builder.with_no_client_auth(),
             Some(ca) => {
-                let trusted = TrustStore::from_file(flags.ca, ca)?;
-                validities.extend(trusted.validity(flags.ca));
-                let verifier = ClientVerifier::new(trusted, self.allowed.clone(), provider)?;
+                let trust_store = TrustStore::from_file(flags.ca, ca)?;
+                validities.extend(trust_store.validity(flags.ca));
+                let verifier = ClientVerifier::new(trust_store, self.allowed.clone(), provider)?;
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
 
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
+        let mut config =
+            builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         if self.trusted_ca.is_some() {
             // rustls does not verify the certificate of a resumed session. A client that kept
@@ -155,12 +157,12 @@ impl AsRef<[Validity]> for LoadedConfig {
     }
 }
 
-/// The status of the files that a server uses now.
+/// The validity periods of a server's current certificates, and the error of a failed reload.
 #[must_use]
 pub fn server_certificate_status(tls: &ServerTls) -> CertificateStatus {
     CertificateStatus {
-        validities: tls.0.files.current().validities.clone(),
-        failure: tls.0.files.failure(),
+        validities: tls.0.loaded_config.current().validities.clone(),
+        failure: tls.0.loaded_config.reload_error(),
     }
 }
 
@@ -174,7 +176,7 @@ pub fn next_client_expiry(tls: &ServerTls) -> Option<i64> {
 /// Logs warnings about the dates of the server's certificate and CAs, until `tls` and its clones
 /// are dropped. Must be called on a Tokio runtime.
 pub fn log_server_expiry(tls: &ServerTls) {
-    tls.0.expiry_log.start(&tls.0.files);
+    tls.0.expiry_log.start(&tls.0.loaded_config);
 }
 
 /// Accepts TLS connections.
@@ -183,7 +185,8 @@ pub struct ServerTls(ServerState);
 
 #[derive(Clone)]
 struct ServerState {
-    files: Arc<ReloadingValue<LoadedConfig>>,
+    /// Rebuilt when a file changes.
+    loaded_config: Arc<ReloadingValue<LoadedConfig>>,
     expiry_log: ExpiryLog,
     expiring_clients: Arc<ExpiringClients>,
 }
@@ -200,17 +203,17 @@ impl ServerTls {
     /// # Errors
     /// If they cannot be used.
     pub fn load(files: ServerFiles) -> Result<ServerTls, TlsError> {
-        let revoked = files.allowed.revoked.as_ref().map(|file| &file.path);
+        let revocation_path = files.allowed.revoked.as_ref().map(|file| &file.path);
         let paths = [
             Some(&files.cert),
             Some(&files.key),
             files.trusted_ca.as_ref(),
-            revoked,
+            revocation_path,
         ];
         let paths = paths.into_iter().flatten().cloned().collect();
 
         Ok(ServerTls(ServerState {
-            files: Arc::new(ReloadingValue::new(paths, move || files.load())?),
+            loaded_config: Arc::new(ReloadingValue::new(paths, move || files.load())?),
             expiry_log: ExpiryLog::default(),
             expiring_clients: Arc::default(),
         }))
@@ -231,7 +234,7 @@ impl ServerTls {
                 return Err(reject_plain_http(stream).await);
             }
 
-            let acceptor = TlsAcceptor::from(self.0.files.current().config.clone());
+            let acceptor = TlsAcceptor::from(self.0.loaded_config.current().config.clone());
             match acceptor.accept(stream).into_fallible().await {
                 Ok(stream) => Ok(stream),
                 Err((error, stream)) => {
@@ -282,12 +285,12 @@ pub async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
 /// the connection, and the reason would be lost.
 async fn drain_and_close(mut stream: TcpStream) {
     let mut unread = [0; 4096];
-    let closed = async {
+    let draining = async {
         stream.shutdown().await?;
         while stream.read(&mut unread).await? > 0 {}
         io::Result::Ok(())
     };
-    let _ = tokio::time::timeout(LINGER_TIMEOUT, closed).await;
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, draining).await;
 }
 
 async fn reject_plain_http(mut stream: TcpStream) -> io::Error {

@@ -1,23 +1,23 @@
-//! Lets webpki, the verifier of rustls, check certificates that Go accepts and that it would refuse
-//! for their form alone.
+//! Lets webpki, the verifier of rustls, check certificates that Go accepts but that webpki would
+//! refuse only because of their form.
 //!
-//! webpki reads a stand-in: a copy of the certificate that says the same in a form that it accepts.
+//! webpki reads a stand-in: an equivalent copy of the certificate, in a form that it accepts.
 //!
 //! | certificate | stand-in |
 //! | --- | --- |
 //! | version 1, as the first of a chain | version 3 without extensions |
 //! | `CA:TRUE`, as the first of a chain | without basic constraints, which only matter for an issuer |
 //! | `anyExtendedKeyUsage` | without extended key usage, which also allows every use |
-//! | critical `certificatePolicies` | without them: no particular policy is required, so each will do |
+//! | critical `certificatePolicies` | without them: no policy is required, so any is acceptable |
 //!
 //! All other bytes are copied, so webpki still checks the chain, times, names, usage and name
-//! constraints. Nobody has signed a stand-in. When webpki asks whether a signature is valid for
-//! one, [`OriginalSignatureVerifier`] answers whether it is valid for the certificate that it was
-//! made from. A stand-in is therefore only accepted if its issuer has signed a certificate with the
-//! same meaning, and it is never a CA unless that certificate is.
+//! constraints. The issuer's signature does not match the rewritten bytes, so
+//! [`OriginalSignatureVerifier`] checks it against the bytes of the original certificate instead.
+//! A stand-in is therefore only accepted if its issuer has signed a certificate with the same
+//! meaning, and it is never a CA unless that certificate is.
 //!
-//! So one verifier builds all chains. Of the others, openssl needs libclang to build on aws-lc,
-//! x509-validator lets version 1 act as a CA, and pkix-path builds no chains.
+//! This avoids a second verifier. The alternatives are unsuitable: openssl needs libclang to build
+//! on aws-lc, x509-validator lets version 1 act as a CA, and pkix-path builds no chains.
 
 use std::borrow::Cow;
 
@@ -32,10 +32,11 @@ use x509_parser::{
 
 use crate::der::{self, Element, INTEGER, SEQUENCE};
 
-/// The field that says "version 3". Certificates of version 1 do not have it.
-const VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
+/// The encoded version field of a version 3 certificate: the tag `[0]` around the INTEGER 2, since
+/// versions count from 0. Certificates of version 1 do not have this field.
+const VERSION_3_FIELD: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
 /// The fields of version 1: serial number, algorithm, issuer, validity, subject and key.
-const VERSION_1_FIELDS: usize = 6;
+const VERSION_1_FIELD_COUNT: usize = 6;
 /// The tag of the field with the extensions.
 const EXTENSIONS_TAG: u8 = 0xa3;
 
@@ -86,9 +87,11 @@ impl<'a> StandIn<'a> {
         StandIn::try_rewrite(certificate, role).unwrap_or_else(|| StandIn::unchanged(certificate))
     }
 
-    /// Records an unchanged certificate as its own original. Otherwise the other side could present
-    /// the unsigned stand-in of a certificate, followed by that certificate, and the stand-in would
-    /// be accepted on the strength of the later certificate's signature.
+    /// Wraps a certificate without rewriting it.
+    ///
+    /// It still gets a [`SignedPart`], so that its signature is checked against its own bytes.
+    /// Otherwise the other side could present the stand-in of a certificate, followed by that
+    /// certificate. The verifier would map the first to the bytes of the second, and accept it.
     fn unchanged(certificate: &'a [u8]) -> StandIn<'a> {
         let signed = der::parse_sequence(certificate).and_then(|fields| fields.first().copied());
         StandIn {
@@ -113,11 +116,11 @@ impl<'a> StandIn<'a> {
         let rewritten = rewrite_signed_part(&der::parse_sequence(signed.encoded)?, role)?;
         // No signature covers the outermost length. If its encoding is not canonical, rewriting
         // would correct it and hide the defect from webpki.
-        if der::encode_element(
+        let canonical = der::encode_element(
             SEQUENCE,
             &[signed.encoded, algorithm.encoded, signature.encoded],
-        ) != certificate
-        {
+        );
+        if canonical != certificate {
             return None;
         }
 
@@ -140,24 +143,27 @@ impl<'a> StandIn<'a> {
 fn rewrite_signed_part(fields: &[Element<'_>], role: ChainRole) -> Option<Vec<u8>> {
     let mut parts: Vec<&[u8]> = fields.iter().map(|field| field.encoded).collect();
     // Version 1 has no version field, so it begins with the serial number.
-    if role == ChainRole::Leaf && fields.len() == VERSION_1_FIELDS && fields[0].tag == INTEGER {
-        parts.insert(0, VERSION_3);
+    if role == ChainRole::Leaf && fields.len() == VERSION_1_FIELD_COUNT && fields[0].tag == INTEGER
+    {
+        parts.insert(0, VERSION_3_FIELD);
         return Some(der::encode_element(SEQUENCE, &parts));
     }
 
     let extensions_field = fields.last().filter(|last| last.tag == EXTENSIONS_TAG)?;
     let original_extensions = der::parse_sequence(extensions_field.contents)?;
-    let kept = original_extensions
+    let kept_extensions: Vec<&[u8]> = original_extensions
         .iter()
-        .map(|extension| extension.encoded);
-    let kept: Vec<&[u8]> = kept
+        .map(|extension| extension.encoded)
         .filter(|extension| !should_omit_extension(extension, role))
         .collect();
-    if kept.len() == original_extensions.len() {
+    if kept_extensions.len() == original_extensions.len() {
         return None;
     }
 
-    let extensions = der::encode_element(EXTENSIONS_TAG, &[&der::encode_element(SEQUENCE, &kept)]);
+    let extensions = der::encode_element(
+        EXTENSIONS_TAG,
+        &[&der::encode_element(SEQUENCE, &kept_extensions)],
+    );
     *parts.last_mut()? = &extensions;
     Some(der::encode_element(SEQUENCE, &parts))
 }
@@ -179,9 +185,9 @@ fn should_omit_extension(extension: &[u8], role: ChainRole) -> bool {
 /// A signature algorithm that checks the signatures of stand-ins against their originals.
 #[derive(Debug)]
 pub(crate) struct OriginalSignatureVerifier<'a> {
-    /// The algorithm.
+    /// The algorithm that performs the check.
     pub(crate) algorithm: &'a dyn SignatureVerificationAlgorithm,
-    /// The stand-ins of a chain, beginning with the leaf: the first match counts.
+    /// The signed parts of a chain, beginning with the leaf. The first one that matches is used.
     pub(crate) signed_parts: &'a [&'a SignedPart<'a>],
 }
 

@@ -20,7 +20,7 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A certificate and its key.
+/// The paths of a certificate and its key.
 #[derive(Debug, Clone)]
 pub struct Pair {
     /// The certificate.
@@ -29,8 +29,8 @@ pub struct Pair {
     pub key: PathBuf,
 }
 
-/// The contents of a certificate. By default it is valid for `localhost` and `127.0.0.1`, and for
-/// servers and clients.
+/// The properties that a test wants a generated certificate to have. By default it is valid for
+/// `localhost` and `127.0.0.1`, and for servers and clients.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Wanted<'a> {
     /// The common name; none if empty.

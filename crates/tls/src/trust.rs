@@ -10,8 +10,8 @@
 //! Conversely, a listed certificate that is not a CA cannot vouch for other certificates, as in
 //! etcd. webpki alone would treat it as a CA.
 //!
-//! webpki refuses some certificates for their form alone, such as those of version 1. It therefore
-//! reads a `StandIn`: a copy that says the same in a form that it accepts.
+//! webpki refuses some certificates only because of their form, such as those of version 1. It
+//! therefore reads a `StandIn`: an equivalent copy in a form that it accepts.
 
 mod chain;
 // The tests of the published package have neither `testing` nor quorate-fuzzing.
@@ -59,7 +59,7 @@ tokio::task_local! {
 pub struct Allowed {
     /// Allowed common names.
     pub common_names: Vec<String>,
-    /// Allowed hosts, for which the certificate is valid.
+    /// A certificate is also accepted if it is valid for one of these hosts.
     pub hosts: Vec<ServerName<'static>>,
     /// The file of revocation lists, or `None` to skip the check. As in etcd, certificates of CAs
     /// without a list are accepted, and the lists do not expire.
@@ -67,7 +67,7 @@ pub struct Allowed {
 }
 
 impl Allowed {
-    /// Whether all names are accepted.
+    /// Whether no name is required, so that every trusted certificate is accepted unless revoked.
     #[must_use]
     pub fn is_everybody(&self) -> bool {
         self.common_names.is_empty() && self.hosts.is_empty()
@@ -142,7 +142,7 @@ impl TrustStore {
     pub(crate) fn from_system(flag: &'static str) -> Result<TrustStore, TlsError> {
         let certificates = load_system_certificates()?;
         let mut issuers = RootCertStore::empty();
-        let (added, _) = issuers.add_parsable_certificates(certificates.iter().cloned());
+        let (added, _ignored) = issuers.add_parsable_certificates(certificates.iter().cloned());
         if added == 0 {
             return Err(TlsError::NoSystemRoots(flag));
         }
@@ -217,12 +217,12 @@ impl TrustStore {
         }
 
         // The crypto library reports a CA key that is too short as a bad signature.
-        let candidates = chain
+        let possible_issuers = chain
             .intermediates
             .iter()
             .chain(&self.certificates)
             .filter_map(parse_certificate);
-        let weakness = candidates
+        let weakness = possible_issuers
             .filter(|ca| {
                 presented
                     .iter()
@@ -350,7 +350,7 @@ fn check_validity_and_purpose(
     }
 }
 
-/// Names the cause if the signature of a handshake was refused for the size of the key.
+/// Replaces the error about a handshake's signature with a clearer one if the key is too short.
 fn explain_signature_error(certificate: &CertificateDer<'_>, error: Error) -> Error {
     match parse_certificate(certificate)
         .and_then(|parsed| weak_key::public_key_weakness(parsed.public_key()))
@@ -360,8 +360,8 @@ fn explain_signature_error(certificate: &CertificateDer<'_>, error: Error) -> Er
     }
 }
 
-/// Checks that the other side signed the handshake with the key of its certificate. There are no
-/// exceptions.
+/// Generates the methods that both verifiers share. They check that the other side has signed the
+/// handshake with the key of its certificate, even if any certificate is accepted.
 macro_rules! handshake_signature_methods {
     () => {
         fn verify_tls12_signature(

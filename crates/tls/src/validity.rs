@@ -4,8 +4,9 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub(crate) const DAY_S: i64 = 24 * 60 * 60;
-/// The least notice that a program gives before one of its own certificates expires.
+/// A program warns at least this long before one of its own certificates expires.
 const NOTICE_S_MIN: i64 = DAY_S;
+/// No certificate counts as overdue for renewal earlier than this before its expiry.
 const NOTICE_S_MAX: i64 = 30 * DAY_S;
 
 /// The time against which handshakes check certificates, in seconds since 1970.
@@ -32,15 +33,17 @@ pub enum DateProblem {
 }
 
 impl DateProblem {
-    /// The problem at `now_s`, and the seconds between then and the date in question. `None` if the
-    /// certificate is valid and not overdue for renewal.
+    /// The problem at `now_s`, and the distance in seconds to `not_after` (or to `not_before`, for
+    /// `NotYetValid`). `None` if the certificate is valid and not overdue for renewal.
     #[must_use]
     pub fn find(not_before: i64, not_after: i64, now_s: i64) -> Option<(DateProblem, u64)> {
         let notice_s = renewal_notice_s(not_before, not_after).max(NOTICE_S_MIN);
         match not_after.saturating_sub(now_s) {
             ..0 => Some((DateProblem::Expired, now_s.abs_diff(not_after))),
             _ if now_s < not_before => Some((DateProblem::NotYetValid, now_s.abs_diff(not_before))),
-            left_s if left_s <= notice_s => Some((DateProblem::Expiring, left_s.unsigned_abs())),
+            remaining_s if remaining_s <= notice_s => {
+                Some((DateProblem::Expiring, remaining_s.unsigned_abs()))
+            }
             _ => None,
         }
     }
@@ -61,9 +64,9 @@ impl DateProblem {
 pub struct Validity {
     /// The command-line flag that names the file.
     pub flag: &'static str,
-    /// The first second.
+    /// The start of the period, inclusive.
     pub not_before: i64,
-    /// The last second.
+    /// The end of the period, inclusive.
     pub not_after: i64,
 }
 
@@ -82,7 +85,8 @@ impl Validity {
         parse_validities(flag, chain).min_by_key(|validity| validity.not_after)
     }
 
-    /// The validity of the CA that expires last: while a CA is being replaced, the file has both.
+    /// The validity of the CA that expires last. During a rotation the file holds both the old and
+    /// the new CA, and the expiry of the old one is harmless.
     pub(crate) fn from_trusted(
         flag: &'static str,
         trusted: &[CertificateDer<'_>],

@@ -1,5 +1,5 @@
-//! Recognizes RSA keys that are too short. The crypto library refuses them as it would a damaged
-//! key or a forged signature.
+//! Recognizes RSA keys that are too short, for clearer errors. The crypto library reports them with
+//! the same errors as a damaged key or a forged signature.
 
 use rustls::pki_types::PrivateKeyDer;
 use x509_parser::{public_key::PublicKey, x509::SubjectPublicKeyInfo};

@@ -1,9 +1,9 @@
 //! Handshakes over real sockets: which clients and servers are accepted, and which errors the
 //! others get.
 //!
-//! An `Authority` is a test CA. It issues a `Pair`, the files of a certificate and its key, with
-//! the contents that `Wanted` describes: by default valid for localhost, and for servers and
-//! clients.
+//! An `Authority` is a test CA. It issues a `Pair`: the files of a certificate and its key.
+//! `Wanted` lists the properties of that certificate, which by default is valid for localhost, and
+//! for servers and clients.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -46,18 +46,18 @@ const CLIENT_FLAGS: Flags = Flags {
 /// The server's result: the client's certificate, or `None` if the server asks for none.
 type AcceptResult = io::Result<Option<PeerCertificate>>;
 
-/// Accepts one connection and sends a greeting.
+/// Starts a server that accepts one connection and sends a greeting. Returns its address and task.
 async fn spawn_server(tls: ServerTls) -> (String, JoinHandle<AcceptResult>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let accepted = tokio::spawn(async move {
+    let server_task = tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
         let (mut stream, peer) = tls.accept(stream).await?;
         stream.write_all(b"hello").await?;
         stream.shutdown().await?;
         Ok(peer)
     });
-    (address, accepted)
+    (address, server_task)
 }
 
 /// With a `trusted_ca`, the server requires client certificates.
@@ -137,7 +137,7 @@ async fn handshake_succeeds_with_and_without_a_client_certificate() {
         ..
     } = fixture();
 
-    let (address, accepted) =
+    let (address, server_task) =
         spawn_server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
     assert_eq!(
         fetch_greeting(&address, client_files(&ca, None))
@@ -145,7 +145,7 @@ async fn handshake_succeeds_with_and_without_a_client_certificate() {
             .unwrap(),
         "hello"
     );
-    assert_eq!(accepted.await.unwrap().unwrap(), None);
+    assert_eq!(server_task.await.unwrap().unwrap(), None);
 
     let alice = ca.issue(
         "alice",
@@ -154,7 +154,7 @@ async fn handshake_succeeds_with_and_without_a_client_certificate() {
             ..Wanted::default()
         },
     );
-    let (address, accepted) =
+    let (address, server_task) =
         spawn_server(ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap()).await;
     assert_eq!(
         fetch_greeting(&address, client_files(&ca, Some(&alice)))
@@ -163,7 +163,7 @@ async fn handshake_succeeds_with_and_without_a_client_certificate() {
         "hello"
     );
     assert_eq!(
-        &*accepted.await.unwrap().unwrap().unwrap().common_name,
+        &*server_task.await.unwrap().unwrap().unwrap().common_name,
         "alice"
     );
 }
@@ -197,7 +197,7 @@ async fn invalid_server_certificates_are_rejected() {
         (&wrong_host, "for another host"),
         (&foreign, "not from a trusted CA"),
     ] {
-        let (address, accepted) =
+        let (address, server_task) =
             spawn_server(ServerTls::load(server_files(pair, None)).unwrap()).await;
         let error = fetch_greeting(&address, client_files(&ca, None))
             .await
@@ -206,17 +206,17 @@ async fn invalid_server_certificates_are_rejected() {
             error.starts_with("TLS: ") && error.contains(expected),
             "{error}"
         );
-        accepted.await.unwrap().unwrap_err();
+        server_task.await.unwrap().unwrap_err();
 
         // The same certificate is accepted by a client that skips the verification.
-        let (address, accepted) =
+        let (address, server_task) =
             spawn_server(ServerTls::load(server_files(pair, None)).unwrap()).await;
         let insecure = ClientFiles {
             insecure_skip_verify: true,
             ..client_files(&ca, None)
         };
         assert_eq!(fetch_greeting(&address, insecure).await.unwrap(), "hello");
-        accepted.await.unwrap().unwrap();
+        server_task.await.unwrap().unwrap();
     }
 }
 
@@ -255,12 +255,12 @@ async fn invalid_client_certificates_are_rejected() {
         ),
     ] {
         let tls = ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap();
-        let (address, accepted) = spawn_server(tls).await;
+        let (address, server_task) = spawn_server(tls).await;
         let error = fetch_greeting(&address, client_files(&ca, client))
             .await
             .unwrap_err();
         assert!(error.contains(client_error), "{error}");
-        let error = accepted.await.unwrap().unwrap_err().to_string();
+        let error = server_task.await.unwrap().unwrap_err().to_string();
         assert!(error.contains(server_error), "{error}");
     }
 }
@@ -287,7 +287,7 @@ async fn directly_trusted_certificate_needs_no_ca() {
     );
     let other = make_self_signed("other", Wanted::default());
 
-    for (server_pair, trusted, client_pair, expected) in [
+    for (server_pair, trusted_by_client, client_pair, expected) in [
         (&valid, &valid, &valid, Ok("hello")),
         (&expired, &expired, &valid, Err("certificate has expired")),
         (&wrong_host, &wrong_host, &valid, Err("for another host")),
@@ -302,14 +302,14 @@ async fn directly_trusted_certificate_needs_no_ca() {
     ] {
         // The server trusts the expired certificate too, so only its date can be the reason for an
         // error.
-        let both = dir.path().join("both.pem");
+        let trusted_clients = dir.path().join("both.pem");
         let texts = [&valid, &expired].map(|pair| std::fs::read_to_string(&pair.cert).unwrap());
-        std::fs::write(&both, texts.concat()).unwrap();
-        let tls = ServerTls::load(server_files(server_pair, Some(both))).unwrap();
-        let (address, accepted) = spawn_server(tls).await;
+        std::fs::write(&trusted_clients, texts.concat()).unwrap();
+        let tls = ServerTls::load(server_files(server_pair, Some(trusted_clients))).unwrap();
+        let (address, server_task) = spawn_server(tls).await;
 
         let files = ClientFiles {
-            ca: Some(trusted.cert.clone()),
+            ca: Some(trusted_by_client.cert.clone()),
             ..client_files(&ca, Some(client_pair))
         };
         let response = fetch_greeting(&address, files).await;
@@ -320,7 +320,7 @@ async fn directly_trusted_certificate_needs_no_ca() {
                 "{part}: {response:?}"
             ),
         }
-        assert_eq!(accepted.await.unwrap().is_ok(), expected.is_ok());
+        assert_eq!(server_task.await.unwrap().is_ok(), expected.is_ok());
     }
 }
 
@@ -341,13 +341,13 @@ async fn a_trusted_certificate_that_is_not_a_ca_cannot_issue_others() {
         ca: Some(leaf.clone()),
         ..client_files(&ca, None)
     };
-    let (address, accepted) =
+    let (address, server_task) =
         spawn_server(ServerTls::load(server_files(&issued, None)).unwrap()).await;
     let error = fetch_greeting(&address, client).await.unwrap_err();
     assert!(error.contains("not from a trusted CA"), "{error}");
-    accepted.await.unwrap().unwrap_err();
+    server_task.await.unwrap().unwrap_err();
 
-    let (address, accepted) =
+    let (address, server_task) =
         spawn_server(ServerTls::load(server_files(&pair, Some(leaf))).unwrap()).await;
     let error = fetch_greeting(&address, client_files(&ca, Some(&issued)))
         .await
@@ -356,7 +356,7 @@ async fn a_trusted_certificate_that_is_not_a_ca_cannot_issue_others() {
         error.contains("does not trust the CA of our certificate"),
         "{error}"
     );
-    accepted.await.unwrap().unwrap_err();
+    server_task.await.unwrap().unwrap_err();
 }
 
 /// Certificates are public, so anyone can copy one.
@@ -392,7 +392,7 @@ async fn trusted_certificate_is_rejected_without_its_key() {
             .with_cert_resolver(stolen_certificate.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let accepting = tokio::spawn(async move {
+        let attacker_task = tokio::spawn(async move {
             let (stream, _) = listener.accept().await.unwrap();
             TlsAcceptor::from(Arc::new(config))
                 .accept(stream)
@@ -403,11 +403,11 @@ async fn trusted_certificate_is_rejected_without_its_key() {
             .await
             .unwrap_err();
         assert!(error.contains("BadSignature"), "{error}");
-        assert!(!accepting.await.unwrap());
+        assert!(!attacker_task.await.unwrap());
 
         // A client presents it.
         let tls = ServerTls::load(server_files(&pair, Some(trusted.cert.clone()))).unwrap();
-        let (address, accepted) = spawn_server(tls).await;
+        let (address, server_task) = spawn_server(tls).await;
         let mut roots = RootCertStore::empty();
         roots
             .add(CertificateDer::from_pem_file(ca.cert()).unwrap())
@@ -422,7 +422,7 @@ async fn trusted_certificate_is_rejected_without_its_key() {
         let _ = connector
             .connect("localhost".try_into().unwrap(), stream)
             .await;
-        let error = accepted.await.unwrap().unwrap_err().to_string();
+        let error = server_task.await.unwrap().unwrap_err().to_string();
         assert!(error.contains("BadSignature"), "{error}");
     }
 }
@@ -443,7 +443,13 @@ async fn only_chosen_versions_and_cipher_suites_are_accepted() {
         .add(CertificateDer::from_pem_file(ca.cert()).unwrap())
         .unwrap();
 
-    for (min, max, suite, client, expected) in [
+    let suite_by_name = |name| {
+        let (suite, _is_supported) = cipher_suite(name).unwrap();
+        suite
+    };
+
+    // The first three columns configure the server.
+    for (min, max, suite, client_version, is_accepted) in [
         (Version::Tls12, Version::Tls13, None, &TLS12, true),
         (Version::Tls13, Version::Tls13, None, &TLS12, false),
         (Version::Tls13, Version::Tls13, None, &TLS13, true),
@@ -452,22 +458,22 @@ async fn only_chosen_versions_and_cipher_suites_are_accepted() {
         (Version::Tls12, Version::Tls13, Some(CHACHA), &TLS12, true),
         (Version::Tls12, Version::Tls13, Some(AES), &TLS13, true),
     ] {
-        let suites = suite.map(|name| vec![cipher_suite(name).unwrap().0]);
+        let suites = suite.map(|name| vec![suite_by_name(name)]);
         let files = ServerFiles {
             protocols: Protocols { min, max, suites },
             ..server_files(&pair, None)
         };
-        let (address, accepted) = spawn_server(ServerTls::load(files).unwrap()).await;
+        let (address, server_task) = spawn_server(ServerTls::load(files).unwrap()).await;
 
         // For TLS 1.2, the client offers only ChaCha20. The server's choice of suites does not
         // restrict TLS 1.3.
         let mut provider = default_provider();
-        let chacha = cipher_suite(CHACHA).unwrap().0;
+        let chacha = suite_by_name(CHACHA);
         provider
             .cipher_suites
             .retain(|candidate| candidate.version() == &TLS13 || candidate.suite() == chacha);
         let config = ClientConfig::builder_with_provider(provider.into());
-        let config = config.with_protocol_versions(&[client]).unwrap();
+        let config = config.with_protocol_versions(&[client_version]).unwrap();
         let config = config
             .with_root_certificates(roots.clone())
             .with_no_client_auth();
@@ -477,11 +483,11 @@ async fn only_chosen_versions_and_cipher_suites_are_accepted() {
         let connected = connector
             .connect("localhost".try_into().unwrap(), stream)
             .await;
-        let actual = (connected.is_ok(), accepted.await.unwrap().is_ok());
+        let actual = (connected.is_ok(), server_task.await.unwrap().is_ok());
         assert_eq!(
             actual,
-            (expected, expected),
-            "{min:?} to {max:?} with {suite:?}, client {client:?}"
+            (is_accepted, is_accepted),
+            "{min:?} to {max:?} with {suite:?}, client {client_version:?}"
         );
     }
 }
@@ -538,15 +544,15 @@ async fn only_allowed_names_are_accepted() {
             allowed,
             ..server_files(&pair, Some(ca.cert()))
         };
-        let (address, accepted) = spawn_server(ServerTls::load(files).unwrap()).await;
+        let (address, server_task) = spawn_server(ServerTls::load(files).unwrap()).await;
         let response = fetch_greeting(&address, client_files(&ca, Some(&node))).await;
-        let accepted = accepted.await.unwrap();
+        let server_result = server_task.await.unwrap();
 
         assert_eq!(
-            (response.is_ok(), accepted.is_ok()),
+            (response.is_ok(), server_result.is_ok()),
             (is_accepted, is_accepted)
         );
-        if let (Err(client_error), Err(server_error)) = (response, accepted) {
+        if let (Err(client_error), Err(server_error)) = (response, server_result) {
             assert!(
                 client_error.contains("does not allow the names"),
                 "{client_error}"
@@ -561,7 +567,7 @@ async fn only_allowed_names_are_accepted() {
     }
 
     // Clients check the names of servers in the same way.
-    let (address, _accepted) =
+    let (address, _server_task) =
         spawn_server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
     let files = ClientFiles {
         allowed: allow_name("node"),
@@ -581,7 +587,7 @@ async fn plain_http_peer_is_rejected_with_a_reason() {
     } = fixture();
 
     // A plain HTTP client connects to a TLS server.
-    let (address, accepted) =
+    let (address, server_task) =
         spawn_server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
     let mut plain = TcpStream::connect(&address).await.unwrap();
     plain.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
@@ -591,7 +597,7 @@ async fn plain_http_peer_is_rejected_with_a_reason() {
         response.ends_with("Client sent an HTTP request to an HTTPS server.\n"),
         "{response}"
     );
-    let error = accepted.await.unwrap().unwrap_err().to_string();
+    let error = server_task.await.unwrap().unwrap_err().to_string();
     assert_eq!(error, "the client does not speak TLS");
 
     // A TLS client connects to a plain HTTP server.
@@ -637,15 +643,16 @@ async fn revoked_certificates_are_rejected() {
     let texts = [&ca.cert(), &bob.cert, &other_ca.cert()]
         .map(|path| std::fs::read_to_string(path).unwrap());
     std::fs::write(&trusted, texts.concat()).unwrap();
-    let files = |list| ServerFiles {
+    let files_with_list = |list| ServerFiles {
         allowed: with_revocation_list(list),
         ..server_files(&pair, Some(trusted.clone()))
     };
-    let tls = ServerTls::load(files(&list)).unwrap();
+    let tls = ServerTls::load(files_with_list(&list)).unwrap();
+    // Returns the client's result and the server's result.
     let connect = async |client: &Pair| {
-        let (address, accepted) = spawn_server(tls.clone()).await;
+        let (address, server_task) = spawn_server(tls.clone()).await;
         let response = fetch_greeting(&address, client_files(&ca, Some(client))).await;
-        (response, accepted.await.unwrap())
+        (response, server_task.await.unwrap())
     };
 
     let (client_error, server_error) = connect(&alice).await;
@@ -660,18 +667,16 @@ async fn revoked_certificates_are_rejected() {
         "{server_error}"
     );
 
-    assert_eq!(connect(&bob).await.0.unwrap(), "hello");
+    let (response, _) = connect(&bob).await;
+    assert_eq!(response.unwrap(), "hello");
     let foreign = other_ca.issue("foreign", Wanted::default());
-    assert_eq!(
-        connect(&foreign).await.0.unwrap(),
-        "hello",
-        "its CA has no list"
-    );
+    let (response, _) = connect(&foreign).await;
+    assert_eq!(response.unwrap(), "hello", "its CA has no list");
 
     // This overwrites `list`. The server's certificate is added for the client's check below.
     ca.revoke(&[&alice, &bob, &pair]);
     let list_reloaded = async {
-        while connect(&bob).await.0.is_ok() {
+        while let (Ok(_greeting), _) = connect(&bob).await {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -679,14 +684,16 @@ async fn revoked_certificates_are_rejected() {
         .await
         .unwrap();
 
+    // A client with the same list rejects the server.
     let checking_client = ClientFiles {
         allowed: with_revocation_list(&list),
         ..client_files(&ca, Some(&foreign))
     };
-    let (address, _accepted) = spawn_server(tls.clone()).await;
+    let (address, _server_task) = spawn_server(tls.clone()).await;
     let error = fetch_greeting(&address, checking_client).await.unwrap_err();
     assert!(error.contains("certificate has been revoked"), "{error}");
 
+    // A server refuses to load a list from an unknown CA, or a file that is not a list.
     let untrusted_list = Authority::new(dir.path(), "stranger").revoke(&[]);
     for (list, expected) in [
         (
@@ -695,7 +702,9 @@ async fn revoked_certificates_are_rejected() {
         ),
         (&ca.cert(), "no PEM revocation list found"),
     ] {
-        let error = ServerTls::load(files(list)).unwrap_err().to_string();
+        let error = ServerTls::load(files_with_list(list))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -721,7 +730,7 @@ async fn a_revocation_list_does_not_lock_out_another_ca_of_the_same_name() {
         (&new.server, "hello"),
         (&revoked, "revoked"),
     ] {
-        let (address, _accepted) = spawn_server(tls.clone()).await;
+        let (address, _server_task) = spawn_server(tls.clone()).await;
         let (Ok(text) | Err(text)) =
             fetch_greeting(&address, client_files(&old.ca, Some(client))).await;
         assert!(text.contains(expected), "{text}");
@@ -731,15 +740,15 @@ async fn a_revocation_list_does_not_lock_out_another_ca_of_the_same_name() {
 #[tokio::test]
 async fn sessions_are_resumed_only_without_client_certificates() {
     let fixture = fixture();
-    for (trusted, second) in [
+    for (trusted, second_handshake) in [
         (None, HandshakeKind::Resumed),
         (Some(fixture.ca.cert()), HandshakeKind::Full),
     ] {
         let tls = ServerTls::load(server_files(&fixture.server, trusted)).unwrap();
         let client = ClientTls::load(client_files(&fixture.ca, Some(&fixture.server))).unwrap();
 
-        for expected in [HandshakeKind::Full, second] {
-            let (address, _accepted) = spawn_server(tls.clone()).await;
+        for expected in [HandshakeKind::Full, second_handshake] {
+            let (address, _server_task) = spawn_server(tls.clone()).await;
             let socket = TcpStream::connect(address).await.unwrap();
             let mut stream = client
                 .connect(socket, "localhost", Alpn::Http1)
@@ -747,13 +756,14 @@ async fn sessions_are_resumed_only_without_client_certificates() {
                 .unwrap();
             // With TLS 1.3, the session ticket arrives after the handshake and must be read.
             stream.read_to_end(&mut Vec::new()).await.unwrap();
-            assert_eq!(stream.get_ref().1.handshake_kind(), Some(expected));
+            let (_socket, session) = stream.get_ref();
+            assert_eq!(session.handshake_kind(), Some(expected));
         }
     }
 }
 
-/// Renewed files are used once both the certificate and the key are there. One of them alone does
-/// no harm.
+/// Renewed files are used once both the certificate and the key have been replaced. Until then, the
+/// server keeps the old pair.
 #[tokio::test]
 async fn renewed_files_are_reloaded() {
     let Fixture {
@@ -776,9 +786,9 @@ async fn renewed_files_are_reloaded() {
     let renewed = ca.issue("renewed", Wanted::default());
     std::fs::copy(&renewed.cert, dir.path().join("server.pem")).unwrap();
     let fails_with = async |expected: &str| {
-        let (address, accepted) = spawn_server(tls.clone()).await;
+        let (address, server_task) = spawn_server(tls.clone()).await;
         let response = fetch_greeting(&address, client_tls.clone()).await;
-        let _ = accepted.await.unwrap();
+        let _ = server_task.await.unwrap();
         response.err().is_some_and(|error| error.contains(expected))
     };
     assert!(fails_with("expired").await, "the key is still the old one");
@@ -793,7 +803,7 @@ async fn renewed_files_are_reloaded() {
         .await
         .unwrap();
 
-    let (address, _accepted) = spawn_server(tls.clone()).await;
+    let (address, _server_task) = spawn_server(tls.clone()).await;
     assert_eq!(fetch_greeting(&address, client_tls).await.unwrap(), "hello");
 }
 
@@ -854,22 +864,26 @@ fn errors_name_the_flag_and_the_file() {
         )
     );
 
-    let flags_error = |cert, key, ca, auth| {
-        ServerFiles::of_flags(SERVER_FLAGS, cert, key, ca, auth)
+    // These combinations of flags are rejected before any file is read.
+    let flags_error = |cert, key, client_auth| {
+        let trusted_ca = None;
+        ServerFiles::of_flags(SERVER_FLAGS, cert, key, trusted_ca, client_auth)
             .err()
             .unwrap()
             .to_string()
     };
+    let client_auth = false;
     assert_eq!(
-        flags_error(Some(cert), None, None, false),
+        flags_error(Some(cert), None, client_auth),
         "--cert-file needs --key-file"
     );
     assert_eq!(
-        flags_error(None, Some(key), None, false),
+        flags_error(None, Some(key), client_auth),
         "--key-file needs --cert-file"
     );
+    let client_auth = true;
     assert_eq!(
-        flags_error(Some(cert), Some(key), None, true),
+        flags_error(Some(cert), Some(key), client_auth),
         "--client-cert-auth needs --trusted-ca-file, the trusted CAs of clients"
     );
 }

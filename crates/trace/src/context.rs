@@ -5,17 +5,17 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub(crate) const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 /// The flag of traces that are recorded.
-const SAMPLED: u8 = 1;
+const SAMPLED_FLAG: u8 = 1;
 /// The flag of traces with a random ID, on which samplers of other programs rely.
-const RANDOM: u8 = 2;
+const RANDOM_ID_FLAG: u8 = 2;
 /// Length of a `traceparent` of version 0.
 const HEADER_BYTES: usize = 55;
 
 /// The position of a request in its trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Context {
-    pub(crate) trace: u128,
-    pub(crate) span: u64,
+    pub(crate) trace_id: u128,
+    pub(crate) span_id: u64,
     /// The known trace flags. Unknown ones must not be propagated.
     pub(crate) flags: u8,
 }
@@ -29,8 +29,8 @@ pub fn current() -> Option<Context> {
     CURRENT.try_with(|context| *context).ok()
 }
 
-/// Runs a future that works on a request. Requests that it sends with Quorate's client belong to
-/// the same trace.
+/// Runs `work` with `context` as the [`current`] context. Requests that it sends with Quorate's
+/// client belong to the same trace.
 pub async fn within<F: Future>(context: Context, work: F) -> F::Output {
     CURRENT.scope(context, work).await
 }
@@ -41,13 +41,13 @@ impl Context {
     pub fn new() -> Context {
         Context {
             // Zero is not a valid ID.
-            trace: rand::random::<u128>().max(1),
-            span: rand::random::<u64>().max(1),
-            flags: SAMPLED,
+            trace_id: rand::random::<u128>().max(1),
+            span_id: rand::random::<u64>().max(1),
+            flags: SAMPLED_FLAG,
         }
     }
 
-    /// The context of a request, if it has exactly one that is valid.
+    /// Reads the context from a request's headers, if they have exactly one valid `traceparent`.
     #[must_use]
     pub fn of(headers: &HeaderMap) -> Option<Context> {
         let mut values = headers.get_all(TRACEPARENT).iter();
@@ -59,10 +59,10 @@ impl Context {
         Some(context)
     }
 
-    /// Sets the context of a request.
+    /// Writes the context into a request's headers, as `traceparent`.
     pub fn write(&self, headers: &mut HeaderMap) {
         if headers.contains_key(TRACESTATE)
-            && Context::of(headers).is_none_or(|existing| existing.trace != self.trace)
+            && Context::of(headers).is_none_or(|existing| existing.trace_id != self.trace_id)
         {
             // The `tracestate` header belongs to another trace.
             headers.remove(TRACESTATE);
@@ -77,10 +77,11 @@ impl Context {
     #[must_use]
     pub fn header(&self) -> String {
         let mut header = String::with_capacity(HEADER_BYTES);
-        header.push_str("00");
+        let version = "00";
+        header.push_str(version);
         for field in [
-            &self.trace.to_be_bytes()[..],
-            &self.span.to_be_bytes(),
+            &self.trace_id.to_be_bytes()[..],
+            &self.span_id.to_be_bytes(),
             &[self.flags],
         ] {
             header.push('-');
@@ -93,7 +94,7 @@ impl Context {
     #[must_use]
     pub fn trace_id(&self) -> String {
         let mut id = String::with_capacity(32);
-        push_hex(&mut id, &self.trace.to_be_bytes());
+        push_hex(&mut id, &self.trace_id.to_be_bytes());
         id
     }
 }
@@ -122,18 +123,18 @@ fn parse_traceparent(value: &str) -> Option<Context> {
         (field.len() == length && is_hex).then_some(field)
     };
     let version = next_hex_field(2)?;
-    let trace = next_hex_field(32)?;
-    let span = next_hex_field(16)?;
+    let trace_id = next_hex_field(32)?;
+    let span_id = next_hex_field(16)?;
     let flags = next_hex_field(2)?;
 
     let has_valid_field_count = version != "00" || fields.next().is_none();
     let context = Context {
-        trace: u128::from_str_radix(trace, 16).ok()?,
-        span: u64::from_str_radix(span, 16).ok()?,
-        flags: u8::from_str_radix(flags, 16).ok()? & (SAMPLED | RANDOM),
+        trace_id: u128::from_str_radix(trace_id, 16).ok()?,
+        span_id: u64::from_str_radix(span_id, 16).ok()?,
+        flags: u8::from_str_radix(flags, 16).ok()? & (SAMPLED_FLAG | RANDOM_ID_FLAG),
     };
     // The specification forbids version `ff` and IDs of zero.
-    (version != "ff" && context.trace != 0 && context.span != 0 && has_valid_field_count)
+    (version != "ff" && context.trace_id != 0 && context.span_id != 0 && has_valid_field_count)
         .then_some(context)
 }
 

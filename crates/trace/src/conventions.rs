@@ -7,8 +7,8 @@ use http::{Request, StatusCode, Version};
 
 use crate::span::Span;
 
-/// Replaces a method that the server does not know. Collectors index names, so clients must not be
-/// able to choose them.
+/// Replaces a method that the server does not know. Collectors index method names, so a client must
+/// not be able to introduce arbitrary ones.
 const OTHER_METHOD: &str = "_OTHER";
 const HTTP_METHODS: [&str; 10] = [
     "GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "QUERY", "CONNECT", "TRACE",
@@ -40,9 +40,11 @@ impl Span {
     #[must_use]
     pub fn http<B>(request: &Request<B>, is_secure: bool) -> Span {
         let method = request.method().as_str();
-        let is_known = HTTP_METHODS.contains(&method);
-        let mut span =
-            Span::start_from_headers(if is_known { method } else { "HTTP" }, request.headers());
+        let is_known_method = HTTP_METHODS.contains(&method);
+        let mut span = Span::start_from_headers(
+            if is_known_method { method } else { "HTTP" },
+            request.headers(),
+        );
         if !span.is_recorded() {
             return span;
         }
@@ -55,9 +57,13 @@ impl Span {
 
         span.set(
             "http.request.method",
-            if is_known { method } else { OTHER_METHOD },
+            if is_known_method {
+                method
+            } else {
+                OTHER_METHOD
+            },
         );
-        if !is_known {
+        if !is_known_method {
             span.set("http.request.method_original", method);
         }
 
@@ -78,7 +84,7 @@ impl Span {
         span
     }
 
-    /// Records the status of the HTTP response.
+    /// Records that the request was answered with `status`. A 5xx status marks the span as failed.
     pub fn answered(&mut self, status: StatusCode) {
         self.set_number("http.response.status_code", status.as_u16());
         if status.is_server_error() {
@@ -86,19 +92,29 @@ impl Span {
         }
     }
 
-    /// Like [`Span::http`], for a gRPC call. `is_known` is whether the server has its method.
+    /// Like [`Span::http`], for a gRPC call. `is_known_method` is whether the server implements
+    /// the called method.
     #[must_use]
-    pub fn grpc<B>(request: &Request<B>, is_secure: bool, is_known: bool) -> Span {
+    pub fn grpc<B>(request: &Request<B>, is_secure: bool, is_known_method: bool) -> Span {
         let method = request.uri().path().trim_start_matches('/');
-        let mut span =
-            Span::start_from_headers(if is_known { method } else { "grpc" }, request.headers());
+        let mut span = Span::start_from_headers(
+            if is_known_method { method } else { "grpc" },
+            request.headers(),
+        );
         if !span.is_recorded() {
             return span;
         }
 
         span.set("rpc.system.name", "grpc");
-        span.set("rpc.method", if is_known { method } else { OTHER_METHOD });
-        if !is_known {
+        span.set(
+            "rpc.method",
+            if is_known_method {
+                method
+            } else {
+                OTHER_METHOD
+            },
+        );
+        if !is_known_method {
             span.set("rpc.method_original", method);
         }
         span.set_server_address(request, is_secure);
@@ -107,10 +123,10 @@ impl Span {
 
     /// Records the status of the gRPC call, given as the number in `grpc-status`.
     pub fn answered_grpc(&mut self, code: u8) {
-        let known = GRPC_CODES.get(usize::from(code)).copied();
-        let (name, is_error) = known.unwrap_or(("UNKNOWN", true));
+        let entry = GRPC_CODES.get(usize::from(code)).copied();
+        let (name, is_server_fault) = entry.unwrap_or(("UNKNOWN", true));
         self.set("rpc.response.status_code", name);
-        if is_error {
+        if is_server_fault {
             self.mark_failed(name);
         }
     }
@@ -130,8 +146,8 @@ impl Span {
     }
 }
 
-/// A query with only the names of its parameters. Any value may be a secret, and collectors often
-/// belong to somebody else.
+/// A query with only the names of its parameters. Any value may be a secret, and collectors are
+/// often run by third parties.
 fn redact_query_values(query: &str) -> String {
     let parameters = query
         .split('&')

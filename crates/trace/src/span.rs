@@ -19,7 +19,7 @@ pub struct Span {
     context: Context,
     has_parent: bool,
     /// None if nothing is exported, or the sampler has dropped the span.
-    record: Option<Box<RecordedSpan>>,
+    recorded: Option<Box<RecordedSpan>>,
 }
 
 #[derive(Debug)]
@@ -42,30 +42,36 @@ impl Span {
         })
     }
 
+    /// `trace_state` returns the parent's `tracestate`. It is called only if spans are exported.
     fn start_with_state(
         name: &str,
         parent: Option<Context>,
-        state: impl FnOnce() -> TraceState,
+        trace_state: impl FnOnce() -> TraceState,
     ) -> Span {
         let has_parent = parent.is_some();
         let unrecorded_span = |context| Span {
             context,
             has_parent,
-            record: None,
+            recorded: None,
         };
         let Some(pipeline) = export::pipeline() else {
             return unrecorded_span(parent.unwrap_or_default());
         };
 
         let mut parent_context = opentelemetry::Context::new();
-        if let Some(Context { trace, span, flags }) = parent {
+        if let Some(Context {
+            trace_id,
+            span_id,
+            flags,
+        }) = parent
+        {
             let is_remote = true;
             let remote = SpanContext::new(
-                trace.into(),
-                span.into(),
+                trace_id.into(),
+                span_id.into(),
                 TraceFlags::new(flags),
                 is_remote,
-                state(),
+                trace_state(),
             );
             parent_context = parent_context.with_remote_span_context(remote);
         }
@@ -86,12 +92,12 @@ impl Span {
         let span_context = span.span_context();
         Span {
             context: Context {
-                trace: u128::from_be_bytes(span_context.trace_id().to_bytes()),
-                span: u64::from_be_bytes(span_context.span_id().to_bytes()),
+                trace_id: u128::from_be_bytes(span_context.trace_id().to_bytes()),
+                span_id: u64::from_be_bytes(span_context.span_id().to_bytes()),
                 flags: span_context.trace_flags().to_u8(),
             },
             has_parent,
-            record: Some(Box::new(RecordedSpan {
+            recorded: Some(Box::new(RecordedSpan {
                 span,
                 value_chars_max: pipeline.value_chars_max,
             })),
@@ -99,15 +105,16 @@ impl Span {
     }
 
     /// The context for everything that is done during this span. If the request has no trace and
-    /// none is recorded, it is made up: see [`Span::passed_on`].
+    /// none is recorded, its IDs are random and belong to no exported span: see
+    /// [`Span::passed_on`].
     #[must_use]
     pub fn context(&self) -> Context {
         self.context
     }
 
-    /// Like [`Span::context`], but `None` if the request has no trace and none is recorded.
-    /// Programs that receive a context follow its decision whether to record, so one that is made
-    /// up would overrule their own samplers.
+    /// The context to pass on in outgoing requests. Like [`Span::context`], but `None` if the
+    /// request has no trace and none is recorded. Receivers obey the sampled flag of a context, so
+    /// a generated one would overrule their own samplers.
     #[must_use]
     pub fn passed_on(&self) -> Option<Context> {
         (self.has_parent || self.is_recorded()).then_some(self.context)
@@ -116,25 +123,25 @@ impl Span {
     /// Whether the span will be exported.
     #[must_use]
     pub fn is_recorded(&self) -> bool {
-        self.record.is_some()
+        self.recorded.is_some()
     }
 
     /// Adds an attribute. Names come from OpenTelemetry's semantic conventions. A long value is cut
     /// off.
     pub fn set(&mut self, name: &'static str, value: impl ToString) {
-        if let Some(record) = &mut self.record {
+        if let Some(recorded) = &mut self.recorded {
             let value: String = value
                 .to_string()
                 .chars()
-                .take(record.value_chars_max)
+                .take(recorded.value_chars_max)
                 .collect();
-            record.span.set_attribute(KeyValue::new(name, value));
+            recorded.span.set_attribute(KeyValue::new(name, value));
         }
     }
 
     pub(crate) fn set_number(&mut self, name: &'static str, value: u16) {
-        if let Some(record) = &mut self.record {
-            record
+        if let Some(recorded) = &mut self.recorded {
+            recorded
                 .span
                 .set_attribute(KeyValue::new(name, Value::I64(value.into())));
         }
@@ -143,16 +150,16 @@ impl Span {
     /// Marks the span as failed, with the status of the response as the type of the error.
     pub(crate) fn mark_failed(&mut self, status: &str) {
         self.set("error.type", status);
-        if let Some(record) = &mut self.record {
-            record.span.set_status(Status::error(""));
+        if let Some(recorded) = &mut self.recorded {
+            recorded.span.set_status(Status::error(""));
         }
     }
 }
 
 impl Drop for Span {
     fn drop(&mut self) {
-        if let Some(record) = &mut self.record {
-            record.span.end();
+        if let Some(recorded) = &mut self.recorded {
+            recorded.span.end();
         }
     }
 }

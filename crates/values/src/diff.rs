@@ -9,7 +9,7 @@ use similar::{Algorithm, ChangeTag, DiffOp};
 
 use crate::{kubernetes, lines};
 
-/// Lines around a difference.
+/// The number of unchanged lines that are shown before and after a difference.
 const CONTEXT_LINES: usize = 2;
 /// Once a diff is this long, further lines are only counted.
 const DIFF_BYTES_MAX: usize = 256 << 10;
@@ -17,8 +17,10 @@ const DIFF_BYTES_MAX: usize = 256 << 10;
 /// which is correct but longer.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(50);
 
+/// Renders the difference between two values of a key, where `None` means that it does not exist.
+///
 /// As in a unified diff, each line begins with `- `, `+ ` or two spaces. `…` stands for lines that
-/// are left out, and remarks have parentheses. `None` is a key that does not exist.
+/// are left out, and remarks are in parentheses.
 pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
     let values = [before, after];
     let [mut old, mut new] = values.map(|value| value.map(lines::split_value).unwrap_or_default());
@@ -27,8 +29,8 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
         .flatten()
         .all(|value| value.starts_with(b"{"));
     if old == new && is_json {
-        // Different custom resources can render as the same lines, such as `"a":1` and `"a":[1]`.
-        // Compare their JSON text instead.
+        // Kubernetes objects in JSON are shown with one line per field, which looks the same for
+        // `"a":1` and `"a":[1]`. Compare their JSON text instead.
         [old, new] = values.map(|value| value.map(lines::split_raw_value).unwrap_or_default());
     }
 
@@ -49,6 +51,7 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
         return output;
     }
 
+    // No line differs, so a remark says why. Only Kubernetes objects have a title.
     let remark = match (before, after) {
         (None, None) => return String::new(),
         (None, _) | (_, None) => "an empty value",
@@ -77,7 +80,8 @@ struct TextFormat {
 impl TextFormat {
     /// Returns `None` for binary values and objects of Kubernetes.
     fn detect(value: &[u8]) -> Option<TextFormat> {
-        if kubernetes::title(value).is_some() {
+        let is_kubernetes_object = kubernetes::title(value).is_some();
+        if is_kubernetes_object {
             return None;
         }
         Some(TextFormat {
@@ -106,8 +110,8 @@ fn describe_hidden_differences(before: Option<&[u8]>, after: Option<&[u8]>) -> S
     encoding_remark + newline_remark
 }
 
-/// The lines that an edit replaces with different ones that would look the same, and those
-/// replacements.
+/// Finds the removed and added lines of an edit that differ, but would look the same on a terminal,
+/// such as `a` with and without a trailing space. Returns both lines of each such pair.
 fn find_lookalike_lines<'a>(
     edit: &DiffOp,
     old: &'a [String],

@@ -1,7 +1,8 @@
-//! Splits JSON into tokens as they are written. A parser would round numbers, reorder and drop
-//! fields, and rewrite escapes.
+//! Splits JSON into tokens that keep their original text. A parser would round numbers, reorder and
+//! drop fields, and rewrite escapes.
 
-/// The brackets, strings and other literals of valid JSON, without commas and colons.
+/// Iterates over the brackets, strings and other literals of valid JSON, and skips commas and
+/// colons. Holds the text that has not been read yet.
 #[derive(Clone)]
 pub(crate) struct JsonTokens<'a>(pub(crate) &'a str);
 

@@ -25,7 +25,22 @@ const PATH_CHARS_MAX: usize = 160;
 const LINES_MAX: usize = 50_000;
 const TITLE_CHARS_MAX: usize = 300;
 
-/// The fields of `ObjectMeta`, and of the messages in it, by their path.
+// Field numbers in the envelope (`runtime.Unknown`), `TypeMeta`, any object, and `ObjectMeta`.
+const ENVELOPE_TYPE_META: u32 = 1;
+const ENVELOPE_BODY: u32 = 2;
+const TYPE_META_API_VERSION: u32 = 1;
+const TYPE_META_KIND: u32 = 2;
+const OBJECT_METADATA: u32 = 1;
+const METADATA_NAME: u32 = 1;
+const METADATA_NAMESPACE: u32 = 3;
+const METADATA_LABELS: u32 = 11;
+// Protocol buffers encode a map as repeated messages with these two fields.
+const MAP_KEY: u32 = 1;
+const MAP_VALUE: u32 = 2;
+/// The first field of a `Time` message.
+const TIME_SECONDS: u32 = 1;
+
+/// For the path of each message whose schema is known, the numbers and names of its fields.
 const FIELD_NAMES: [(&str, &[(u32, &str)]); 3] = [
     (
         "metadata",
@@ -60,24 +75,30 @@ const FIELD_NAMES: [(&str, &[(u32, &str)]); 3] = [
     ),
     ("", &[(1, "metadata")]),
 ];
-/// Which manager owns which field. It repeats each change at length, and kubectl hides it too.
+/// The field that records which controller owns which other field. It is hidden, as in kubectl,
+/// because it is long and changes with most updates.
 const MANAGED_FIELDS: &str = "metadata.managedFields";
 
-/// One line that says what an object is, such as `Deployment shop/web (app=web)`; `None` if the
-/// value is no object.
+/// A summary of an object in one line, such as `Deployment shop/web (app=web)`; `None` if the value
+/// is not a Kubernetes object.
 pub fn title(value: &[u8]) -> Option<String> {
     let title = match StoredObject::parse(value)? {
         StoredObject::Encrypted(description) => description,
         StoredObject::Protobuf { type_meta, body } => {
-            // See `FIELD_NAMES` for the field numbers of the metadata. A label is a map entry, with
-            // its key in field 1 and its value in field 2.
-            let metadata = RawMessage::parse(body.bytes_field(1)).unwrap_or_default();
-            let labels = metadata.repeated_field(11).filter_map(RawMessage::parse);
-            let labels =
-                labels.map(|label| format!("{}={}", label.text_field(1), label.text_field(2)));
-            let kind = type_meta.text_field(2);
-            let namespace = metadata.text_field(3);
-            let name = metadata.text_field(1);
+            let metadata = RawMessage::parse(body.bytes_field(OBJECT_METADATA)).unwrap_or_default();
+            let labels = metadata
+                .repeated_field(METADATA_LABELS)
+                .filter_map(RawMessage::parse);
+            let labels = labels.map(|label| {
+                format!(
+                    "{}={}",
+                    label.text_field(MAP_KEY),
+                    label.text_field(MAP_VALUE)
+                )
+            });
+            let kind = type_meta.text_field(TYPE_META_KIND);
+            let namespace = metadata.text_field(METADATA_NAMESPACE);
+            let name = metadata.text_field(METADATA_NAME);
             format_title(&kind, &namespace, &name, labels.collect())
         }
         StoredObject::Json(object) => {
@@ -98,8 +119,8 @@ pub fn title(value: &[u8]) -> Option<String> {
     Some(plain(truncate_chars(&title, TITLE_CHARS_MAX)))
 }
 
-/// A line for each field, with its path, so that a changed line says by itself what it is. `None`
-/// if the value is not an object, or has more than `LINES_MAX` lines.
+/// Renders each field as a line with its full path, so that a changed line needs no context.
+/// `None` if the value is not an object, or has more than `LINES_MAX` lines.
 pub(crate) fn render_fields(value: &[u8]) -> Option<Vec<String>> {
     let mut lines = FieldLines::default();
     match StoredObject::parse(value)? {
@@ -113,9 +134,10 @@ pub(crate) fn render_fields(value: &[u8]) -> Option<Vec<String>> {
             ));
         }
         StoredObject::Protobuf { type_meta, body } => {
-            lines.push_text("apiVersion", &type_meta.text_field(1));
-            lines.push_text("kind", &type_meta.text_field(2));
-            lines.push_message("", &body, 0);
+            lines.push_text("apiVersion", &type_meta.text_field(TYPE_META_API_VERSION));
+            lines.push_text("kind", &type_meta.text_field(TYPE_META_KIND));
+            let depth = 0;
+            lines.push_message("", &body, depth);
         }
         StoredObject::Json(_) => lines.push_json("", &mut JsonTokens(str::from_utf8(value).ok()?)),
     }
@@ -127,9 +149,9 @@ enum StoredObject<'a> {
     /// Holds a description of the encryption provider and key.
     Encrypted(String),
     Protobuf {
-        /// Field 1 of the envelope. Its own fields are 1 for `apiVersion` and 2 for `kind`.
+        /// The object's `apiVersion` and `kind`.
         type_meta: RawMessage<'a>,
-        /// Field 2 of the envelope: the object itself.
+        /// The object itself.
         body: RawMessage<'a>,
     },
     Json(Value),
@@ -151,10 +173,10 @@ impl StoredObject<'_> {
 
         if let Some(rest) = value.strip_prefix(PROTOBUF_PREFIX) {
             let envelope = RawMessage::parse(rest)?;
-            let type_meta = RawMessage::parse(envelope.repeated_field(1).next()?)?;
+            let type_meta = RawMessage::parse(envelope.repeated_field(ENVELOPE_TYPE_META).next()?)?;
             return Some(StoredObject::Protobuf {
                 type_meta,
-                body: RawMessage::parse(envelope.bytes_field(2))?,
+                body: RawMessage::parse(envelope.bytes_field(ENVELOPE_BODY))?,
             });
         }
 
@@ -246,11 +268,14 @@ impl FieldLines {
     fn push_message(&mut self, path: &str, message: &RawMessage<'_>, depth: usize) {
         let names = FIELD_NAMES
             .iter()
-            .find(|(known, _)| *known == path)
+            .find(|(message_path, _)| *message_path == path)
             .map_or(&[][..], |(_, names)| names);
 
-        for (number, field) in &message.0 {
-            let name = match names.iter().find(|(known, _)| known == number) {
+        for (number, field) in &message.fields {
+            let name = match names
+                .iter()
+                .find(|(named_number, _)| named_number == number)
+            {
                 Some((_, name)) => (*name).to_owned(),
                 None => number.to_string(),
             };
@@ -278,18 +303,17 @@ impl FieldLines {
             return self.push_text_or_base64(path, bytes);
         };
 
-        match message.0[..] {
-            [(1, FieldValue::Number(seconds)), ..] if path.ends_with("Timestamp") => {
-                self.push_text(
-                    path,
-                    &time::utc(seconds.unsigned_abs().saturating_mul(1000)),
-                );
+        match message.fields[..] {
+            [(TIME_SECONDS, FieldValue::Number(seconds)), ..] if path.ends_with("Timestamp") => {
+                let unix_ms = seconds.unsigned_abs().saturating_mul(1000);
+                self.push_text(path, &time::utc(unix_ms));
             }
             // A map entry, or another message that consists of a name and a value. The name is
             // shown as a part of the path.
-            [(1, FieldValue::Bytes(name)), (2, FieldValue::Bytes(value))]
-                if !name.is_empty() && name.iter().all(u8::is_ascii_graphic) =>
-            {
+            [
+                (MAP_KEY, FieldValue::Bytes(name)),
+                (MAP_VALUE, FieldValue::Bytes(value)),
+            ] if !name.is_empty() && name.iter().all(u8::is_ascii_graphic) => {
                 let path =
                     truncate_chars(&format!("{path}[{}]", name.escape_ascii()), PATH_CHARS_MAX);
                 self.push_bytes_field(&path, value, depth + 1);
@@ -345,6 +369,7 @@ mod tests {
         );
 
         let diff = diff(Some(UNREADY_POD), Some(READY_POD));
+        // The path 3.2.2 is `status.conditions.status`, in field numbers.
         assert!(
             diff.contains("- 3.2.2: False\n") && diff.contains("+ 3.2.2: True\n"),
             "{diff}"

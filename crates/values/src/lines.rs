@@ -10,8 +10,8 @@ use crate::kubernetes;
 const LINE_BYTES_MAX: usize = 200;
 /// Bytes in a line of base64. They take 76 characters, as in MIME.
 const BASE64_LINE_BYTES: usize = 57;
-/// Text has at most one byte in so many that is a control character or not UTF-8.
-const BYTES_PER_BINARY_BYTE_MIN: usize = 8;
+/// A value counts as text if at most 1/8 of its bytes are control characters or invalid UTF-8.
+const BINARY_SHARE_DIVISOR: usize = 8;
 /// Characters that look like nothing or like a space, and are not control characters.
 const INVISIBLE_CHARS: [char; 5] = ['\u{a0}', '\u{ad}', '\u{200b}', '\u{2060}', '\u{feff}'];
 pub(crate) const UTF_8: &str = "UTF-8";
@@ -57,7 +57,8 @@ pub(crate) fn escape_line(line: &str) -> String {
     escaped
 }
 
-/// Like [`escape_line`], but also reveals tabs, trailing spaces, and which backslashes are stored.
+/// Like [`escape_line`], but also adds quotes and escapes tabs and backslashes. This reveals
+/// trailing spaces, and distinguishes a literal backslash from an escape.
 pub(crate) fn quote_line(line: &str) -> String {
     let escaped = line
         .replace('\\', r"\\")
@@ -89,7 +90,7 @@ pub(crate) fn decode_text(value: &[u8]) -> Option<String> {
         .filter(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t'))
         .count();
     let binary_bytes = invalid_bytes + control_chars;
-    let is_text = binary_bytes * BYTES_PER_BINARY_BYTE_MIN <= value.len() && !text.contains('\0');
+    let is_text = binary_bytes <= value.len() / BINARY_SHARE_DIVISOR && !text.contains('\0');
     is_text.then_some(text)
 }
 
@@ -105,10 +106,12 @@ fn escape_invalid_utf8(value: &[u8]) -> (String, usize) {
     (text, invalid)
 }
 
-/// The contents decide where a long line is split, so an insertion does not shift all later pieces.
+/// Splits a long line at separators rather than at fixed offsets, so that an insertion changes only
+/// one piece instead of shifting all later ones.
 fn split_long_line(line: &str) -> Vec<String> {
     let mut pieces = Vec::new();
-    split_recursively(line, &[&[',', ';'], &[' ', '&']], &mut pieces);
+    let separators_by_priority: &[&[char]] = &[&[',', ';'], &[' ', '&']];
+    split_recursively(line, separators_by_priority, &mut pieces);
     pieces
 }
 

@@ -6,16 +6,19 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldValue<'a> {
     Number(i64),
-    /// Text, bytes or a message: only the schema knows.
+    /// Text, bytes, a nested message or a fixed-width number. Only the schema can tell them apart.
     Bytes(&'a [u8]),
 }
 
-/// The fields of a message, with their numbers.
+/// A message whose schema is unknown.
 #[derive(Debug, Default)]
-pub(crate) struct RawMessage<'a>(pub(crate) Vec<(u32, FieldValue<'a>)>);
+pub(crate) struct RawMessage<'a> {
+    /// The number and value of each field, in the order of the encoding.
+    pub(crate) fields: Vec<(u32, FieldValue<'a>)>,
+}
 
 impl<'a> RawMessage<'a> {
-    /// `None` if the bytes are no message.
+    /// `None` if the bytes are not a valid message.
     pub(crate) fn parse(mut rest: &'a [u8]) -> Option<RawMessage<'a>> {
         let mut fields = Vec::new();
         while !rest.is_empty() {
@@ -37,12 +40,12 @@ impl<'a> RawMessage<'a> {
             };
             fields.push((number, FieldValue::Bytes(rest.split_off(..length)?)));
         }
-        Some(RawMessage(fields))
+        Some(RawMessage { fields })
     }
 
     /// All occurrences of a field that has bytes.
     pub(crate) fn repeated_field(&self, field_number: u32) -> impl Iterator<Item = &'a [u8]> {
-        self.0.iter().filter_map(move |field| match *field {
+        self.fields.iter().filter_map(move |field| match *field {
             (number, FieldValue::Bytes(bytes)) if number == field_number => Some(bytes),
             _ => None,
         })

@@ -1,6 +1,6 @@
-//! The least that a replicated write costs on this machine: one client and three processes that
-//! only pass 300 bytes over TCP and sync them. The leader answers after its own sync and that of
-//! one follower.
+//! Measures the floor, or lower bound, for the cost of a replicated write on this machine. One
+//! client and three processes only pass 300 bytes over TCP and sync them. The leader answers after
+//! its own sync and that of one follower.
 //!
 //! `floor SECONDS` writes to files in the current folder, and prints its result as JSON.
 //! `scripts/bench-etcd` compares clusters with it, and compiles it alone, so it uses only the
@@ -41,11 +41,12 @@ fn main() -> io::Result<()> {
 
 /// Acts as the client: sends one entry at a time for `duration`, and prints the result.
 fn measure(duration: Duration) -> io::Result<()> {
-    let (mut link, remote) = socket_pair()?;
+    let (mut connection, remote) = socket_pair()?;
     let mut leader = spawn_node("leader", remote.try_clone()?, remote)?;
     let mut write = || {
-        link.write_all(&EMPTY_ENTRY)
-            .and_then(|()| link.read_exact(&mut [0]))
+        connection
+            .write_all(&EMPTY_ENTRY)
+            .and_then(|()| connection.read_exact(&mut [0]))
     };
 
     // The first write is not timed, because it waits until the logs exist.
@@ -59,7 +60,7 @@ fn measure(duration: Duration) -> io::Result<()> {
     }
     let rate = f64::from(writes) / started.elapsed().as_secs_f64();
 
-    drop(link);
+    drop(connection);
     wait_for_exit(&mut leader)?;
     let cpu_us = children_cpu_us()? / f64::from(writes);
     writeln!(
@@ -71,26 +72,30 @@ fn measure(duration: Duration) -> io::Result<()> {
 /// Both followers confirm over one connection, so that a single read waits for either.
 fn run_leader() -> io::Result<()> {
     let (mut confirmations, follower_output) = socket_pair()?;
-    let mut links = Vec::new();
+    let mut follower_connections = Vec::new();
     let mut followers = Vec::new();
     for role in ["first", "second"] {
         let (local, remote) = socket_pair()?;
         followers.push(spawn_node(role, remote, follower_output.try_clone()?)?);
-        links.push(local);
+        follower_connections.push(local);
     }
     drop(follower_output);
 
     let mut log = Log::create()?;
     let mut confirmed_counts = [0, 0];
     // The client ignores the value of the response byte.
-    serve(0, |entry| {
-        links
+    let response = 0;
+    serve(response, |entry| {
+        follower_connections
             .iter_mut()
-            .try_for_each(|link| link.write_all(entry))?;
+            .try_for_each(|connection| connection.write_all(entry))?;
         log.append_and_sync(entry)?;
 
         // Wait until either follower has stored the entry.
-        while confirmed_counts.iter().all(|count| *count < log.entries) {
+        while confirmed_counts
+            .iter()
+            .all(|count| *count < log.entry_count)
+        {
             // Each byte is one confirmation, and holds the ID of the follower that sent it.
             let mut senders = [0; 64];
             match confirmations.read(&mut senders)? {
@@ -105,7 +110,7 @@ fn run_leader() -> io::Result<()> {
         Ok(())
     })?;
 
-    drop(links);
+    drop(follower_connections);
     followers.iter_mut().try_for_each(wait_for_exit)
 }
 
@@ -132,29 +137,33 @@ fn serve(response: u8, mut handle: impl FnMut(&Entry) -> io::Result<()>) -> io::
 
 struct Log {
     file: File,
-    entries: u64,
+    entry_count: u64,
 }
 
 impl Log {
-    /// Creates a log whose blocks are written in advance, as in a node's log, so that a sync needs
-    /// no journal.
+    /// Creates a log whose blocks are written in advance, as in a node's log. A sync then changes
+    /// no metadata, and need not wait for the file system's journal.
     fn create() -> io::Result<Log> {
         let name = format!("floor-{}", process::id());
         let mut file = File::create_new(&name)?;
         fs::remove_file(name)?;
 
         let page = [0; 4096];
-        for _ in 0..(ENTRIES_MAX * EMPTY_ENTRY.len() as u64).div_ceil(page.len() as u64) {
+        let log_bytes = ENTRIES_MAX * EMPTY_ENTRY.len() as u64;
+        for _ in 0..log_bytes.div_ceil(page.len() as u64) {
             file.write_all(&page)?;
         }
         file.sync_all()?;
-        Ok(Log { file, entries: 0 })
+        Ok(Log {
+            file,
+            entry_count: 0,
+        })
     }
 
     fn append_and_sync(&mut self, entry: &Entry) -> io::Result<()> {
-        let offset = self.entries % ENTRIES_MAX * entry.len() as u64;
+        let offset = self.entry_count % ENTRIES_MAX * entry.len() as u64;
         self.file.write_all_at(entry, offset)?;
-        self.entries += 1;
+        self.entry_count += 1;
         self.file.sync_data()
     }
 }
@@ -194,5 +203,6 @@ fn children_cpu_us() -> io::Result<f64> {
         .split_whitespace();
     // `cutime` is the 14th field after the name of the program, which ends with `)`.
     let ticks: Result<f64, _> = fields.skip(13).take(2).map(str::parse::<f64>).sum();
-    Ok(ticks.map_err(io::Error::other)? * 1e4)
+    let us_per_tick = 1e4;
+    Ok(ticks.map_err(io::Error::other)? * us_per_tick)
 }

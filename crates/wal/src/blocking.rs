@@ -7,18 +7,18 @@
 use std::fs::File;
 use std::sync::OnceLock;
 
-/// Calls its argument, which may block for a long time.
+/// A function that must call the closure that it is given. The closure may block for a long time.
 pub type BlockingHook = fn(&mut dyn FnMut());
 
 static BLOCKING_HOOK: OnceLock<BlockingHook> = OnceLock::new();
 
-/// From now on, reads of real files that may have to wait go through `wait`. Only the first call
-/// counts.
-pub fn set_blocking_hook(wait: BlockingHook) {
-    BLOCKING_HOOK.get_or_init(|| wait);
+/// Installs the hook through which reads of real files run if they may block. Later calls have no
+/// effect.
+pub fn set_blocking_hook(hook: BlockingHook) {
+    BLOCKING_HOOK.get_or_init(|| hook);
 }
 
-/// Calls `work`, which may wait for the disk.
+/// Runs `work`, which may wait for the disk, through the hook if one is installed.
 pub(crate) fn run_blocking<T>(mut work: impl FnMut() -> T) -> T {
     let Some(wait) = BLOCKING_HOOK.get() else {
         return work();
@@ -28,8 +28,8 @@ pub(crate) fn run_blocking<T>(mut work: impl FnMut() -> T) -> T {
     result.expect("`wait` calls its argument")
 }
 
-/// Fills `buffer` from the kernel's cache. Returns `false` if that lacks a part, and on file
-/// systems that cannot tell.
+/// Fills `buffer` from the page cache without blocking. Returns `false` if any part is not cached,
+/// or if the file system does not support such reads.
 #[cfg(target_os = "linux")]
 pub(crate) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> bool {
     use rustix::io::{IoSliceMut, ReadWriteFlags, preadv2};
@@ -54,12 +54,12 @@ mod tests {
     use super::*;
     use crate::{Disk, RealDisk};
 
-    thread_local!(static WAITS: Cell<u32> = const { Cell::new(0) });
+    thread_local!(static HOOK_CALLS: Cell<u32> = const { Cell::new(0) });
 
     #[test]
     fn uncached_read_calls_the_blocking_hook() {
         set_blocking_hook(|work| {
-            WAITS.set(WAITS.get() + 1);
+            HOOK_CALLS.set(HOOK_CALLS.get() + 1);
             work();
         });
         let dir = tempfile::tempdir().unwrap();
@@ -68,17 +68,22 @@ mod tests {
         file.write_all_at(&bytes, 0).unwrap();
         file.sync_data().unwrap();
 
-        // Asking the cache starts readahead. If the disk is quick, or this thread is preempted,
-        // that read finds all pages cached. So the test tries several times.
+        // `evict_from(0)` drops the whole file from the page cache. But `read_cached` starts
+        // readahead, and may find all pages cached again if the disk is quick or this thread is
+        // preempted. So the test tries several times.
         let has_missed_cache = (0..100).any(|_| {
             file.evict_from(0);
-            assert!(file.read_vec_at(bytes.len() - 3, 3).unwrap() == bytes[3..]);
-            WAITS.get() > 0
+            let (length, offset) = (bytes.len() - 3, 3);
+            assert!(file.read_vec_at(length, offset).unwrap() == bytes[3..]);
+            HOOK_CALLS.get() > 0
         });
 
         assert!(has_missed_cache, "no read was announced");
-        assert_eq!(WAITS.get(), 1);
-        assert_eq!(file.read_vec_at(4, 8).unwrap(), b"1234");
-        assert!(file.read_vec_at(4, bytes.len() as u64 - 3).is_err());
+        assert_eq!(HOOK_CALLS.get(), 1);
+
+        // A cached read returns the right bytes, and one that passes the end of the file fails.
+        let (length, offset) = (4, 8);
+        assert_eq!(file.read_vec_at(length, offset).unwrap(), b"1234");
+        assert!(file.read_vec_at(length, bytes.len() as u64 - 3).is_err());
     }
 }

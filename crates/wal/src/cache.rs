@@ -49,24 +49,24 @@ impl TailCache {
             .get(usize::try_from(index.checked_sub(first)?).ok()?)
     }
 
-    /// Drops entries above `last`, or all entries if it is `None`.
-    pub(crate) fn truncate_after(&mut self, last: Option<u64>) {
+    /// Drops the entries after `last_kept`, or all entries if it is `None`.
+    pub(crate) fn truncate_after(&mut self, last_kept: Option<u64>) {
         while self
             .entries
             .back()
-            .is_some_and(|back| last.is_none_or(|last| back.position.index > last))
+            .is_some_and(|back| last_kept.is_none_or(|index| back.position.index > index))
         {
             let dropped = self.entries.pop_back();
             self.payload_bytes -= dropped.map_or(0, |entry| entry.payload.len());
         }
     }
 
-    /// Drops entries up to `upto`.
-    pub(crate) fn purge(&mut self, upto: u64) {
+    /// Drops the entries up to and including `last_purged`.
+    pub(crate) fn purge(&mut self, last_purged: u64) {
         while self
             .entries
             .front()
-            .is_some_and(|front| front.position.index <= upto)
+            .is_some_and(|front| front.position.index <= last_purged)
         {
             self.pop_front();
         }
@@ -95,8 +95,10 @@ mod tests {
     use super::*;
     use crate::types::Position;
 
+    /// Holds entries 5 to 9 with 10 bytes each, which exceeds its limit.
     fn filled_cache() -> TailCache {
-        let mut cache = TailCache::new(20);
+        let limit_bytes = 20;
+        let mut cache = TailCache::new(limit_bytes);
         for index in 5..10 {
             cache.push(Entry {
                 position: Position::new(1, index),

@@ -1,23 +1,27 @@
-//! Corrects one wrong bit, which a checksum can locate.
+//! Corrects a single flipped bit, which a checksum can locate.
 //!
-//! Other damage can look like one wrong bit, with a probability that grows with the length: 2 in a
-//! million for 1 KiB of random bytes. So only headers, and records that are short enough to be a
-//! vote, are corrected. A longer record is an entry, which the store or other members have as well.
+//! Other damage can look like one flipped bit, with a probability that grows with the length: 2 in
+//! a million for 1 KiB of random bytes. So only segment headers, and records that are short enough
+//! to be a vote, are corrected. A longer record is an entry, of which the store or other members
+//! have a copy.
 
 use crc32c::crc32c;
 
 use crate::bit_flip::{self, CRC32C, flip};
 use crate::format::{
-    HEADER_BLOCK_BYTES, MAGIC, MAX_STATE_BYTES, RECORD_HEADER_BYTES, SegmentHeader, checksum,
-    encoded_bytes, u32_at,
+    HEADER_BLOCK_BYTES, MAGIC, MAX_STATE_BYTES, RECORD_HEADER_BYTES, SegmentHeader, encoded_bytes,
+    record_checksum, u32_at,
 };
 use crate::scan::ScannedRecord;
 
-/// Records above this size are entries.
+/// The size of the largest record that holds a vote or other Raft state. Longer ones are entries.
 pub(crate) const SHORT_RECORD_BYTES: u32 = RECORD_HEADER_BYTES + MAX_STATE_BYTES as u32;
 
+/// A record begins with its checksum and its payload length.
+const CHECKSUM_BYTES: usize = 4;
+const LENGTH_BYTES: usize = 4;
 /// The bits of a record that contain its length.
-const LENGTH_BITS: std::ops::Range<usize> = 32..64;
+const LENGTH_BITS: std::ops::Range<usize> = 8 * CHECKSUM_BYTES..8 * (CHECKSUM_BYTES + LENGTH_BYTES);
 
 /// Corrects the record at the start of `bytes`, which are at `offset` in their segment. Returns
 /// which byte has changed, or `None` if no single bit could be corrected. `seed` is the initial
@@ -25,11 +29,14 @@ const LENGTH_BITS: std::ops::Range<usize> = 32..64;
 pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option<usize> {
     let end = bytes.len().min(SHORT_RECORD_BYTES as usize);
     let bytes = &mut bytes[..end];
-    // A record begins with its checksum and its length, four bytes each.
-    let length = u32_at(bytes.get(..8)?, 4).min(SHORT_RECORD_BYTES);
+    let checksum_and_length = bytes.get(..CHECKSUM_BYTES + LENGTH_BYTES)?;
+    let payload_bytes = u32_at(checksum_and_length, CHECKSUM_BYTES).min(SHORT_RECORD_BYTES);
     let flipped_bit = bytes
-        .get(..encoded_bytes(length) as usize)
-        .and_then(|record| locate_flipped_bit(record, checksum(seed, offset, &record[4..])));
+        .get(..encoded_bytes(payload_bytes) as usize)
+        .and_then(|record| {
+            let computed = record_checksum(seed, offset, &record[CHECKSUM_BYTES..]);
+            locate_flipped_bit(record, computed)
+        });
 
     // A flipped bit in the length cannot be located, because the checksum was then computed from
     // the wrong number of bytes. So each bit of the length is tried.
@@ -42,9 +49,10 @@ pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option
 pub(crate) fn correct_header(segment: &mut [u8]) -> Option<usize> {
     let block = segment.get_mut(..HEADER_BLOCK_BYTES as usize)?;
     let magic_bits = 8 * MAGIC.len();
-    let checksummed = &block[MAGIC.len()..];
-    let flipped_bit =
-        locate_flipped_bit(checksummed, crc32c(&checksummed[4..])).map(|bit| magic_bits + bit);
+    // The magic bytes are followed by the checksum, which covers the rest of the block.
+    let after_magic = &block[MAGIC.len()..];
+    let computed = crc32c(&after_magic[CHECKSUM_BYTES..]);
+    let flipped_bit = locate_flipped_bit(after_magic, computed).map(|bit| magic_bits + bit);
 
     // The checksum does not cover the magic bytes, so each of their bits is tried.
     flip_until_valid(block, (0..magic_bits).chain(flipped_bit), |block| {
@@ -55,6 +63,7 @@ pub(crate) fn correct_header(segment: &mut [u8]) -> Option<usize> {
 /// The flipped bit that explains why the checksum in the first four `bytes` differs from
 /// `computed`, the checksum of the rest. `None` if they match, or no single bit explains it.
 fn locate_flipped_bit(bytes: &[u8], computed: u32) -> Option<usize> {
+    // The syndrome has a 1 in each position in which the two checksums differ.
     let syndrome = u32_at(bytes, 0) ^ computed;
     if syndrome == 0 {
         return None;
@@ -64,7 +73,8 @@ fn locate_flipped_bit(bytes: &[u8], computed: u32) -> Option<usize> {
         return Some(syndrome.trailing_zeros() as usize);
     }
 
-    bit_flip::find(CRC32C, syndrome, bytes.len() - 4).map(|bit| 32 + bit)
+    let bit_after_checksum = bit_flip::find(CRC32C, syndrome, bytes.len() - CHECKSUM_BYTES)?;
+    Some(8 * CHECKSUM_BYTES + bit_after_checksum)
 }
 
 /// Flips each of `bits` in turn, and keeps the first flip that makes `bytes` valid. Returns which

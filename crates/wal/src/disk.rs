@@ -22,7 +22,7 @@ pub trait Disk: Send + Sync + 'static {
     /// `AlreadyExists`, or any other I/O error.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Opens a file for reading and writing. Callers open a file only once at a time.
+    /// Opens a file for reading and writing. Callers never open a file that is already open.
     ///
     /// # Errors
     /// `NotFound`, or any other I/O error.
@@ -62,12 +62,12 @@ pub trait DiskFile: Send + Sync + 'static {
     /// `UnexpectedEof` past the end, or any other I/O error.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Reads `bytes` bytes from `offset` into a new buffer.
+    /// Reads `length` bytes from `offset` into a new buffer.
     ///
     /// # Errors
     /// As [`DiskFile::read_exact_at`].
-    fn read_vec_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
-        let mut buffer = vec![0; bytes];
+    fn read_vec_at(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = vec![0; length];
         self.read_exact_at(&mut buffer, offset)?;
         Ok(buffer)
     }
@@ -85,9 +85,9 @@ pub trait DiskFile: Send + Sync + 'static {
     /// `StorageFull`, or any other I/O error. The file may keep the space allocated so far.
     fn allocate(&self, size: u64) -> io::Result<()>;
 
-    /// Writes zeros to a range that is allocated but was never written. The contents stay the same,
-    /// but a file system that tracks which blocks were written does so now, and later syncs of
-    /// writes to this range need not wait for its journal.
+    /// Writes zeros to a range that is allocated but was never written, and so already reads as
+    /// zeros. The file system then marks its blocks as written. Later writes to the range change no
+    /// such metadata, so their syncs need not wait for the journal.
     ///
     /// # Errors
     /// Any I/O error.

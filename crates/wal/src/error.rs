@@ -69,7 +69,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// For `map_err`: an I/O error of this operation.
+    /// Returns a function for `map_err` that wraps an I/O error with the name of the operation.
     pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> OpenError {
         let operation = operation.into();
         move |source| OpenError::Io {
@@ -113,7 +113,8 @@ impl WriteError {
     }
 }
 
-/// The error after which a log accepts no more writes. Every callback gets a copy.
+/// The error after which a log accepts no more writes. Unlike `io::Error` it can be cloned, so the
+/// completion callback of every write gets a copy.
 #[derive(Debug, Clone)]
 pub(crate) struct LogFailure {
     kind: io::ErrorKind,
@@ -121,7 +122,7 @@ pub(crate) struct LogFailure {
 }
 
 impl LogFailure {
-    /// From the error that caused it.
+    /// Wraps the error that made the log fail.
     pub(crate) fn new(error: &io::Error) -> LogFailure {
         LogFailure {
             kind: error.kind(),
@@ -129,7 +130,7 @@ impl LogFailure {
         }
     }
 
-    /// From a text.
+    /// Uses `message` as it is, without the prefix that [`LogFailure::new`] adds.
     pub(crate) fn from_message(kind: io::ErrorKind, message: &str) -> LogFailure {
         LogFailure {
             kind,
@@ -137,7 +138,6 @@ impl LogFailure {
         }
     }
 
-    /// A copy for a callback.
     pub(crate) fn to_io_error(&self) -> io::Error {
         io::Error::new(self.kind, self.message.clone())
     }

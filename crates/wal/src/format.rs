@@ -1,8 +1,8 @@
 //! The format on disk: records and segment headers.
 //!
 //! A segment is a file whose size never changes: one header block of 4096 bytes, then records at
-//! multiples of eight, then zeros. In a recycled segment, the zeros may end at [`zeros_end`], and
-//! the rest is left from the file's earlier use. All numbers are little-endian. A record:
+//! multiples of eight, then zeros. A recycled segment reuses the file of a purged one. There the
+//! zeros may end at [`zeros_end`], and old records follow. All numbers are little-endian. A record:
 //!
 //! ```text
 //! 0   crc      u32  CRC32C over log id, segment number, own offset, and everything from `length`
@@ -17,8 +17,8 @@
 //! ```
 //!
 //! A record is valid only where it was written: leftovers of another log, segment or offset in a
-//! reused block fail the checksum. `durable` distinguishes a torn write from damage: see
-//! [`crate::recovery`].
+//! reused block fail the checksum. `durable` distinguishes a torn write from damage: an invalid
+//! record before that offset had been synced, so it is damaged. See [`crate::recovery`].
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
@@ -104,6 +104,7 @@ pub(crate) struct RecordHeader {
     pub(crate) crc: u32,
     pub(crate) payload_bytes: u32,
     pub(crate) kind: RecordKind,
+    /// The offset up to which the segment was synced when the record was written.
     pub(crate) durable: u32,
     pub(crate) sequence: u64,
 }
@@ -129,7 +130,7 @@ impl RecordHeader {
 }
 
 /// Whether a part of a payload looks like the start of a record. Clients choose these bytes, and
-/// could give them the checksum and sequence number of a later segment.
+/// could forge a record that becomes valid when the file is recycled as a later segment.
 pub(crate) fn contains_fake_record(payload: &[u8]) -> bool {
     let (words, _) = payload.as_chunks::<8>();
     // Records are aligned, so the kind and the magic bytes always start a word of eight bytes.
@@ -141,11 +142,11 @@ pub(crate) fn contains_fake_record(payload: &[u8]) -> bool {
 /// Verifies the checksum of a whole record (fixed part, payload, padding) at `offset`.
 pub(crate) fn is_checksum_valid(seed: u32, offset: u32, record: &[u8]) -> bool {
     record.len() >= RECORD_HEADER_BYTES as usize
-        && u32_at(record, 0) == checksum(seed, offset, &record[4..])
+        && u32_at(record, 0) == record_checksum(seed, offset, &record[4..])
 }
 
 /// The checksum of a record at `offset`, from all its other bytes.
-pub(crate) fn checksum(seed: u32, offset: u32, rest: &[u8]) -> u32 {
+pub(crate) fn record_checksum(seed: u32, offset: u32, rest: &[u8]) -> u32 {
     crc32c_append(crc32c_append(seed, &offset.to_le_bytes()), rest)
 }
 
@@ -155,6 +156,7 @@ pub(crate) struct RecordPlacement {
     /// The result of `segment_checksum_seed` for the segment.
     pub(crate) seed: u32,
     pub(crate) offset: u32,
+    /// The offset up to which the segment is synced.
     pub(crate) durable: u32,
     pub(crate) sequence: u64,
 }
@@ -169,6 +171,7 @@ pub(crate) fn encode_record(
     let start = buffer.len();
     let payload_bytes: usize = parts.iter().map(|part| part.len()).sum();
 
+    // A placeholder for the checksum, which is computed last.
     buffer.extend_from_slice(&[0; 4]);
     buffer.extend_from_slice(&(payload_bytes as u32).to_le_bytes());
     buffer.push(kind as u8);
@@ -181,7 +184,7 @@ pub(crate) fn encode_record(
     }
     buffer.resize(start + encoded_bytes(payload_bytes as u32) as usize, 0);
 
-    let crc = checksum(placement.seed, placement.offset, &buffer[start + 4..]);
+    let crc = record_checksum(placement.seed, placement.offset, &buffer[start + 4..]);
     buffer[start..start + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
@@ -210,8 +213,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) log_id: u64,
     pub(crate) segment: u32,
     pub(crate) segment_bytes: u32,
-    /// Where the records of the segment before end; 0 for the first segment, and for one that a
-    /// repair has written.
+    /// The offset at which the records of the previous segment end; 0 for the first segment, and
+    /// for one that a repair has written.
     pub(crate) previous_end: u32,
     pub(crate) state: LogState,
     /// Whether the file was another segment before. Earlier releases ignore this, and treat the old
@@ -226,6 +229,7 @@ pub(crate) struct LogState {
     pub(crate) next_sequence: u64,
     /// The last entry, or `purged` if there is no entry.
     pub(crate) last: Option<Position>,
+    /// The last entry that was purged.
     pub(crate) purged: Option<Position>,
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<Bytes>,
@@ -245,6 +249,7 @@ impl SegmentHeader {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut block = Vec::with_capacity(HEADER_BLOCK_BYTES as usize);
         block.extend_from_slice(&MAGIC);
+        // A placeholder for the checksum, which is computed last.
         block.extend_from_slice(&[0; 4]);
         block.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         block.extend_from_slice(&self.log_id.to_le_bytes());
@@ -253,6 +258,7 @@ impl SegmentHeader {
         }
 
         block.extend_from_slice(&self.state.next_sequence.to_le_bytes());
+        // Each optional field has a byte that says whether it is present, followed by its value.
         for position in [self.state.last, self.state.purged] {
             block.push(u8::from(position.is_some()));
             block.extend_from_slice(&encode_position(position.unwrap_or(Position::new(0, 0))));
@@ -321,7 +327,7 @@ impl HeaderReader<'_> {
                 vote: self.read_optional_bytes()?,
                 committed: self.read_optional_bytes()?,
             },
-            is_recycled: self.take(1)?[0] == 1,
+            is_recycled: self.read_bool()?,
         })
     }
 
@@ -329,6 +335,10 @@ impl HeaderReader<'_> {
         let (head, tail) = self.0.split_at_checked(count)?;
         self.0 = tail;
         Some(head)
+    }
+
+    fn read_bool(&mut self) -> Option<bool> {
+        Some(self.take(1)?[0] == 1)
     }
 
     fn read_u32(&mut self) -> Option<u32> {
@@ -340,13 +350,13 @@ impl HeaderReader<'_> {
     }
 
     fn read_optional_position(&mut self) -> Option<Option<Position>> {
-        let is_present = self.take(1)?[0] == 1;
+        let is_present = self.read_bool()?;
         let position = decode_position(self.take(16)?)?;
         Some(is_present.then_some(position))
     }
 
     fn read_optional_bytes(&mut self) -> Option<Option<Bytes>> {
-        let is_present = self.take(1)?[0] == 1;
+        let is_present = self.read_bool()?;
         let count = self.read_u32()? as usize;
         if count > MAX_STATE_BYTES {
             return None;
@@ -388,7 +398,7 @@ pub(crate) fn payload_bytes(bytes: &[u8]) -> Option<u32> {
 /// Sets the correct checksum in a whole record.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn set_record_checksum(seed: u32, offset: u32, record: &mut [u8]) {
-    let crc = checksum(seed, offset, &record[4..]);
+    let crc = record_checksum(seed, offset, &record[4..]);
     record[..4].copy_from_slice(&crc.to_le_bytes());
 }
 

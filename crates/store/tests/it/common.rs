@@ -8,6 +8,11 @@ use kv_core::{
 use kv_store::{Options, SledOptions, SnapshotEncoding, SnapshotView, Store, SweepStep};
 use proptest::prelude::*;
 
+/// As a revision argument, 0 selects the current revision.
+pub(crate) const CURRENT_REVISION: i64 = 0;
+/// An empty Raft state. A store saves that state with the applied entries, but never interprets it.
+pub(crate) const NO_RAFT_STATE: Bytes = Bytes::new();
+
 /// Few keys, so that commands often affect the same ones.
 pub(crate) fn key() -> impl Strategy<Value = Bytes> {
     (0..12_u8).prop_map(|n| Bytes::from(format!("k{n:02}")))
@@ -56,7 +61,7 @@ fn delete() -> impl Strategy<Value = DeleteRange> {
 
 /// A read of the current revision, or of one of `revisions`.
 pub(crate) fn range(revisions: std::ops::Range<i64>) -> impl Strategy<Value = Range> {
-    let revision = prop_oneof![Just(0), revisions];
+    let revision = prop_oneof![Just(CURRENT_REVISION), revisions];
     let order = prop_oneof![
         Just(SortOrder::None),
         Just(SortOrder::Ascend),
@@ -185,11 +190,12 @@ impl SeededRng {
 
 /// The command at an index of the generated log, which depends only on the index. Most commands are
 /// puts of 200 keys. There are 20 leases, and the clock advances by 100 ms per entry.
-pub(crate) fn command_at(index: u64) -> Command {
+pub(crate) fn generated_command_at(index: u64) -> Command {
     let mut rng = SeededRng::new(index);
     let key = Bytes::from(format!("key-{:03}", rng.next_below(200)));
     let lease_id = |number: u64| number.cast_signed() % 20 + 1;
 
+    // Each numbered arm has a probability of 1/24. The other 17 numbers give a plain put.
     match rng.next_below(24) {
         20 => Command::LeaseGrant(LeaseGrant {
             id: lease_id(index),
@@ -249,17 +255,16 @@ pub(crate) fn command_at(index: u64) -> Command {
     }
 }
 
-/// Applies the entries of that log from the store's applied point to `last_index`, in batches.
-pub(crate) fn apply_log(store: &Store, last_index: u64, batch_size: u64) {
+/// Applies the generated log in batches, from the first unapplied entry up to `last_index`.
+pub(crate) fn apply_generated_log(store: &Store, last_index: u64, batch_size: u64) {
     let mut next = store.applied().map_or(1, |point| point.index + 1);
     while next <= last_index {
         let last = (next + batch_size - 1).min(last_index);
         let entries: Vec<_> = (next..=last)
-            .map(|index| (index, Some(command_at(index))))
+            .map(|index| (index, Some(generated_command_at(index))))
             .collect();
-        store
-            .apply(&entries, Bytes::from(format!("raft {last}")))
-            .expect("applies");
+        let raft_state = Bytes::from(format!("raft {last}"));
+        store.apply(&entries, raft_state).expect("applies");
         next = last + 1;
     }
 }
@@ -283,7 +288,8 @@ pub(crate) fn metadata(store: &Store) -> Vec<MetadataEntry> {
     store.with_state(|state| state.metadata().collect())
 }
 
-/// Installs a snapshot of one store in another, as nodes of this release do.
+/// Installs a snapshot of one store in another. It uses the packed encoding, in which compressed
+/// values stay compressed, as nodes of this release do.
 pub(crate) fn transfer_snapshot(source: &Store, target: &Store, chunk_bytes: usize) {
     let view = source.snapshot().expect("a view");
     transfer_view(SnapshotEncoding::Packed, &view, target, chunk_bytes);

@@ -1,8 +1,5 @@
 //! Kills a process that applies and syncs. The store must then open with a complete earlier state
 //! that is not older than the durable one.
-//!
-//! `apply_log` applies a generated log, which is the same in every process, up to an index. A
-//! *sweep* removes compacted records.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -13,7 +10,9 @@ use std::{
 
 use kv_store::{Store, SweepStep};
 
-use crate::common::{SeededRng, all_keys, apply_log, metadata, options};
+use crate::common::{
+    CURRENT_REVISION, SeededRng, all_keys, apply_generated_log, metadata, options,
+};
 
 const CHILD_DIR_VAR: &str = "KV_STORE_CRASH_TEST_DIR";
 const ROUNDS: u64 = 12;
@@ -33,7 +32,7 @@ fn child() {
     thread::spawn(move || {
         for batch_size in (1..40).cycle() {
             let next = applier.applied().map_or(1, |point| point.index + 1);
-            apply_log(&applier, LOG_END.min(next + batch_size - 1), batch_size);
+            apply_generated_log(&applier, LOG_END.min(next + batch_size - 1), batch_size);
             // Stays close to the durable index, so that there are many small syncs.
             while next > applier.durable_index() + UNSYNCED_ENTRIES_MAX {
                 thread::yield_now();
@@ -41,7 +40,8 @@ fn child() {
         }
     });
 
-    // Sweeps and saves the index constantly, so that the kill also interrupts those.
+    // This thread keeps removing compacted records and saving the key index, so that the kill also
+    // interrupts those operations.
     let sweeper = store.clone();
     thread::spawn(move || {
         loop {
@@ -104,9 +104,10 @@ fn a_killed_store_opens_at_or_above_the_durable_index() {
     let mut rng = SeededRng::new(seed);
 
     let reference = Store::in_memory(options()).expect("opens");
-    let mut previous = 0;
+    let mut previous_applied = 0;
     for round in 0..ROUNDS {
-        let durable = run_and_kill(&dir, 1 + rng.next_below(25));
+        let syncs_before_kill = 1 + rng.next_below(25);
+        let durable = run_and_kill(&dir, syncs_before_kill);
         let store = Store::open(&dir, options()).expect("opens after a kill");
         let applied = store.applied().map_or(0, |point| point.index);
         println!(
@@ -119,28 +120,29 @@ fn a_killed_store_opens_at_or_above_the_durable_index() {
             "applied {applied} is below durable {durable}"
         );
         assert!(
-            applied >= previous,
-            "the store went back from {previous} to {applied}"
+            applied >= previous_applied,
+            "the store went back from {previous_applied} to {applied}"
         );
 
+        // The contents must equal those of a store that applied the same entries without a crash.
         let batch_size = 64;
-        apply_log(&reference, applied, batch_size);
+        apply_generated_log(&reference, applied, batch_size);
         assert_eq!(store.revision(), reference.revision());
         assert_eq!(
             store.range(&all_keys()).expect("reads"),
             reference.range(&all_keys()).expect("reads")
         );
         assert_eq!(
-            store.hash_kv(0).expect("hashes"),
-            reference.hash_kv(0).expect("hashes")
+            store.hash_kv(CURRENT_REVISION).expect("hashes"),
+            reference.hash_kv(CURRENT_REVISION).expect("hashes")
         );
         assert_eq!(metadata(&store), metadata(&reference));
-        previous = applied;
+        previous_applied = applied;
     }
 
     assert!(
         metadata(&reference).len() > 2,
         "there is a clock, and there are leases"
     );
-    assert!(previous > 100, "the rounds make progress");
+    assert!(previous_applied > 100, "the rounds make progress");
 }

@@ -1,8 +1,7 @@
 //! Flips bits on disk. Each flip must be detected or harmless, and must never lead to a wrong
 //! value. `QUORATE_FLIPS` sets the number of flips.
 //!
-//! `apply_log` applies a fixed, generated log up to an index. A *sweep* removes compacted records,
-//! and a *scrub* verifies the checksums of all values.
+//! A *sweep* removes compacted records, and a *scrub* verifies the checksums of all values.
 
 use std::{
     fs,
@@ -13,19 +12,20 @@ use std::{
 use kv_core::{Caller, Command, Op, Put, Range, Txn};
 use kv_store::{HistoryLimits, OpenError, ReadError, Scrub, Store, StoreFault};
 
-use crate::common::{SeededRng, all_keys, apply_log, options, sweep};
+use crate::common::{
+    CURRENT_REVISION, NO_RAFT_STATE, SeededRng, all_keys, apply_generated_log, options, sweep,
+};
 
 const ENTRIES: u64 = 1_500;
 const BATCH_SIZE: u64 = 64;
-/// Default number of flips.
-const FLIPS: u64 = 150;
+const DEFAULT_FLIPS: u64 = 150;
 
-fn list_files(dir: &Path) -> Vec<PathBuf> {
+fn list_nonempty_files(dir: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
-            paths.extend(list_files(&path));
+            paths.extend(list_nonempty_files(&path));
         } else if fs::metadata(&path).expect("a file").len() > 0 {
             paths.push(path);
         }
@@ -86,18 +86,18 @@ fn flipped_bits_are_found_or_harmless() {
     let dir = tempfile::tempdir().expect("a directory");
     let intact_dir = dir.path().join("good");
     let reference = Store::in_memory(options()).expect("opens");
-    apply_log(&reference, ENTRIES, BATCH_SIZE);
+    apply_generated_log(&reference, ENTRIES, BATCH_SIZE);
     {
         let store = Store::open(&intact_dir, options()).expect("opens");
-        apply_log(&store, ENTRIES * 3 / 4, BATCH_SIZE);
+        apply_generated_log(&store, ENTRIES * 3 / 4, BATCH_SIZE);
         assert!(store.save_index().expect("saves"));
-        apply_log(&store, ENTRIES, BATCH_SIZE);
+        apply_generated_log(&store, ENTRIES, BATCH_SIZE);
         sweep(&store);
         assert_eq!(store.sync().expect("syncs"), ENTRIES);
     }
 
     let configured = std::env::var("QUORATE_FLIPS").ok();
-    let flips = configured.map_or(FLIPS, |flips| {
+    let flips = configured.map_or(DEFAULT_FLIPS, |flips| {
         flips.parse().expect("QUORATE_FLIPS is a number")
     });
     let mut rng = SeededRng::new(7);
@@ -109,7 +109,7 @@ fn flipped_bits_are_found_or_harmless() {
         let damaged_dir = dir.path().join(format!("bad-{flip}"));
         copy_dir(&intact_dir, &damaged_dir);
 
-        let mut files = list_files(&damaged_dir);
+        let mut files = list_nonempty_files(&damaged_dir);
         // A third of the flips hits sled's file `db`, which locates the values, a third hits the
         // values, and a third any file.
         let target = files.iter().position(|path| match flip % 3 {
@@ -132,14 +132,18 @@ fn flipped_bits_are_found_or_harmless() {
             Err(error) => panic!("{}, byte {offset}: {error}", file.display()),
             Ok(store) if verify_reads(&store, &reference) => {
                 assert_eq!(store.applied(), reference.applied());
-                match store.hash_kv(0) {
+                match store.hash_kv(CURRENT_REVISION) {
                     Err(ReadError::StoreFault(_)) => detected_by_reads += 1,
                     hash => {
-                        assert_eq!(hash.expect("hashes"), reference.hash_kv(0).expect("hashes"));
+                        assert_eq!(
+                            hash.expect("hashes"),
+                            reference.hash_kv(CURRENT_REVISION).expect("hashes")
+                        );
                         harmless += 1;
                     }
                 }
             }
+            // A read in `verify_reads` has failed.
             Ok(_) => detected_by_reads += 1,
         }
         fs::remove_dir_all(&damaged_dir).expect("removes");
@@ -154,7 +158,7 @@ fn flipped_bits_are_found_or_harmless() {
 
 /// Flips a byte of the first value file, in place. `choose_offset` gets the length of the file.
 fn corrupt_value_file(dir: &Path, choose_offset: impl FnOnce(u64) -> u64) {
-    let path = list_files(dir)
+    let path = list_nonempty_files(dir)
         .into_iter()
         .find(|path| is_value_file(path))
         .expect("a value file");
@@ -183,10 +187,10 @@ fn damage_found_by_a_scrub_is_rejected_or_gone_after_reopening() {
     let dir = tempfile::tempdir().expect("a directory");
     let intact_dir = dir.path().join("good");
     let reference = Store::in_memory(options()).expect("opens");
-    apply_log(&reference, ENTRIES, BATCH_SIZE);
+    apply_generated_log(&reference, ENTRIES, BATCH_SIZE);
     {
         let store = Store::open(&intact_dir, options()).expect("opens");
-        apply_log(&store, ENTRIES, BATCH_SIZE);
+        apply_generated_log(&store, ENTRIES, BATCH_SIZE);
         store.sync().expect("syncs");
         scrub(&store).expect("intact");
     }
@@ -197,7 +201,7 @@ fn damage_found_by_a_scrub_is_rejected_or_gone_after_reopening() {
         let damaged_dir = dir.path().join(format!("bad-{flip}"));
         copy_dir(&intact_dir, &damaged_dir);
         let store = Store::open(&damaged_dir, options()).expect("opens");
-        corrupt_value_file(&damaged_dir, |bytes| rng.next_below(bytes));
+        corrupt_value_file(&damaged_dir, |file_bytes| rng.next_below(file_bytes));
 
         if scrub(&store).is_ok() {
             assert!(
@@ -240,11 +244,13 @@ fn every_operation_reports_the_damage_it_encounters() {
     let operations: [fn(&Store) -> bool; 10] = [
         |store| scrub(store).is_err(),
         |store| store.range(&all_keys()).is_err(),
+        // A range that is read incrementally.
         |store| {
+            let bytes_max = 1;
             store
                 .range_pieces_by(&Caller::Node, &all_keys())
                 .expect("plans")
-                .next_piece(1)
+                .next_piece(bytes_max)
                 .is_err()
         },
         |store| {
@@ -255,15 +261,16 @@ fn every_operation_reports_the_damage_it_encounters() {
             };
             store.read_txn(&txn).is_err()
         },
-        |store| store.history(1, |_| true, LIMITS).is_err(),
+        // The history of all keys from revision 1.
+        |store| store.history(1, |_key| true, LIMITS).is_err(),
         // The value of the key before revision 3.
         |store| store.previous([(&b"key"[..], 3)]).is_err(),
-        |store| store.hash_kv(0).is_err(),
+        |store| store.hash_kv(CURRENT_REVISION).is_err(),
         |store| {
             store
                 .snapshot()
                 .expect("a view")
-                .chunks(1 << 20)
+                .chunks(LIMITS.bytes_max)
                 .any(|chunk| chunk.is_err())
         },
         |store| {
@@ -273,7 +280,8 @@ fn every_operation_reports_the_damage_it_encounters() {
                 .records()
                 .any(|record| record.is_err())
         },
-        |store| store.apply(&[(2, put(Vec::new()))], "".into()).is_err(),
+        // A put that returns the previous value, as the second log entry.
+        |store| store.apply(&[(2, put(Vec::new()))], NO_RAFT_STATE).is_err(),
     ];
 
     let dir = tempfile::tempdir().expect("a directory");
@@ -283,7 +291,9 @@ fn every_operation_reports_the_damage_it_encounters() {
         // Random bytes do not compress, so offset 1000 of the value file lies within this value.
         let value = (0..2000).map(|_| rng.next_u64() as u8).collect();
         let store = Store::open(&dir, options()).expect("opens");
-        store.apply(&[(1, put(value))], "".into()).expect("applies");
+        store
+            .apply(&[(1, put(value))], NO_RAFT_STATE)
+            .expect("applies");
 
         // Opened again, so that the value is in no cache.
         drop(store);

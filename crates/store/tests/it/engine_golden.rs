@@ -30,6 +30,7 @@ impl Runner {
         })
     }
 
+    /// The engine that nodes use: values are in append-only files, and sled holds their locations.
     fn value_log() -> Self {
         Runner::on_disk(|dir| {
             Box::new(ValueLog::open(dir, &SledOptions::default()).expect("opens"))
@@ -97,6 +98,7 @@ impl Runner {
         let through = args.take_key("through");
         args.reject_next()?;
 
+        // `from` and `through` are inclusive, while `after` and `to` are exclusive.
         let lower = bound(from, after);
         let upper = bound(through, to);
         let pairs = match command.name.as_str() {
@@ -164,7 +166,8 @@ impl goldenscript::Runner for Runner {
     }
 }
 
-macro_rules! golden {
+/// Defines a module for each script, with one test per engine.
+macro_rules! golden_tests {
     ($($script:ident),*) => { $(mod $script {
         use super::*;
         #[test]
@@ -182,4 +185,4 @@ macro_rules! golden {
     })* };
 }
 
-golden!(points, scans, batches);
+golden_tests!(points, scans, batches);

@@ -1,22 +1,24 @@
 //! A store of format 3 stays one until it is upgraded, and has the same contents either way.
 //!
-//! Format 4 adds compression and a saved key index. `apply_log` applies a fixed sequence of
-//! commands up to a log index, and `sweep` deletes the records that compactions have made obsolete.
+//! Format 4 adds compression and a saved key index. `sweep` deletes the records that compactions
+//! have made obsolete.
 
 use std::{fs, path::Path};
 
 use kv_core::{Command, Put};
 use kv_store::{Drive, Options, SnapshotEncoding, Store};
 
-use crate::common::{all_keys, apply_log, sweep, transfer_snapshot, transfer_view};
+use crate::common::{
+    CURRENT_REVISION, NO_RAFT_STATE, all_keys, apply_generated_log, sweep, transfer_snapshot,
+    transfer_view,
+};
 
 const ENTRIES: u64 = 1_000;
 const BATCH_ENTRIES: u64 = 64;
 const CHUNK_BYTES: usize = 10_000;
-const CURRENT_REVISION: i64 = 0;
 
-/// Options without a background thread, whose timing would decide where batches end, and with that
-/// what a dictionary is learned from.
+/// Options without a background thread. Its timing would decide where batches end, and therefore
+/// which values a compression dictionary is trained on.
 fn options() -> Options {
     Options {
         drive: Drive::Caller,
@@ -61,10 +63,10 @@ fn format_3_has_no_compression_or_saved_index_until_upgraded() {
 
     // The reference has the current format and compresses its records. The store of format 3 must
     // not compress any, whether they come from a snapshot or from the log.
-    apply_log(&reference, ENTRIES, BATCH_ENTRIES);
+    apply_generated_log(&reference, ENTRIES, BATCH_ENTRIES);
     transfer_snapshot(&reference, &store, CHUNK_BYTES);
     for store in [&store, &reference] {
-        apply_log(store, 2 * ENTRIES, BATCH_ENTRIES);
+        apply_generated_log(store, 2 * ENTRIES, BATCH_ENTRIES);
         sweep(store);
     }
 
@@ -84,7 +86,7 @@ fn format_3_has_no_compression_or_saved_index_until_upgraded() {
 
     // Records from before and after the upgrade must both be readable after a restart.
     for store in [&store, &reference] {
-        apply_log(store, 3 * ENTRIES, BATCH_ENTRIES);
+        apply_generated_log(store, 3 * ENTRIES, BATCH_ENTRIES);
         sweep(store);
     }
     drop(store);
@@ -99,8 +101,12 @@ fn format_3_has_no_compression_or_saved_index_until_upgraded() {
     );
 }
 
+/// The seed of the bytes that objects have in common.
+#[derive(Clone, Copy)]
+struct ObjectKind(u8);
+
 /// Writes objects that only a dictionary can compress: those of a kind share most of their bytes.
-fn write_objects(store: &Store, kind: u8, count: u64) {
+fn write_objects(store: &Store, kind: ObjectKind, count: u64) {
     let random_bytes = |seed: &[u8], bytes: usize| {
         let mut buffer = vec![0; bytes];
         blake3::Hasher::new()
@@ -113,7 +119,7 @@ fn write_objects(store: &Store, kind: u8, count: u64) {
     let first = store.applied().map_or(1, |point| point.index + 1);
     for index in first..first + count {
         // Two in five objects are small enough to share a frame, which is the unit of compression.
-        let shared = random_bytes(&[kind], if index % 5 < 2 { 1_500 } else { 3_000 });
+        let shared = random_bytes(&[kind.0], if index % 5 < 2 { 1_500 } else { 3_000 });
         let put = Put {
             key: format!("object-{index}").into(),
             value: [random_bytes(&index.to_le_bytes(), 50), shared]
@@ -122,7 +128,7 @@ fn write_objects(store: &Store, kind: u8, count: u64) {
             ..Put::default()
         };
         store
-            .apply(&[(index, Some(Command::Put(put)))], "".into())
+            .apply(&[(index, Some(Command::Put(put)))], NO_RAFT_STATE)
             .expect("applies");
         if index % 100 == 0 {
             store.sync().expect("syncs");
@@ -136,23 +142,25 @@ const PROBE_OBJECTS: u64 = 500;
 
 /// Writes more objects of the last kind, and returns whether a dictionary compressed them.
 ///
-/// The size includes sled's file, which grows by up to 300 kB whenever sled decides.
+/// The threshold is half of their size without a dictionary. It leaves room for sled's file, which
+/// can grow by up to 300 kB at any time.
 fn compresses_new_objects(store: &Store) -> bool {
     let before = used_bytes(store);
-    write_objects(store, 3, PROBE_OBJECTS);
+    write_objects(store, ObjectKind(3), PROBE_OBJECTS);
     used_bytes(store) < before + 600_000
 }
 
 #[test]
 fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
-    let dirs = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
+    let [source_dir, format_4_dir, format_3_dir] =
+        [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
     // The source has uncompressed values of format 3, and a dictionary for each of kinds 2 and 3.
     // The receiver learns another from the uncompressed values, so it numbers them differently.
-    let source = empty_store_of_format_3(dirs[0].path());
-    write_objects(&source, 1, 600);
+    let source = empty_store_of_format_3(source_dir.path());
+    write_objects(&source, ObjectKind(1), 600);
     source.upgrade_format().expect("upgrades");
-    write_objects(&source, 2, 3_000);
-    write_objects(&source, 3, 3_050);
+    write_objects(&source, ObjectKind(2), 3_000);
+    write_objects(&source, ObjectKind(3), 3_050);
 
     let reference = Store::in_memory(options()).expect("opens");
     let view = source.snapshot().expect("a view");
@@ -160,9 +168,11 @@ fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
     let stored_bytes = used_bytes(&source);
     assert!(compresses_new_objects(&source));
 
-    let current = Store::open(dirs[1].path(), options()).expect("opens");
-    let old = empty_store_of_format_3(dirs[2].path());
-    for target in [&current, &old] {
+    // The packed encoding sends values as they are stored, so it is at most 10% larger than the
+    // source. Stores of both formats can install it.
+    let format_4 = Store::open(format_4_dir.path(), options()).expect("opens");
+    let format_3 = empty_store_of_format_3(format_3_dir.path());
+    for target in [&format_4, &format_3] {
         let packed_bytes = transfer_view(SnapshotEncoding::Packed, &view, target, CHUNK_BYTES);
         assert!(
             packed_bytes < plain_bytes / 2
@@ -172,17 +182,18 @@ fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
         assert_equal(target, &reference);
     }
 
-    assert!(used_bytes(&current) < stored_bytes + stored_bytes / 10);
-    assert!(used_bytes(&old) > old.live_bytes());
+    // The values stay compressed in format 4, and are decompressed for format 3.
+    assert!(used_bytes(&format_4) < stored_bytes + stored_bytes / 10);
+    assert!(used_bytes(&format_3) > format_3.live_bytes());
 
     assert!(
-        compresses_new_objects(&current),
+        compresses_new_objects(&format_4),
         "it uses the newest dictionary"
     );
-    write_objects(&reference, 3, PROBE_OBJECTS);
-    drop(current);
+    write_objects(&reference, ObjectKind(3), PROBE_OBJECTS);
+    drop(format_4);
     assert_equal(
-        &Store::open(dirs[1].path(), options()).expect("opens"),
+        &Store::open(format_4_dir.path(), options()).expect("opens"),
         &reference,
     );
 }

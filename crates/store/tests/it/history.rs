@@ -8,7 +8,7 @@ use kv_core::{Caller, Command, KeyValue, Range, Record, Revision};
 use kv_store::{HistoryError, HistoryLimits, ReadError, Store};
 use proptest::prelude::*;
 
-use crate::common::{command, options, sweep, transfer_snapshot};
+use crate::common::{NO_RAFT_STATE, command, options, sweep, transfer_snapshot};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -78,15 +78,15 @@ fn read_all(
 }
 
 /// The result of a read just before the revision.
-fn value_before(store: &Store, key: &Bytes, main: i64) -> Option<KeyValue> {
+fn value_before(store: &Store, key: &Bytes, revision: i64) -> Option<KeyValue> {
     let range = Range {
         key: key.clone(),
-        revision: main - 1,
+        revision: revision - 1,
         ..Range::default()
     };
     match store.range(&range) {
         // Nothing precedes revision 1, and a read at revision 0 would return the current value.
-        Ok(read) if main > 1 => read.result.kvs.into_iter().next(),
+        Ok(read) if revision > 1 => read.result.kvs.into_iter().next(),
         Ok(_) | Err(ReadError::Refused(kv_core::Error::Compacted)) => None,
         Err(error) => panic!("{error}"),
     }
@@ -112,7 +112,8 @@ fn assert_previous_values_match(store: &Store, written: &[(Revision, Record)], f
     }
 }
 
-/// Compares [`Store::puts_at`] with an ordinary read of all keys, if the revision can be read.
+/// Fetches the values of all keys by the revisions of their puts ([`Store::puts_at`]), and compares
+/// them with an ordinary read. Does nothing if `revision` cannot be read.
 fn assert_bulk_read_matches(store: &Store, revision: i64, bytes_max: usize) {
     let range = Range {
         key: "\0".into(),
@@ -121,11 +122,12 @@ fn assert_bulk_read_matches(store: &Store, revision: i64, bytes_max: usize) {
         ..Range::default()
     };
     // This plans the read without fetching any value.
-    let Ok(pieces) = store.range_pieces_by(&Caller::Node, &range) else {
+    let Ok(planned_read) = store.range_pieces_by(&Caller::Node, &range) else {
         return;
     };
 
-    let put_revisions = pieces.places().to_vec();
+    // `places` are the revisions under which the selected values are stored.
+    let put_revisions = planned_read.places().to_vec();
     let kvs = store
         .puts_at(put_revisions, revision, bytes_max)
         .expect("reads");
@@ -150,7 +152,7 @@ proptest! {
                     let commands = commands.into_iter().map(Some);
                     let entries: Vec<_> = (index + 1..).zip(commands).collect();
                     index += entries.len() as u64;
-                    let applied = store.apply(&entries, Bytes::new()).expect("applies");
+                    let applied = store.apply(&entries, NO_RAFT_STATE).expect("applies");
                     written.extend(applied.records.iter().cloned());
                 }
                 Step::Read { from, limits: (bytes_max, records_max), suffix_min } => {
@@ -194,9 +196,10 @@ fn bulk_read_of_swept_values_reports_compaction_instead_of_damage() {
     });
     let compact = Command::Compact(kv_core::Compact { revision: 3 });
     let entries: Vec<_> = (1..).zip([put.clone(), put, compact].map(Some)).collect();
-    store.apply(&entries, Bytes::new()).expect("applies");
+    store.apply(&entries, NO_RAFT_STATE).expect("applies");
     sweep(&store);
 
+    // The first put has revision 2, and the sweep has removed its value.
     let read_revision = 2;
     let bytes_max = 1 << 20;
     let mut kvs = store
@@ -222,9 +225,9 @@ fn history_is_complete_while_records_move_from_the_queue_to_the_engine() {
         let reader = scope.spawn(|| {
             // The first put has revision 2.
             let mut next = 2;
-            let mut seen = 0;
-            while seen < 4_000 {
-                let history = store.history(next, |_| true, limits).expect("reads");
+            let mut records_read = 0;
+            while records_read < 4_000 {
+                let history = store.history(next, |_key| true, limits).expect("reads");
                 let mut expected = next;
                 for (revision, _) in &history.records {
                     assert_eq!(
@@ -235,7 +238,7 @@ fn history_is_complete_while_records_move_from_the_queue_to_the_engine() {
                     expected += 1;
                 }
                 assert_eq!(history.through, expected - 1);
-                seen += history.records.len();
+                records_read += history.records.len();
                 next = history.through + 1;
             }
         });
@@ -247,7 +250,7 @@ fn history_is_complete_while_records_move_from_the_queue_to_the_engine() {
                 ..kv_core::Put::default()
             };
             store
-                .apply(&[(index, Some(Command::Put(put)))], Bytes::new())
+                .apply(&[(index, Some(Command::Put(put)))], NO_RAFT_STATE)
                 .expect("applies");
         }
         reader.join().expect("follows");

@@ -1,15 +1,21 @@
 //! A sequence of commands has the same results on disk, in memory, after a restart, and from a
 //! snapshot.
 //!
-//! A sweep removes the records that a compaction has made unreachable, one slice at a time. A view
+//! A sweep removes the records that a compaction has made unreachable, one step at a time. A view
 //! is the consistent state of a store from which a snapshot is sent.
 
 use bytes::Bytes;
 use kv_core::{Command, MetadataEntry, Range};
-use kv_store::{ReadError, SnapshotEncoding, Store};
+use kv_store::{ReadError, SnapshotEncoding, SnapshotProgress, Store};
 use proptest::{prelude::*, sample::Index};
 
-use crate::common::{all_keys, command, metadata, options, range, sweep, transfer_view};
+use crate::common::{
+    CURRENT_REVISION, NO_RAFT_STATE, all_keys, command, metadata, options, range, sweep,
+    transfer_view,
+};
+
+/// The progress of a receiver that has no chunks yet.
+const FROM_START: Option<&SnapshotProgress> = None;
 
 /// An operation on the stores.
 #[derive(Debug, Clone)]
@@ -17,7 +23,7 @@ enum Step {
     Apply(Vec<Command>),
     Read(Range),
     /// Only on the store on disk: sweeping must not be visible.
-    SweepSlice,
+    SweepOneStep,
     SaveIndex,
     Sync,
     Reopen,
@@ -28,7 +34,7 @@ fn step_strategy() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => prop::collection::vec(command(), 1..12).prop_map(Step::Apply),
         4 => range(0..40).prop_map(Step::Read),
-        2 => Just(Step::SweepSlice),
+        2 => Just(Step::SweepOneStep),
         2 => Just(Step::SaveIndex),
         1 => Just(Step::Sync),
         1 => Just(Step::Reopen),
@@ -70,7 +76,10 @@ fn assert_equal(a: &Store, b: &Store) {
         assert_eq!(lease_keys(a), lease_keys(b));
     }
 
-    assert_eq!(a.hash_kv(0).expect("hashes"), b.hash_kv(0).expect("hashes"));
+    assert_eq!(
+        a.hash_kv(CURRENT_REVISION).expect("hashes"),
+        b.hash_kv(CURRENT_REVISION).expect("hashes")
+    );
 }
 
 proptest! {
@@ -86,7 +95,7 @@ proptest! {
         for step in steps {
             match step {
                 Step::Apply(commands) => {
-                    // Every third entry is one of Raft's own.
+                    // Every third entry is internal to Raft, and has no command.
                     let mut entries = Vec::new();
                     for command in commands {
                         if index % 3 == 2 {
@@ -97,12 +106,12 @@ proptest! {
                         entries.push((index, Some(command)));
                     }
 
-                    let raft = Bytes::from(format!("raft {index}"));
-                    let outcomes = disk.apply(&entries, raft.clone()).expect("applies");
-                    prop_assert_eq!(outcomes, memory.apply(&entries, raft).expect("applies"));
+                    let raft_state = Bytes::from(format!("raft {index}"));
+                    let outcomes = disk.apply(&entries, raft_state.clone()).expect("applies");
+                    prop_assert_eq!(outcomes, memory.apply(&entries, raft_state).expect("applies"));
                 }
                 Step::Read(range) => prop_assert_eq!(read_range(&disk, &range), read_range(&memory, &range)),
-                Step::SweepSlice => drop(disk.sweep_step().expect("sweeps")),
+                Step::SweepOneStep => drop(disk.sweep_step().expect("sweeps")),
                 Step::SaveIndex => drop(disk.save_index().expect("saves")),
                 Step::Sync => prop_assert_eq!(disk.sync().expect("syncs"), index),
                 Step::Reopen => {
@@ -136,16 +145,18 @@ proptest! {
     ) {
         let [unswept, swept] = [(); 2].map(|()| Store::in_memory(options()).expect("opens"));
         let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
-        unswept.apply(&entries, Bytes::new()).expect("applies");
+        unswept.apply(&entries, NO_RAFT_STATE).expect("applies");
         for entries in entries.chunks(batch_size) {
-            swept.apply(entries, Bytes::new()).expect("applies");
+            swept.apply(entries, NO_RAFT_STATE).expect("applies");
             swept.sync().expect("syncs");
         }
         sweep(&swept);
 
+        // `hash_slice` hashes revisions until it reaches a size limit, and returns the last one
+        // that it included. The other store must compute the same hash for those revisions.
         let mut from = 0;
         let last = unswept.revision();
-        prop_assert_eq!(unswept.hash_slice(0..=last, u64::MAX).expect("hashes"), swept.hash_kv(0).expect("hashes"));
+        prop_assert_eq!(unswept.hash_slice(0..=last, u64::MAX).expect("hashes"), swept.hash_kv(CURRENT_REVISION).expect("hashes"));
         while from <= last {
             let slice = unswept.hash_slice(from..=last, bytes_max).expect("hashes");
             prop_assert!((from..=last).contains(&slice.revision));
@@ -163,20 +174,21 @@ proptest! {
     ) {
         let store = Store::in_memory(options()).expect("opens");
         let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
-        store.apply(&entries, Bytes::new()).expect("applies");
+        store.apply(&entries, NO_RAFT_STATE).expect("applies");
         let view = store.snapshot().expect("a view");
 
         let target = Store::in_memory(options()).expect("opens");
         let mut install = target.begin_install(view.header_in(encoding)).expect("begins");
 
-        // The positions that the view remembers from another receiver must not confuse it.
+        // The view caches the positions of chunks for resuming. Those of a transfer in the other
+        // encoding must not affect this transfer.
         for other in [SnapshotEncoding::Plain, SnapshotEncoding::Packed] {
             if other != encoding {
-                view.chunks_in(other, None, chunk_bytes).expect("reads").for_each(drop);
+                view.chunks_in(other, FROM_START, chunk_bytes).expect("reads").for_each(drop);
             }
         }
 
-        let total_chunks = view.chunks_in(encoding, None, chunk_bytes).expect("reads").count() as u64;
+        let total_chunks = view.chunks_in(encoding, FROM_START, chunk_bytes).expect("reads").count() as u64;
         for chunk_limit in chunks_per_attempt.into_iter().chain([usize::MAX]) {
             let progress = install.progress();
             // After the trailer there is nothing to resume.
@@ -196,35 +208,39 @@ proptest! {
     #[test]
     fn a_snapshot_that_was_tampered_with_is_rejected(
         commands in prop::collection::vec(command(), 20..60),
-        tamper in 0..5, position in any::<Index>(), other in any::<Index>(), bit in 0..8_u8,
+        tampering_kind in 0..5,
+        position in any::<Index>(),
+        other_position in any::<Index>(),
+        bit in 0..8_u8,
         encoding in encoding(),
     ) {
         let store = Store::in_memory(options()).expect("opens");
         let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
-        store.apply(&entries, Bytes::new()).expect("applies");
+        store.apply(&entries, NO_RAFT_STATE).expect("applies");
         let view = store.snapshot().expect("a view");
+        let chunk_bytes = 200;
         let sent: Vec<Bytes> = view
-            .chunks_in(encoding, None, 200)
+            .chunks_in(encoding, FROM_START, chunk_bytes)
             .expect("reads")
             .map(|chunk| chunk.expect("a chunk"))
             .collect();
 
         let mut chunks = sent.clone();
         let position = position.index(chunks.len());
-        let other = other.index(chunks.len());
+        let other_position = other_position.index(chunks.len());
         // Flip a bit, end the stream early, or swap, omit or repeat a chunk.
-        match tamper {
+        match tampering_kind {
             0 => {
                 let mut bytes = chunks[position].to_vec();
-                // `other` is reused as a random position within the chunk.
-                let offset = other * bytes.len() / chunks.len();
+                // Scaling `other_position` gives a random offset within the chunk.
+                let offset = other_position * bytes.len() / chunks.len();
                 bytes[offset] ^= 1 << bit;
                 chunks[position] = bytes.into();
             }
             1 => chunks.truncate(position),
-            2 => chunks.swap(position, other),
+            2 => chunks.swap(position, other_position),
             3 => drop(chunks.remove(position)),
-            _ => chunks.insert(position, chunks[other].clone()),
+            _ => chunks.insert(position, chunks[other_position].clone()),
         }
 
         let target = Store::in_memory(options()).expect("opens");

@@ -7,16 +7,17 @@ use std::path::Path;
 use kv_core::{Caller, Command, Compact, Position, Put};
 use kv_store::{Drive, Options, Store, SweepStep, internals::retained};
 
-use crate::common::options;
+use crate::common::{NO_RAFT_STATE, options};
 
 /// How far the archive has read. It still needs all later revisions.
 const ARCHIVED_POSITION: Position = Position {
     revision: 5,
     index: 4,
 };
-/// More revisions than one slice of a sweep removes.
+/// More revisions than one step of a sweep removes.
 const LAST_REVISION: i64 = 1_200;
 
+/// Opens a store that retains the compacted revisions which the archive has not read yet.
 fn open(dir: &Path) -> Store {
     let options = Options {
         // No background thread writes.
@@ -35,9 +36,10 @@ fn compacted_store(dir: &Path) -> Store {
         ..Put::default()
     });
     let puts = (2..=LAST_REVISION).map(|revision| {
-        // `sent` attaches the caller, the time and the client address.
-        put.clone()
-            .sent(Caller::Anonymous, revision.cast_unsigned(), String::new())
+        // `sent` records the author of the command: its caller, time and client address.
+        let unix_ms = revision.cast_unsigned();
+        let client_address = String::new();
+        put.clone().sent(Caller::Anonymous, unix_ms, client_address)
     });
     let commands = puts.chain([Command::Compact(Compact {
         revision: LAST_REVISION,
@@ -45,13 +47,13 @@ fn compacted_store(dir: &Path) -> Store {
     let entries: Vec<_> = (1..).zip(commands.map(Some)).collect();
 
     let store = open(dir);
-    store.apply(&entries, "".into()).expect("applies");
+    store.apply(&entries, NO_RAFT_STATE).expect("applies");
     store.sync().expect("syncs");
     store
 }
 
-/// Whether the unarchived revisions can be read. If so, they must be complete.
-fn is_readable(store: &Store) -> bool {
+/// Panics if the revisions can be read but are incomplete.
+fn can_read_unarchived_revisions(store: &Store) -> bool {
     let Ok(changes) = retained::changes(store, ARCHIVED_POSITION, usize::MAX) else {
         return false;
     };
@@ -78,19 +80,21 @@ fn is_readable(store: &Store) -> bool {
 fn only_the_archive_reads_retained_revisions_until_they_are_released() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = compacted_store(dir.path());
+    // The limit pins the revisions: the sweep leaves them, but only the archive can read them.
     assert_eq!(
         retained::sweep_step(&store).expect("sweeps"),
         SweepStep::Pinned
     );
-    assert!(is_readable(&store));
+    assert!(can_read_unarchived_revisions(&store));
     assert!(store.changes(ARCHIVED_POSITION, usize::MAX).is_err());
 
+    // Raising the limit releases them.
     retained::limit_sweeps(&store, LAST_REVISION);
     assert_eq!(
         retained::sweep_step(&store).expect("sweeps"),
         SweepStep::Removed
     );
-    assert!(!is_readable(&store));
+    assert!(!can_read_unarchived_revisions(&store));
 }
 
 #[test]
@@ -106,9 +110,11 @@ fn a_checkpoint_survives_a_restart_but_not_a_partial_sweep() {
         }
         drop(store);
 
+        // A reopened store cannot tell whether a sweep had begun. `resume` makes the revisions
+        // readable again if they still match the checkpoint.
         let store = open(dir.path());
-        assert!(!is_readable(&store));
+        assert!(!can_read_unarchived_revisions(&store));
         retained::resume(&store, &checkpoint).expect("counts");
-        assert_eq!(is_readable(&store), !is_swept);
+        assert_eq!(can_read_unarchived_revisions(&store), !is_swept);
     }
 }

@@ -1,8 +1,9 @@
 //! Salvages real stores with damaged value files, applies further commands, and compares the result
 //! with a store without damage.
 //!
-//! Salvaging recovers what is still readable, from a candidate: a copy of the store's index. A
-//! doubtful key may have a wrong value.
+//! A salvage recovers what is still readable, starting from a candidate: a copy of the index that
+//! locates the blocks. It reports a key as lost if its value is unreadable, and as doubtful if the
+//! recovered value may be wrong.
 
 use std::{
     collections::BTreeMap,
@@ -21,13 +22,27 @@ use kv_store::{
 };
 use proptest::prelude::*;
 
+use crate::common::NO_RAFT_STATE;
+
 type Records = Vec<(Revision, Record)>;
 
+/// The search for candidates stops after the first copy of the index.
 const INDEX_COPIES_MAX: usize = 1;
 /// No log entries are missing after the last one that is applied.
-const IS_END_CERTAIN: bool = true;
+const IS_LOG_COMPLETE: bool = true;
+/// Flipping these bits makes a block unreadable.
+const ALL_BITS: u8 = 0xff;
+/// A salvage can correct a single flipped bit.
+const ONE_BIT: u8 = 0b100;
 
-/// An incompressible value that fills a block.
+const KEY_A: u8 = 0;
+const KEY_B: u8 = 1;
+const KEY_C: u8 = 2;
+const KEY_D: u8 = 3;
+/// The number of the value with which [`puts_with_overwrite`] overwrites `b`, at revision 4.
+const LAST_VALUE_OF_B: u8 = 3;
+
+/// An incompressible value that fills a block, and depends only on `number`.
 fn value(number: u8) -> Bytes {
     let mut value = vec![0; 9000];
     blake3::Hasher::new()
@@ -57,7 +72,8 @@ fn delete(key_number: u8) -> DeleteRange {
     }
 }
 
-/// A transaction that puts if the key is greater than `target`, and deletes otherwise.
+/// A transaction that compares a key's value or revision with `target`. It puts if that is greater,
+/// and deletes otherwise.
 fn txn(key_number: u8, target: CompareTarget, success: Put, failure: DeleteRange) -> Command {
     Command::Txn(Txn {
         compare: vec![Compare {
@@ -76,7 +92,7 @@ fn apply(store: &Store, commands: &[Command]) -> Records {
     for command in commands {
         let index = store.applied().map_or(1, |point| point.index + 1);
         let applied = store
-            .apply(&[(index, Some(command.clone()))], Bytes::new())
+            .apply(&[(index, Some(command.clone()))], NO_RAFT_STATE)
             .expect("applies");
         records.extend_from_slice(&applied.records);
         // The store has no writer thread here; `drive` writes one batch.
@@ -85,11 +101,14 @@ fn apply(store: &Store, commands: &[Command]) -> Records {
     records
 }
 
-/// Commands before the index is saved, after that, and only in the log.
+/// The commands of a test, in three phases.
 #[derive(Debug, Default)]
 struct Workload {
+    /// Applied before the store saves its key index.
     before_save: Vec<Command>,
+    /// Applied to the store, but not covered by the saved key index.
     after_save: Vec<Command>,
+    /// Never applied to the store. The salvage replays them as if they came from the Raft log.
     log_only: Vec<Command>,
 }
 
@@ -119,16 +138,19 @@ impl Workload {
         search
             .search(&dir, INDEX_COPIES_MAX, scratch.path())
             .expect("searches");
-        let mut salvage =
-            Salvage::read(Some(&search.candidates[0]), scratch.path(), &mut |_, _| {})
-                .expect("reads");
+        let mut salvage = Salvage::read(
+            Some(&search.candidates[0]),
+            scratch.path(),
+            &mut |_done, _total| {},
+        )
+        .expect("reads");
         for command in &self.log_only {
             salvage
                 .apply(&LogCommand::Plain(command.clone()))
                 .expect("applies");
         }
 
-        let losses = salvage.losses(IS_END_CERTAIN);
+        let losses = salvage.losses(IS_LOG_COMPLETE);
         let records = salvage.records(losses.compacted).collect::<Result<_, _>>();
         (losses, records.expect("reads again"))
     }
@@ -153,7 +175,7 @@ fn keys_at(records: &Records, revision: i64) -> BTreeMap<Bytes, KeyValue> {
     let mut keys = BTreeMap::new();
     for (_, record) in records
         .iter()
-        .filter(|(written, _)| written.main <= revision)
+        .filter(|(written_at, _)| written_at.main <= revision)
     {
         match record {
             Record::Put(kv) => keys.insert(kv.key.clone(), kv.clone()),
@@ -163,8 +185,7 @@ fn keys_at(records: &Records, revision: i64) -> BTreeMap<Bytes, KeyValue> {
     keys
 }
 
-/// Flips the bits of `mask` in the first byte of a stored value. A salvage can correct one flipped
-/// bit, whereas the mask 0xff makes the value's block unreadable.
+/// Flips the bits of `mask` in the first byte of a stored value.
 fn flip_bits(value_number: u8, mask: u8) -> impl FnOnce(&mut Vec<u8>) {
     move |bytes| {
         let value = value(value_number);
@@ -173,11 +194,15 @@ fn flip_bits(value_number: u8, mask: u8) -> impl FnOnce(&mut Vec<u8>) {
     }
 }
 
-/// The second value of `b` is number 3, at revision 4.
 fn puts_with_overwrite() -> Vec<Command> {
-    [put(0, 1), put(1, 2), put(1, 3), put(2, 4)]
-        .map(Command::Put)
-        .into()
+    [
+        put(KEY_A, 1),
+        put(KEY_B, 2),
+        put(KEY_B, LAST_VALUE_OF_B),
+        put(KEY_C, 4),
+    ]
+    .map(Command::Put)
+    .into()
 }
 
 #[test]
@@ -187,7 +212,7 @@ fn the_saved_index_names_a_lost_key_and_its_older_value_is_left_out() {
         ..Workload::default()
     };
 
-    let (losses, records) = workload.corrupt_and_salvage(flip_bits(3, 0xff));
+    let (losses, records) = workload.corrupt_and_salvage(flip_bits(LAST_VALUE_OF_B, ALL_BITS));
     assert_eq!(losses.lost_keys, ["b"]);
     assert!(
         losses.doubtful_keys.is_empty() && !losses.has_unknown_keys,
@@ -208,8 +233,9 @@ fn without_a_saved_index_all_earlier_keys_are_doubtful() {
         ..Workload::default()
     };
 
-    let (losses, _) = workload.corrupt_and_salvage(flip_bits(3, 0xff));
+    let (losses, _) = workload.corrupt_and_salvage(flip_bits(LAST_VALUE_OF_B, ALL_BITS));
     assert_eq!(losses.doubtful_keys, ["a", "b"]);
+    // It is unknown which key was written at revision 4.
     assert_eq!(losses.unknown_revisions, [4..=4]);
 }
 
@@ -220,7 +246,7 @@ fn one_flipped_bit_is_corrected_and_reported() {
         ..Workload::default()
     };
 
-    let (losses, records) = workload.corrupt_and_salvage(flip_bits(3, 4));
+    let (losses, records) = workload.corrupt_and_salvage(flip_bits(LAST_VALUE_OF_B, ONE_BIT));
     assert_eq!(losses.doubtful_keys, ["b"]);
     assert!(records == workload.expected_records());
 }
@@ -228,8 +254,14 @@ fn one_flipped_bit_is_corrected_and_reported() {
 #[test]
 fn a_transaction_that_compares_a_lost_value_makes_both_branches_doubtful() {
     let log_only = vec![
-        txn(1, CompareTarget::Value(Bytes::new()), put(3, 5), delete(0)),
-        Command::Put(put(1, 6)),
+        txn(
+            KEY_B,
+            CompareTarget::Value(Bytes::new()),
+            put(KEY_D, 5),
+            delete(KEY_A),
+        ),
+        // This overwrites the lost value, so `b` itself is not reported.
+        Command::Put(put(KEY_B, 6)),
     ];
     let workload = Workload {
         before_save: puts_with_overwrite(),
@@ -237,7 +269,7 @@ fn a_transaction_that_compares_a_lost_value_makes_both_branches_doubtful() {
         ..Workload::default()
     };
 
-    let (losses, _) = workload.corrupt_and_salvage(flip_bits(3, 0xff));
+    let (losses, _) = workload.corrupt_and_salvage(flip_bits(LAST_VALUE_OF_B, ALL_BITS));
     assert_eq!(losses.lost_keys, ["d"]);
     assert_eq!(losses.doubtful_keys, ["a"]);
 }
@@ -257,7 +289,7 @@ fn flipped_bit_in_the_only_index_loses_no_data() {
 
     for offset in (5..original.len()).step_by(original.len() / 16) {
         let mut corrupted = original.clone();
-        corrupted[offset] ^= 4;
+        corrupted[offset] ^= ONE_BIT;
         fs::write(&file, corrupted).expect("writes");
 
         let scratch = tempfile::tempdir().expect("a directory");
@@ -265,8 +297,12 @@ fn flipped_bit_in_the_only_index_loses_no_data() {
         search
             .search(dir.path(), INDEX_COPIES_MAX, scratch.path())
             .expect("searches");
-        let salvage = Salvage::read(search.candidates.first(), scratch.path(), &mut |_, _| {});
-        let losses = salvage.expect("reads").losses(IS_END_CERTAIN);
+        let salvage = Salvage::read(
+            search.candidates.first(),
+            scratch.path(),
+            &mut |_done, _total| {},
+        );
+        let losses = salvage.expect("reads").losses(IS_LOG_COMPLETE);
 
         assert!(
             losses.is_lossless() && losses.key_count == 3,
@@ -280,7 +316,7 @@ fn flipped_bit_in_the_only_index_loses_no_data() {
 struct CommandSeed {
     kind: u8,
     key_number: u8,
-    other_key: u8,
+    other_key_number: u8,
     /// A value number or a revision.
     number: u8,
 }
@@ -289,21 +325,21 @@ fn command(seed: CommandSeed) -> Command {
     let CommandSeed {
         kind,
         key_number,
-        other_key,
+        other_key_number,
         number,
     } = seed;
-    let id = i64::from(other_key % 2) + 1;
+    let lease_id = i64::from(other_key_number % 2) + 1;
 
     match kind {
         0 => Command::DeleteRange(delete(key_number)),
         1 => Command::LeaseGrant(LeaseGrant {
-            id,
+            id: lease_id,
             ttl_s: 60,
             now_ms: 0,
         }),
-        2 => Command::LeaseRevoke(LeaseRevoke { id }),
+        2 => Command::LeaseRevoke(LeaseRevoke { id: lease_id }),
         3 => Command::Put(Put {
-            lease: id,
+            lease: lease_id,
             ..put(key_number, number)
         }),
         4 => Command::Put(Put {
@@ -313,14 +349,14 @@ fn command(seed: CommandSeed) -> Command {
         5 => txn(
             key_number,
             CompareTarget::Value(value(number)),
-            put(other_key, number),
+            put(other_key_number, number),
             delete(key_number),
         ),
         6 => txn(
             key_number,
             CompareTarget::Mod(number.into()),
             put(key_number, number),
-            delete(other_key),
+            delete(other_key_number),
         ),
         7 => Command::Compact(Compact {
             revision: number.into(),
@@ -329,16 +365,15 @@ fn command(seed: CommandSeed) -> Command {
     }
 }
 
-fn seeds() -> impl Strategy<Value = Vec<CommandSeed>> {
-    let seed =
-        (0..11_u8, 0..6_u8, 0..6_u8, 0..20_u8).prop_map(|(kind, key_number, other_key, number)| {
-            CommandSeed {
-                kind,
-                key_number,
-                other_key,
-                number,
-            }
-        });
+fn command_seeds() -> impl Strategy<Value = Vec<CommandSeed>> {
+    let seed = (0..11_u8, 0..6_u8, 0..6_u8, 0..20_u8).prop_map(
+        |(kind, key_number, other_key_number, number)| CommandSeed {
+            kind,
+            key_number,
+            other_key_number,
+            number,
+        },
+    );
     prop::collection::vec(seed, 0..20)
 }
 
@@ -347,7 +382,7 @@ proptest! {
 
     #[test]
     fn keys_that_are_not_reported_have_correct_values(
-        phases in [seeds(), seeds(), seeds()],
+        phases in [command_seeds(), command_seeds(), command_seeds()],
         offsets: [prop::sample::Index; 2]
     ) {
         let [before_save, mut after_save, log_only] =
@@ -358,13 +393,14 @@ proptest! {
 
         let (losses, records) = workload.corrupt_and_salvage(|bytes| {
             for offset in &offsets {
-                *offset.get_mut(bytes) ^= 0xff;
+                *offset.get_mut(bytes) ^= ALL_BITS;
             }
         });
 
+        // At every readable revision, each key is correct unless reported as doubtful or lost.
         let expected_records = workload.expected_records();
-        let last = records.last().map_or(0, |(revision, _)| revision.main);
-        for revision in (losses.compacted..=last).chain([i64::MAX]) {
+        let last_revision = records.last().map_or(0, |(revision, _)| revision.main);
+        for revision in (losses.compacted..=last_revision).chain([i64::MAX]) {
             let actual = keys_at(&records, revision);
             let expected = keys_at(&expected_records, revision);
             for key in (0..7).map(key).filter(|key| !losses.doubtful_keys.contains(key)) {

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use kv_core::{Command, Compact, DeleteRange, Put};
 use kv_store::Store;
 
-use crate::common::{SeededRng, options, sweep};
+use crate::common::{NO_RAFT_STATE, SeededRng, options, sweep};
 
-/// Enough to write more than three times what the store may take.
+/// These rounds write more than three times the permitted disk usage.
 const ROUNDS_MIN: u64 = 20;
 const KEYS: u64 = 300;
 const WRITES_PER_ROUND: u64 = 250;
@@ -29,11 +29,9 @@ const SLACK_BYTES: u64 = 64 << 20;
 /// How soon after a compaction the disk usage must be within its limit. Only the soak test asserts
 /// this, because a busy machine takes longer.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(20);
-/// Only ends a test that hangs.
+/// Replaces [`SETTLE_TIME_MAX`] outside the soak test, so that only a hang fails.
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Raft's own state, which a store saves with the applied entries but does not interpret.
-const NO_RAFT_STATE: Bytes = Bytes::new();
 
 fn env_number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
@@ -128,6 +126,7 @@ fn disk_usage_is_proportional_to_live_data() {
                 .expect("applies");
         }
 
+        // Compact all but at most 20 revisions, and reopen the store in a quarter of the rounds.
         index += 1;
         let compact = Command::Compact(Compact {
             revision: store.revision() - rng.next_below(20).cast_signed(),
@@ -151,7 +150,8 @@ fn disk_usage_is_proportional_to_live_data() {
     store.defragment().expect("frees space");
     // A background thread frees the space of deleted files in small steps.
     let wait_start = Instant::now();
-    while disk_bytes(&path) > live_bytes + live_bytes / 10 + (8 << 20) {
+    let overhead_bytes_max = live_bytes / 10 + (8 << 20);
+    while disk_bytes(&path) > live_bytes + overhead_bytes_max {
         assert!(
             wait_start.elapsed() < settle_time_max,
             "{} bytes on disk for {live_bytes} after defragment",

@@ -1,8 +1,7 @@
 //! The store's public API: opening, syncing, snapshots, compaction.
 //!
 //! A generation is a directory with a complete copy of the data, and `CURRENT` names the live one.
-//! A sweep deletes compacted records. `apply_log(store, last_index, batch_size)` applies generated
-//! entries. The last argument of `Store::apply` is Raft's opaque state.
+//! A sweep deletes compacted records. A view is an open snapshot.
 
 use std::{
     fs,
@@ -18,9 +17,12 @@ use kv_store::{
     SnapshotProgress, Store, StoreFault, SweepStep, sim::SimDir,
 };
 
-use crate::common::{all_keys, apply_log, options, sweep, transfer_snapshot};
+use crate::common::{
+    CURRENT_REVISION, NO_RAFT_STATE, all_keys, apply_generated_log, options, sweep,
+    transfer_snapshot,
+};
 
-const CURRENT_REVISION: i64 = 0;
+const BATCH_SIZE: u64 = 32;
 
 fn put(key: &str, value: impl Into<Bytes>) -> Option<Command> {
     Some(Command::Put(Put {
@@ -40,7 +42,7 @@ fn compact_all(store: &Store, index: u64) {
         revision: store.revision(),
     });
     store
-        .apply(&[(index, Some(compact))], Bytes::new())
+        .apply(&[(index, Some(compact))], NO_RAFT_STATE)
         .expect("applies");
 }
 
@@ -65,6 +67,7 @@ fn new_store_is_empty() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(&dir.path().join("made/on/the/way"));
 
+    // As in etcd, the revision starts at 1, and the compacted revision at -1.
     assert_eq!(store.applied(), None);
     assert_eq!(
         (
@@ -113,21 +116,25 @@ fn applied_point_and_durable_index_survive_a_restart() {
         })
     );
 
-    let old = Range {
+    let first_version = Range {
         key: "a".into(),
         revision: 2,
         ..Range::default()
     };
-    assert_eq!(store.range(&old).expect("reads").result.kvs[0].value, "1");
-    assert_eq!(store.loaded().records, 2);
+    assert_eq!(
+        store.range(&first_version).expect("reads").result.kvs[0].value,
+        "1"
+    );
+    let records_found_at_open = store.loaded().records;
+    assert_eq!(records_found_at_open, 2);
 }
 
 #[test]
 #[should_panic(expected = "entries follow the applied one")]
 fn gap_in_the_log_panics() {
     let store = Store::in_memory(options()).expect("opens");
-    store.apply(&[(1, None)], Bytes::new()).expect("applies");
-    let _ = store.apply(&[(3, None)], Bytes::new());
+    store.apply(&[(1, None)], NO_RAFT_STATE).expect("applies");
+    let _ = store.apply(&[(3, None)], NO_RAFT_STATE);
 }
 
 #[test]
@@ -149,7 +156,8 @@ fn store_rejects_another_cluster_id() {
         ..options()
     };
     let store = Store::open(dir.path(), cluster_options(7)).expect("opens");
-    apply_log(&store, 10, 10);
+    let batch_size = 10;
+    apply_generated_log(&store, 10, batch_size);
     drop(store);
 
     let reopened = Store::open(dir.path(), cluster_options(8));
@@ -193,7 +201,8 @@ fn a_store_that_lost_durable_data_is_damaged_and_can_be_set_aside() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("store");
     let store = open(&dir);
-    apply_log(&store, 50, 10);
+    let batch_size = 10;
+    apply_generated_log(&store, 50, batch_size);
     store.sync().expect("syncs");
     drop(store);
 
@@ -218,7 +227,7 @@ fn a_store_that_lost_durable_data_is_damaged_and_can_be_set_aside() {
         parent.path().join("store.damaged-1")
     );
     let store = open(&dir);
-    apply_log(&store, 60, 10);
+    apply_generated_log(&store, 60, batch_size);
     store.sync().expect("syncs");
     drop(store);
     fs::remove_file(dir.join("CURRENT")).expect("removes");
@@ -247,14 +256,14 @@ fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
     let parent = tempfile::tempdir().expect("a directory");
     let source = open(&parent.path().join("from"));
     let target = open(&parent.path().join("to"));
-    apply_log(&source, 400, 32);
-    apply_log(&target, 30, 32);
+    apply_generated_log(&source, 400, BATCH_SIZE);
+    apply_generated_log(&target, 30, BATCH_SIZE);
     let hash = source.hash_kv(CURRENT_REVISION).expect("hashes");
     let range = source.range(&all_keys()).expect("reads");
     let view = source.snapshot().expect("a view");
 
     // Writes continue, and everything in the view is compacted.
-    apply_log(&source, 900, 32);
+    apply_generated_log(&source, 900, BATCH_SIZE);
     compact_all(&source, 901);
     assert_eq!(
         source.sweep_step().expect("waits"),
@@ -309,7 +318,8 @@ fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
 
     // The store continues from there, also after a restart.
     drop(view);
-    apply_log(&target, 900, 50);
+    let batch_size = 50;
+    apply_generated_log(&target, 900, batch_size);
     drop(target);
     let target = open(&parent.path().join("to"));
     compact_all(&target, 901);
@@ -330,7 +340,7 @@ fn an_abandoned_install_leaves_nothing_behind() {
     let source = Store::in_memory(options()).expect("opens");
     let dir = parent.path().join("to");
     let target = open(&dir);
-    apply_log(&source, 300, 32);
+    apply_generated_log(&source, 300, BATCH_SIZE);
     let view = source.snapshot().expect("a view");
 
     let mut install = target.begin_install(view.header().clone()).expect("begins");
@@ -346,7 +356,7 @@ fn an_abandoned_install_leaves_nothing_behind() {
     let target = open(&dir);
     assert_eq!(generation_names(&dir), ["generation-1"]);
 
-    apply_log(&target, 301, 32);
+    apply_generated_log(&target, 301, BATCH_SIZE);
     let stale = target.begin_install(view.header().clone());
     assert!(matches!(
         stale,
@@ -362,9 +372,9 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
     const CHUNK_BYTES: usize = 200;
     let source = Store::in_memory(options()).expect("opens");
     let target = Store::in_memory(options()).expect("opens");
-    // A sync ends a block, and a chunk has at least one.
-    for through in (20..=3_000).step_by(20) {
-        apply_log(&source, through, 32);
+    // Each sync ends a block. A chunk holds at least one block, so many chunks need many syncs.
+    for last_index in (20..=3_000).step_by(20) {
+        apply_generated_log(&source, last_index, BATCH_SIZE);
         source.sync().expect("syncs");
     }
 
@@ -376,11 +386,12 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
         sent.len() > 130,
         "too few chunks for the view to remember positions"
     );
+    // `made` counts the chunks that the view has produced, except the trailer, which is the last.
     let chunks_without_trailer = view.made();
     assert_eq!(chunks_without_trailer, sent.len() as u64 - 1);
 
     // The sender continues to write, and compacts.
-    apply_log(&source, 3_300, 32);
+    apply_generated_log(&source, 3_300, BATCH_SIZE);
     compact_all(&source, 3_301);
     assert_eq!(
         source.sweep_step().expect("waits"),
@@ -463,7 +474,7 @@ fn snapshot_install_is_atomic_for_readers() {
             let first = source.applied().map_or(1, |point| point.index + 1);
             let puts = (0..50).map(|n| put(&format!("k{n}"), format!("{round}")));
             let entries: Vec<_> = (first..).zip(puts).collect();
-            source.apply(&entries, Bytes::new()).expect("applies");
+            source.apply(&entries, NO_RAFT_STATE).expect("applies");
             let chunk_bytes = 700;
             transfer_snapshot(&source, &store, chunk_bytes);
         }
@@ -481,7 +492,8 @@ fn snapshot_install_is_atomic_for_readers() {
 fn full_disk_rejects_writes_but_serves_reads() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
-    apply_log(&store, 20, 20);
+    let batch_size = 20;
+    apply_generated_log(&store, 20, batch_size);
     store.sync().expect("syncs");
     drop(store);
 
@@ -499,7 +511,7 @@ fn full_disk_rejects_writes_but_serves_reads() {
     let mut index = 20;
     let fault = loop {
         let value = vec![b'x'; 1 << 20];
-        match store.apply(&[(index + 1, put("big", value))], Bytes::new()) {
+        match store.apply(&[(index + 1, put("big", value))], NO_RAFT_STATE) {
             Ok(_) => index += 1,
             Err(fault) => break fault,
         }
@@ -547,10 +559,10 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
     let entries: Vec<_> = (1..=3000)
         .map(|index| (index, put(&format!("k{}", index % 10), vec![b'v'; 200])))
         .collect();
-    store.apply(&entries, Bytes::new()).expect("applies");
+    store.apply(&entries, NO_RAFT_STATE).expect("applies");
     let compact = Command::Compact(Compact { revision: 2900 });
     store
-        .apply(&[(3001, Some(compact))], Bytes::new())
+        .apply(&[(3001, Some(compact))], NO_RAFT_STATE)
         .expect("applies");
 
     // The compaction takes effect for reads at once. The sweep only frees the space, so it must not
@@ -601,7 +613,7 @@ fn a_sweep_reports_an_open_snapshot() {
     let entries: Vec<_> = (1..=10)
         .map(|index| (index, put("k", Vec::new())))
         .collect();
-    store.apply(&entries, Bytes::new()).expect("applies");
+    store.apply(&entries, NO_RAFT_STATE).expect("applies");
     assert_eq!(
         store.sweep_step().expect("nothing"),
         SweepStep::Clean,
@@ -624,7 +636,9 @@ fn frequent_compactions_do_not_starve_the_sweep() {
     let static_entries: Vec<_> = (1..=3000)
         .map(|index| (index, put(&format!("a{index}"), Vec::new())))
         .collect();
-    store.apply(&static_entries, Bytes::new()).expect("applies");
+    store
+        .apply(&static_entries, NO_RAFT_STATE)
+        .expect("applies");
     let static_bytes = store.live_bytes();
 
     let mut index = 3000;
@@ -632,7 +646,7 @@ fn frequent_compactions_do_not_starve_the_sweep() {
         for _ in 0..10 {
             index += 1;
             let entry = (index, put("z", vec![b'v'; 1000]));
-            store.apply(&[entry], Bytes::new()).expect("applies");
+            store.apply(&[entry], NO_RAFT_STATE).expect("applies");
         }
         index += 1;
         compact_all(&store, index);
@@ -660,7 +674,7 @@ fn failed_sync_is_reported_before_the_next_write() {
     };
     let store = Store::open_simulated(&dir, options).expect("opens");
     store
-        .apply(&[(1, put("a", "1"))], Bytes::new())
+        .apply(&[(1, put("a", "1"))], NO_RAFT_STATE)
         .expect("applies");
     // This store has no writer thread, so `drive` writes the applied entries.
     assert!(store.drive().expect("writes"));
@@ -675,37 +689,52 @@ fn failed_sync_is_reported_before_the_next_write() {
 #[test]
 fn read_admission_receives_the_result_size() {
     let store = Store::in_memory(options()).expect("opens");
-    let log = [
+    let commands = [
         put("a", vec![0; 5000]),
         put("a", vec![0; 1000]),
         put("b", vec![0; 2000]),
     ];
-    let entries: Vec<_> = (1..).zip(log).collect();
-    store.apply(&entries, Bytes::new()).expect("applies");
+    let entries: Vec<_> = (1..).zip(commands).collect();
+    store.apply(&entries, NO_RAFT_STATE).expect("applies");
 
-    let range_request = |limit, revision, count_only| Range {
+    let both_keys = Range {
         key: "a".into(),
         range_end: "z".into(),
-        limit,
-        revision,
-        count_only,
         ..Range::default()
+    };
+    let first_key = Range {
+        limit: 1,
+        ..both_keys.clone()
+    };
+    let first_value_of_a = Range {
+        revision: 2,
+        ..both_keys.clone()
+    };
+    let count_only = Range {
+        count_only: true,
+        ..both_keys.clone()
     };
 
     // Besides its value, each pair takes one byte for its key, and the struct itself.
     let overhead_bytes = 1 + size_of::<KeyValue>();
-    // The cases read both current values, only the first key, the first value of `a` (at revision
-    // 2), and only the count.
     for (range, expected) in [
-        (range_request(0, 0, false), 3000 + 2 * overhead_bytes),
-        (range_request(1, 0, false), 1000 + overhead_bytes),
-        (range_request(0, 2, false), 5000 + overhead_bytes),
-        (range_request(0, 0, true), 0),
+        (both_keys, 3000 + 2 * overhead_bytes),
+        (first_key, 1000 + overhead_bytes),
+        (first_value_of_a, 5000 + overhead_bytes),
+        (count_only, 0),
     ] {
-        let reject = |bytes| Err(AdmissionError::Bytes(bytes));
+        // `range_if` and `read_txn_if` pass the size of the result to a callback, which may reject
+        // the read. This one returns the size in its error.
+        let reject = |result_bytes| Err(AdmissionError::Rejected { result_bytes });
         let read = store.range_if(&Caller::Node, &range, reject);
-        assert_eq!(read, Err(AdmissionError::Bytes(expected)));
+        assert_eq!(
+            read,
+            Err(AdmissionError::Rejected {
+                result_bytes: expected
+            })
+        );
 
+        // A range that is read in pieces reports the same size.
         let pieces = store.range_pieces_by(&Caller::Node, &range).expect("plans");
         assert_eq!(pieces.memory_bytes(), expected);
 
@@ -714,7 +743,12 @@ fn read_admission_receives_the_result_size() {
             ..Txn::default()
         };
         let read = store.read_txn_if(&Caller::Node, &txn, reject);
-        assert_eq!(read, Err(AdmissionError::Bytes(2 * expected)));
+        assert_eq!(
+            read,
+            Err(AdmissionError::Rejected {
+                result_bytes: 2 * expected
+            })
+        );
     }
 }
 
@@ -722,7 +756,7 @@ fn read_admission_receives_the_result_size() {
 fn keys_without_values_come_from_the_index() {
     let store = Store::in_memory(options()).expect("opens");
     let entries = [(1, put("a", vec![0; 1000])), (2, put("b", vec![0; 2000]))];
-    store.apply(&entries, Bytes::new()).expect("applies");
+    store.apply(&entries, NO_RAFT_STATE).expect("applies");
     let range = Range {
         key: "a".into(),
         range_end: "z".into(),
@@ -739,14 +773,15 @@ fn keys_without_values_come_from_the_index() {
             .map(|kv| (&kv.key[..], kv.value.len(), kv.mod_revision))
             .collect();
         assert_eq!(actual, [(&b"a"[..], 0, 2), (&b"b"[..], 0, 3)]);
-        // The keys of fetched records would each have a buffer of their own.
+        // Keys that are copied from the index are adjacent in one buffer. Keys from stored records
+        // would each have a separate buffer.
         assert_eq!(kvs[0].key.as_ptr_range().end, kvs[1].key.as_ptr());
     }
 }
 
 #[derive(Debug, PartialEq)]
 enum AdmissionError {
-    Bytes(usize),
+    Rejected { result_bytes: usize },
     Store(String),
 }
 

@@ -1,8 +1,8 @@
-//! Finds the certificates, keys and lists in a file.
+//! Finds the certificates, keys and revocation lists in a file.
 //!
-//! The readers of rustls and Go only know markers at the beginning of a line, and skip everything
-//! else as text. So they lose what follows a byte order mark, is indented, or was joined without a
-//! newline. This one finds the markers, and leaves base64 to rustls.
+//! The PEM parsers of rustls and Go recognize a BEGIN or END marker only at the start of a line.
+//! They silently skip a block that follows a byte order mark, is indented, or was appended without
+//! a newline. This parser finds such markers too, and lets rustls decode the base64.
 
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
 use x509_parser::{
@@ -20,12 +20,14 @@ const DASHES: &str = "-----";
 const COMMENT_PREFIXES: [&str; 3] = ["#", ";", "//"];
 /// The length of a full line of base64.
 const LINE_CHARS: usize = 64;
+/// The length byte of a BER element that ends with a terminator instead of stating its length.
+const INDEFINITE_LENGTH: u8 = 0x80;
 
 /// What a block contains, according to its label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BlockKind {
     Certificate,
-    /// With OpenSSL's own settings, which may also say that it is not to be trusted.
+    /// A certificate followed by OpenSSL's trust settings, which may also mark it as distrusted.
     TrustedCertificate,
     CertificateRequest,
     RevocationList,
@@ -79,7 +81,7 @@ impl BlockKind {
     }
 }
 
-/// A certificate, key or list.
+/// A certificate, key or revocation list.
 pub(super) struct Block {
     pub(super) kind: BlockKind,
     /// The line at which it begins.
@@ -92,7 +94,7 @@ pub(super) struct Block {
 #[derive(Default)]
 pub(super) struct PemFile {
     pub(super) blocks: Vec<Block>,
-    /// Describes the first data between the blocks that seems to be part of one.
+    /// Describes the first data outside all blocks that looks like a part of a damaged block.
     pub(super) stray_data_error: Option<String>,
 }
 
@@ -111,8 +113,11 @@ impl PemFile {
         };
 
         let blocks = match bytes {
-            // Some programs write PKCS #12 without lengths, which DER does not allow.
-            [SEQUENCE, 0x80, INTEGER, 1, 3, ..] => vec![new_block(BlockKind::Pkcs12, bytes)],
+            // Some programs write PKCS #12 with an indefinite length, which DER does not allow. Its
+            // first field is the version: an INTEGER of length 1, with the value 3.
+            [SEQUENCE, INDEFINITE_LENGTH, INTEGER, 1, 3, ..] => {
+                vec![new_block(BlockKind::Pkcs12, bytes)]
+            }
             [SEQUENCE, ..] => der::parse_elements(bytes)?
                 .iter()
                 .map(|element| {
@@ -131,8 +136,8 @@ impl PemFile {
     }
 
     fn from_pem(bytes: &[u8]) -> PemFile {
-        // Everything that matters is ASCII. Without zeros and byte order marks, UTF-16 is read like
-        // UTF-8, also if a bundle has both.
+        // PEM is ASCII, so dropping zero bytes and byte order marks (0xfe, 0xff) converts UTF-16 to
+        // UTF-8. This also works for a bundle that mixes both encodings.
         let ascii: Vec<u8> = bytes
             .iter()
             .copied()
@@ -146,7 +151,8 @@ impl PemFile {
         }
         reader.close_block(EndMarker::Missing);
 
-        // Two nested SEQUENCEs with long lengths, as at the start of a certificate.
+        // A certificate begins with two nested SEQUENCEs. 0x81 and 0x82 announce a length of one
+        // and of two bytes.
         let contains_der = bytes
             .windows(6)
             .any(|start| matches!(start, [SEQUENCE, 0x82, _, _, SEQUENCE, 0x81 | 0x82]));
@@ -184,11 +190,11 @@ struct PemReader {
 impl PemReader {
     fn read_line(&mut self, line: &str) {
         self.line += 1;
-        let start = line.trim_start_matches(is_blank);
+        let unindented = line.trim_start_matches(is_blank);
         if self.open_block.is_none()
             && COMMENT_PREFIXES
                 .iter()
-                .any(|comment| start.starts_with(comment))
+                .any(|prefix| unindented.starts_with(prefix))
         {
             return;
         }
@@ -200,16 +206,17 @@ impl PemReader {
         let mut follows_dashes = false;
         // Set by text outside a block, other than blanks and quotes. A BEGIN marker after such text
         // on the same line does not open a block.
-        let mut has_text = false;
+        let mut follows_other_text = false;
         while let Some(part) = parts.next() {
             let is_between_dashes = follows_dashes && parts.peek().is_some();
+            // A marker has the form `-----KEYWORD LABEL-----`.
             let marker = if is_between_dashes {
                 part.split_once(' ')
             } else {
                 None
             };
             match (marker, &mut self.open_block) {
-                (Some(("BEGIN", label)), _) if !has_text => {
+                (Some(("BEGIN", label)), _) if !follows_other_text => {
                     self.close_block(EndMarker::Missing);
                     self.open_block = Some(OpenBlock {
                         kind: BlockKind::from_label(label),
@@ -224,7 +231,7 @@ impl PemReader {
                 }
                 (_, Some(block)) => block.text.extend(part.chars().filter(|c| !is_blank(*c))),
                 (_, None) => {
-                    has_text |= !part.chars().all(|c| is_blank(c) || "\"'".contains(c));
+                    follows_other_text |= !part.chars().all(|c| is_blank(c) || "\"'".contains(c));
                     self.detect_stray_data(part, follows_dashes);
                 }
             }
@@ -239,21 +246,21 @@ impl PemReader {
         }
 
         let text = text.trim_matches(is_blank);
-        let undashed = text.trim_start_matches(['-', '–', '—', ' ']);
-        let word = undashed
+        let without_dashes = text.trim_start_matches(['-', '–', '—', ' ']);
+        let first_word = without_dashes
             .split(' ')
             .next()
             .unwrap_or_default()
             .to_ascii_uppercase();
         let has_dashes = follows_dashes || text.starts_with("--") || text.starts_with(['–', '—']);
 
-        let problem = match word.as_str() {
+        let problem = match first_word.as_str() {
             "BEGIN" if has_dashes => "has a BEGIN marker that is damaged or follows other text",
             "END" if has_dashes => "has an END marker without a BEGIN marker",
             _ if text.starts_with(BASE64_PEM_PREFIX) => {
                 "is PEM that was encoded again: decode it with `base64 -d`"
             }
-            _ if word.len() >= LINE_CHARS && starts_like_der_or_pem(text) => {
+            _ if first_word.len() >= LINE_CHARS && starts_like_der_or_pem(text) => {
                 "is base64 without a BEGIN marker"
             }
             _ => return,
@@ -261,7 +268,7 @@ impl PemReader {
         self.file.stray_data_error = Some(format!("line {} {problem}", self.line));
     }
 
-    /// Ends the block that has begun, if there is one.
+    /// Decodes the open block, if there is one, and adds it to the file.
     fn close_block(&mut self, end_marker: EndMarker) {
         let Some(OpenBlock {
             mut kind,
@@ -290,8 +297,8 @@ fn is_blank(c: char) -> bool {
     c.is_whitespace() || c == '\u{feff}' || c == '\u{200b}'
 }
 
-/// Decodes base64 as a key, which rustls does in constant time. Its errors are dropped, because
-/// they quote the text.
+/// Decodes any base64 by wrapping it in the markers of a private key, which rustls decodes in
+/// constant time. The errors of rustls are dropped, because they quote the text.
 fn decode_base64(base64: &str) -> Result<Vec<u8>, &'static str> {
     let pem = format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n");
     let decoded =

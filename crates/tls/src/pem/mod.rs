@@ -18,10 +18,10 @@ use blocks::{Block, BlockKind, PemFile};
 /// The largest file with certificates or keys. All public CAs together take 0.2 MiB.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
 /// The largest file with revocation lists: a million certificates.
-const LISTS_BYTES_MAX: usize = 64 << 20;
+const REVOCATION_FILE_BYTES_MAX: usize = 64 << 20;
 
-/// The path for a message. Some programs take a key where we take its path, and the key must not be
-/// shown.
+/// The path as a message may show it. Users sometimes pass a key itself instead of its path, as
+/// other programs allow. Such a "path" is replaced with a placeholder.
 #[must_use]
 pub fn shown(path: &Path) -> &Path {
     let text = path.to_string_lossy();
@@ -43,7 +43,7 @@ pub fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
 
 /// Reads the revocation lists of a file, at least one.
 pub(crate) fn revocation_lists(path: &Path) -> io::Result<Vec<Vec<u8>>> {
-    read_blocks_of_kind(path, LISTS_BYTES_MAX, BlockKind::RevocationList)
+    read_blocks_of_kind(path, REVOCATION_FILE_BYTES_MAX, BlockKind::RevocationList)
 }
 
 /// Reads the first private key of a file.
@@ -77,9 +77,9 @@ pub fn private_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
 /// A public key in DER.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PublicKey {
-    /// With its algorithm, which PEM calls `PUBLIC KEY`.
+    /// A `SubjectPublicKeyInfo`: the key and its algorithm. Its PEM label is `PUBLIC KEY`.
     Info(Vec<u8>),
-    /// Only the numbers of RSA, which PEM calls `RSA PUBLIC KEY`.
+    /// A bare RSA modulus and exponent. Its PEM label is `RSA PUBLIC KEY`.
     Rsa(Vec<u8>),
 }
 
@@ -93,19 +93,19 @@ pub fn public_key(path: &Path) -> io::Result<PublicKey> {
         .or_else(|error| find_block(&file, BlockKind::Certificate).or(Err(error)))?;
     let der = block_der(block)?;
 
-    let info = match X509Certificate::from_der(der) {
+    let key_info = match X509Certificate::from_der(der) {
         Ok((_, certificate)) => Some(certificate.tbs_certificate.subject_pki),
         Err(_) => SubjectPublicKeyInfo::from_der(der)
             .ok()
             .map(|(_, info)| info),
     };
-    let (key, weakness) = match (info, der::parse_sequence(der).as_deref()) {
+    let (key, weakness) = match (key_info, der::parse_sequence(der).as_deref()) {
         (Some(info), _) => (
             PublicKey::Info(info.raw.to_vec()),
             weak_key::public_key_weakness(&info),
         ),
         // A bare RSA key is a sequence of the modulus and the exponent.
-        (None, Some([modulus, _])) => (
+        (None, Some([modulus, _exponent])) => (
             PublicKey::Rsa(der.to_vec()),
             weak_key::modulus_weakness(modulus.contents),
         ),
@@ -132,6 +132,7 @@ fn read_pem_file(path: &Path, bytes_max: usize) -> io::Result<PemFile> {
 /// The contents of all blocks of a kind, at least one.
 fn read_blocks_of_kind(path: &Path, bytes_max: usize, kind: BlockKind) -> io::Result<Vec<Vec<u8>>> {
     let file = read_pem_file(path, bytes_max)?;
+    // Fails with an explanation if there is no such block.
     find_block(&file, kind)?;
     let matching = file.blocks.iter().filter(|block| block.kind == kind);
     let contents = matching
@@ -213,7 +214,7 @@ fn kind_name(kind: BlockKind) -> &'static str {
     }
 }
 
-/// Says what a block is, for somebody who expected something else.
+/// Describes an unexpected block for an error message, with a conversion command if one helps.
 fn describe_block(block: &Block) -> Option<String> {
     let description = match block.kind {
         BlockKind::Certificate => "a certificate",

@@ -30,7 +30,8 @@ impl CertificateChain<'_> {
         usage: KeyUsage,
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
-        // webpki reads stand-ins: copies of the certificates in a form that it accepts.
+        // webpki refuses some forms of certificates that Go accepts, such as version 1. So it reads
+        // stand-ins: equivalent copies in a form that it accepts.
         let leaf = StandIn::for_leaf(self.leaf);
         let issuers: Vec<_> = self
             .intermediates
@@ -38,20 +39,21 @@ impl CertificateChain<'_> {
             .map(|der| StandIn::for_issuer(der))
             .collect();
 
-        // Signatures are verified against the original bytes.
+        // The issuers have signed the originals and not the stand-ins. Each algorithm is therefore
+        // wrapped, so that it verifies signatures against the original bytes.
         let signed_parts = std::iter::once(&leaf)
             .chain(&issuers)
             .filter_map(StandIn::signed_part);
         let signed_parts = &signed_parts.collect::<Vec<_>>();
-        let algorithms = algorithms
+        let verifiers: Vec<_> = algorithms
             .iter()
             .map(|&algorithm| OriginalSignatureVerifier {
                 algorithm,
                 signed_parts,
-            });
-        let algorithms: Vec<_> = algorithms.collect();
-        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
-            algorithms.iter().map(|a| a as _).collect();
+            })
+            .collect();
+        let wrapped_algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+            verifiers.iter().map(|verifier| verifier as _).collect();
         let intermediates: Vec<_> = issuers
             .iter()
             .map(|issuer| issuer.certificate.clone())
@@ -68,7 +70,7 @@ impl CertificateChain<'_> {
         let builtin_revocation_check = None;
         EndEntityCert::try_from(&leaf.certificate)?
             .verify_for_usage(
-                &algorithms,
+                &wrapped_algorithms,
                 anchors,
                 &intermediates,
                 now,
@@ -128,7 +130,7 @@ pub(super) fn to_rustls_error(error: webpki::Error) -> Error {
     }
 }
 
-/// A refusal for which rustls has no name.
+/// An error with a custom message, for a reason that has no variant in [`CertificateError`].
 pub(super) fn certificate_error(reason: &str) -> Error {
     CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into()
 }

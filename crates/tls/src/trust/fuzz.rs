@@ -1,9 +1,9 @@
 //! Checks the rewriting of certificates (`stand_in`), for the fuzz target and its property test.
 //!
 //! The CAs have fixed Ed25519 keys, whose signatures are deterministic. So a certificate is genuine
-//! exactly if signing it again gives the same bytes, which can be told without the verifier.
+//! exactly if signing it again gives the same bytes. That check does not depend on the verifier.
 //!
-//! A *stand-in* is a copy of a certificate that says the same in a form that webpki accepts.
+//! A *stand-in* is an equivalent copy of a certificate, in a form that webpki accepts.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -59,8 +59,8 @@ static VERIFIER: LazyLock<ClientVerifier> = LazyLock::new(|| {
 /// first unchanged, then with valid signatures.
 ///
 /// # Panics
-/// If a stand-in says something else than its original, or if a client is accepted that no CA has
-/// vouched for.
+/// If a stand-in differs in meaning from its original, or if a client is accepted whose certificate
+/// no CA has signed.
 pub fn certificate(input: &[u8]) {
     let chain: Vec<Vec<u8>> = match der::parse_elements(input) {
         Some(elements) if !elements.is_empty() => elements
@@ -72,20 +72,21 @@ pub fn certificate(input: &[u8]) {
 
     for certificate in &chain {
         let is_leaf = true;
-        check_stand_in(
+        assert_stand_in_is_equivalent(
             certificate,
             &StandIn::for_leaf(certificate).certificate,
             is_leaf,
         );
         let is_leaf = false;
-        check_stand_in(
+        assert_stand_in_is_equivalent(
             certificate,
             &StandIn::for_issuer(certificate).certificate,
             is_leaf,
         );
     }
-    check_chain(&chain);
+    assert_accepted_only_if_genuine(&chain);
 
+    // Random input hardly ever has valid signatures, so sign it to reach the remaining checks.
     let signed = chain.iter().enumerate().map(|(index, certificate)| {
         let is_last = index + 1 == chain.len();
         replace_signature(
@@ -98,19 +99,20 @@ pub fn certificate(input: &[u8]) {
         )
     });
     if let Some(signed) = signed.collect::<Option<Vec<_>>>() {
-        check_chain(&signed);
+        assert_accepted_only_if_genuine(&signed);
     }
 }
 
-/// Chains with each form that is rewritten, and some that are refused in spite of valid signatures.
+/// The fuzzer's initial inputs: chains with each form that is rewritten, and some that are refused
+/// in spite of valid signatures.
 pub fn seeds() -> Vec<Vec<u8>> {
     let chains = accepted_chains().into_iter().chain(rejected_chains());
     chains.map(|chain| chain.concat()).collect()
 }
 
-/// A stand-in differs from its original only by the version, or by extensions that restrict
-/// nothing.
-fn check_stand_in(original: &[u8], copy: &[u8], is_leaf: bool) {
+/// Asserts that a stand-in differs from its original only by the version, or by omitting extensions
+/// that restrict nothing.
+fn assert_stand_in_is_equivalent(original: &[u8], copy: &[u8], is_leaf: bool) {
     if original == copy {
         return;
     }
@@ -127,39 +129,40 @@ fn check_stand_in(original: &[u8], copy: &[u8], is_leaf: bool) {
 
     let allows_any_use =
         matches!(original.extended_key_usage(), Ok(Some(usage)) if usage.value.any);
-    let mut kept = copy.extensions().iter().peekable();
+    let mut copied_extensions = copy.extensions().iter().peekable();
     for extension in original.extensions() {
         let may_be_missing = extension.oid == OID_X509_EXT_CERTIFICATE_POLICIES
             || extension.oid == OID_X509_EXT_BASIC_CONSTRAINTS && is_leaf
             || extension.oid == OID_X509_EXT_EXTENDED_KEY_USAGE && allows_any_use;
         assert!(
-            kept.next_if_eq(&extension).is_some() || may_be_missing,
+            copied_extensions.next_if_eq(&extension).is_some() || may_be_missing,
             "{extension:?} is lost"
         );
     }
-    assert_eq!(kept.next(), None, "no extension is added");
+    assert_eq!(copied_extensions.next(), None, "no extension is added");
 }
 
 /// Asserts that the verifier accepts a chain only if its leaf is valid for clients and was signed
 /// by the root, or by an intermediate CA that the root has signed.
-fn check_chain(chain: &[Vec<u8>]) {
+fn assert_accepted_only_if_genuine(chain: &[Vec<u8>]) {
     if !is_accepted(chain) {
         return;
     }
 
-    let is_signed = |certificate: &Vec<u8>, key: &KeyPair| {
+    let is_signed_by = |certificate: &Vec<u8>, key: &KeyPair| {
         replace_signature(certificate, key).as_ref() == Some(certificate)
     };
     // x509-parser refuses some fields that webpki has no need to read, so only the signature is
     // checked for a certificate that cannot be parsed.
-    let has_issuer = chain[1..].iter().any(|issuer| {
-        is_signed(issuer, &ROOT_KEY)
+    let has_genuine_intermediate = chain[1..].iter().any(|issuer| {
+        is_signed_by(issuer, &ROOT_KEY)
             && parse_certificate(issuer)
                 .is_none_or(|issuer| may_be_ca(&issuer) && is_valid_for_clients(&issuer))
     });
 
     assert!(
-        is_signed(&chain[0], &ROOT_KEY) || is_signed(&chain[0], &INTERMEDIATE_KEY) && has_issuer,
+        is_signed_by(&chain[0], &ROOT_KEY)
+            || is_signed_by(&chain[0], &INTERMEDIATE_KEY) && has_genuine_intermediate,
         "no CA has signed these bytes"
     );
     assert!(parse_certificate(&chain[0]).is_none_or(|leaf| is_valid_for_clients(&leaf)));
@@ -245,8 +248,8 @@ fn with_critical_policy(mut params: CertificateParams) -> CertificateParams {
     params
 }
 
-/// A certificate for the key of the intermediate CA, so that it can be tried in either place of a
-/// chain.
+/// Issues a certificate that the root has signed. It always certifies the key of the intermediate
+/// CA, so that it can serve as either a leaf or an intermediate certificate.
 fn issue_from_root(params: &CertificateParams) -> Vec<u8> {
     let certificate = params.signed_by(
         &*INTERMEDIATE_KEY,
@@ -256,8 +259,9 @@ fn issue_from_root(params: &CertificateParams) -> Vec<u8> {
 }
 
 fn issue_from_intermediate(params: &CertificateParams) -> Vec<u8> {
+    let leaf_key = key_from_seed(3);
     let certificate = params.signed_by(
-        &key_from_seed(3),
+        &leaf_key,
         &Issuer::new(ca_params("intermediate"), &*INTERMEDIATE_KEY),
     );
     certificate.expect("valid parameters").der().to_vec()
@@ -273,7 +277,8 @@ fn issue_version_1(name: &str) -> Vec<u8> {
         .iter()
         .map(|field| field.encoded)
         .collect();
-    // Leaves out the version before these fields, and the extensions after them.
+    // Version 1 has the six fields from the serial number to the public key. It lacks the version
+    // before them, and the extensions after them.
     sign(&der::encode_element(SEQUENCE, &fields[1..7]), &ROOT_KEY)
 }
 
@@ -326,7 +331,7 @@ fn rejected_chains() -> Vec<Vec<Vec<u8>>> {
 mod tests {
     use super::*;
 
-    /// Runs the fuzz target as a property test.
+    /// The fuzz target's twin: a property test that runs the same function without a fuzzer.
     #[test]
     fn twin() {
         assert!(!rejected_chains().iter().any(|chain| is_accepted(chain)));

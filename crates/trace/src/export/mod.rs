@@ -5,7 +5,7 @@
 //! | `variables` | reading and cleaning up the values of `OTEL_*` |
 //! | `settings` | the settings that those values select |
 //! | `transport` | the connection to the collector |
-//! | `queue` | spans that wait, and what the log says when they are lost |
+//! | `queue` | the queue of spans, and warnings about lost ones |
 //!
 //! The export runs on threads of its own, over our TLS connector. JSON is the default protocol,
 //! because collectors that work with earlier releases may accept nothing else.
@@ -71,8 +71,7 @@ pub(crate) fn pipeline() -> Option<&'static ExportPipeline> {
 /// `OTEL_SERVICE_NAME`. Further calls have no effect.
 ///
 /// # Errors
-/// Never, because a program is more useful without traces than not at all. Problems are logged as
-/// warnings.
+/// Never. Problems are logged as warnings, because they must not keep the program from running.
 pub fn export_from_env(service: &str) -> Result<(), ExportError> {
     if let Err(error) = start_export(service, &|name| std::env::var_os(name)) {
         tracing::warn!("not exporting traces: {error}");
@@ -98,8 +97,8 @@ pub fn export(url: &str, service: &str) -> Result<(), ExportError> {
     })
 }
 
-/// Sends the spans that still wait, and ends the export. Call it when the program ends. It blocks
-/// for up to two seconds, but not at all if the collector is known to fail.
+/// Sends the queued spans, and ends the export. Call it when the program ends. It blocks for up to
+/// two seconds, but returns immediately if the last batch has failed.
 pub fn shutdown() {
     if let Some(pipeline) = pipeline()
         && !pipeline.status.is_failing()
@@ -110,7 +109,8 @@ pub fn shutdown() {
     }
 }
 
-/// Starts the export, unless the variables leave it off or an earlier call has set `PIPELINE`.
+/// Starts the export if the environment variables request it, and `PIPELINE` is not set yet.
+/// `lookup` returns the value of a variable.
 fn start_export(service: &str, lookup: variables::EnvLookup<'_>) -> Result<(), ExportError> {
     let mut variables = EnvReader::new(lookup);
     let settings = ExportSettings::read(&mut variables, service);

@@ -1,8 +1,8 @@
 //! Spans that wait for the collector. The SDK sends them in batches from a thread of its own, so a
 //! request never waits for that.
 //!
-//! The SDK's own log is not compiled in: it has two lines for every failed batch, and repeats URLs
-//! and responses with their secrets. This module warns instead, once for each outage.
+//! The SDK's logging is disabled, because it writes two lines for every failed batch, and quotes
+//! URLs and responses that may hold secrets. This module warns instead, once for each outage.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -21,7 +21,7 @@ use super::transport::OtlpExporter;
 /// An outage is over once no span has been lost for this long.
 const OUTAGE_END_DELAY: Duration = Duration::from_secs(60);
 
-/// How the collector keeps up.
+/// Counts queued and lost spans, and tracks whether exporting currently fails.
 #[derive(Debug)]
 pub(super) struct ExportStatus {
     url: String,
@@ -59,19 +59,20 @@ impl ExportStatus {
     /// and the end of an outage.
     fn record_batch(&self, span_count: usize, error: Option<&str>) {
         self.is_failing.store(error.is_some(), Relaxed);
-        let failed = if error.is_some() { span_count } else { 0 };
-        let lost = self.dropped_spans.swap(0, Relaxed) + failed;
+        let failed_spans = if error.is_some() { span_count } else { 0 };
+        let newly_lost_spans = self.dropped_spans.swap(0, Relaxed) + failed_spans;
 
         let url = &self.url;
         let mut outage = self.outage.lock();
-        if lost > 0 {
+        if newly_lost_spans > 0 {
             if outage.is_none() {
                 let error = error
                     .unwrap_or("the queue is full: sample fewer, or raise OTEL_BSP_MAX_QUEUE_SIZE");
                 tracing::warn!(url, problem = error, "cannot export traces");
             }
             *outage = Some(Outage {
-                lost_spans: lost + outage.as_ref().map_or(0, |outage| outage.lost_spans),
+                lost_spans: newly_lost_spans
+                    + outage.as_ref().map_or(0, |outage| outage.lost_spans),
                 last_loss_at: Instant::now(),
             });
         } else if let Some(ended) =
@@ -123,6 +124,7 @@ impl SpanProcessor for SpanQueue {
     }
 
     fn on_end(&self, span: SpanData) {
+        // Reserve a place in the queue, and release it again if the queue is full.
         if self.status.queued_spans.fetch_add(1, Relaxed) < self.spans_max {
             self.processor.on_end(span);
         } else {

@@ -28,9 +28,21 @@ const TLS_VARIABLES: Flags = Flags {
     client_auth: "",
 };
 /// The longest timeout or delay, a day.
-const MILLISECONDS_MAX: u32 = 86_400_000;
+const DURATION_MS_MAX: u32 = 86_400_000;
 /// The longest queue. Its memory is allocated at the start.
-const SPANS_MAX: u32 = 1 << 17;
+const QUEUED_SPANS_MAX: u32 = 1 << 17;
+
+// These defaults come from the specification.
+const DEFAULT_ATTRIBUTES_MAX: u32 = 128;
+const DEFAULT_QUEUED_SPANS: u32 = 2048;
+const DEFAULT_BATCH_SPANS: u32 = 512;
+const DEFAULT_EXPORTER_TIMEOUT_MS: u32 = 10_000;
+const DEFAULT_BATCH_TIMEOUT_MS: u32 = 30_000;
+
+/// The specification sets no default limit. One is needed to bound memory: values include paths and
+/// headers that clients choose, and thousands of spans may be queued.
+const DEFAULT_VALUE_CHARS_MAX: u32 = 1024;
+const DEFAULT_BATCH_INTERVAL_MS: u32 = 500;
 
 #[derive(Debug)]
 pub(super) struct ExportSettings {
@@ -63,6 +75,7 @@ pub(super) struct BatchSettings {
     pub(super) queue_max: usize,
     /// The most spans in one batch.
     pub(super) batch_max: usize,
+    /// The delay between batches.
     pub(super) interval: Duration,
 }
 
@@ -89,6 +102,7 @@ impl ExportSettings {
             list.contains("tracecontext").then_some(())
         });
 
+        // The limit for spans takes precedence over the general one.
         let mut read_limit = |subject: &str, unit| {
             let mut read = |name: String| variables.read_number(&name, unit, 0..=u32::MAX);
             read(format!("OTEL_SPAN_{subject}_LIMIT"))
@@ -96,11 +110,10 @@ impl ExportSettings {
         };
 
         Ok(Some(ExportSettings {
-            attributes_max: read_limit("ATTRIBUTE_COUNT", "attributes").unwrap_or(128),
-            // The specification sets no default limit. One is needed to bound memory: values
-            // include paths and headers that clients choose, and thousands of spans may be queued.
-            value_chars_max: read_limit("ATTRIBUTE_VALUE_LENGTH", "characters").unwrap_or(1024)
-                as usize,
+            attributes_max: read_limit("ATTRIBUTE_COUNT", "attributes")
+                .unwrap_or(DEFAULT_ATTRIBUTES_MAX),
+            value_chars_max: read_limit("ATTRIBUTE_VALUE_LENGTH", "characters")
+                .unwrap_or(DEFAULT_VALUE_CHARS_MAX) as usize,
             collector: CollectorSettings::read(variables)?,
             batches: BatchSettings::read(variables),
             sampler: read_sampler(variables),
@@ -113,7 +126,9 @@ impl ExportSettings {
     }
 }
 
-/// Unlike an application with an SDK, a server does not look for a collector unless it is asked to.
+/// Whether spans are to be exported. Unlike OpenTelemetry's SDKs, this requires a variable that
+/// selects the exporter or an endpoint. `exporter_variable("X")` is the name of the variable for an
+/// option: `OTEL_EXPORTER_OTLP_TRACES_X` if that is set, and otherwise `OTEL_EXPORTER_OTLP_X`.
 fn is_enabled(variables: &mut EnvReader) -> bool {
     if variables.read_bool("OTEL_SDK_DISABLED") {
         return false;
@@ -139,15 +154,17 @@ fn is_enabled(variables: &mut EnvReader) -> bool {
 fn read_sampler(variables: &mut EnvReader) -> Sampler {
     let expected = "always_on, always_off or traceidratio, optionally after parentbased_";
     let configured = variables.parse_with("OTEL_TRACES_SAMPLER", expected, |name| {
-        let root = name.strip_prefix("parentbased_");
-        let sampler = match root.unwrap_or(name) {
+        let without_prefix = name.strip_prefix("parentbased_");
+        let follows_parent = without_prefix.is_some();
+        let sampler = match without_prefix.unwrap_or(name) {
             "always_on" => Sampler::AlwaysOn,
             "always_off" => Sampler::AlwaysOff,
             "traceidratio" => Sampler::TraceIdRatioBased(1.0),
             _ => return None,
         };
-        Some((sampler, root.is_some()))
+        Some((sampler, follows_parent))
     });
+    // The default is `parentbased_always_on`.
     let (mut sampler, follows_parent) = configured.unwrap_or((Sampler::AlwaysOn, true));
 
     if let Sampler::TraceIdRatioBased(ratio) = &mut sampler {
@@ -175,22 +192,25 @@ impl BatchSettings {
     fn read(variables: &mut EnvReader) -> BatchSettings {
         let mut read_span_count = |name, default| {
             variables
-                .read_number(name, "spans", 1..=SPANS_MAX)
+                .read_number(name, "spans", 1..=QUEUED_SPANS_MAX)
                 .unwrap_or(default)
         };
-        let queue_max = read_span_count("OTEL_BSP_MAX_QUEUE_SIZE", 2048) as usize;
-        let batch_max = read_span_count("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512) as usize;
+        let queue_max = read_span_count("OTEL_BSP_MAX_QUEUE_SIZE", DEFAULT_QUEUED_SPANS) as usize;
+        let batch_max =
+            read_span_count("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", DEFAULT_BATCH_SPANS) as usize;
 
         let delay_ms = variables.read_number(
             "OTEL_BSP_SCHEDULE_DELAY",
             "milliseconds",
-            0..=MILLISECONDS_MAX,
+            0..=DURATION_MS_MAX,
         );
         BatchSettings {
             queue_max,
             batch_max,
             // Without any pause, the SDK's thread would spin.
-            interval: Duration::from_millis(delay_ms.unwrap_or(500).max(1).into()),
+            interval: Duration::from_millis(
+                delay_ms.unwrap_or(DEFAULT_BATCH_INTERVAL_MS).max(1).into(),
+            ),
         }
     }
 }
@@ -218,8 +238,11 @@ impl CollectorSettings {
         }
 
         let compression_variable = variables.exporter_variable("COMPRESSION");
-        let exporter_timeout =
-            read_timeout(variables, &variables.exporter_variable("TIMEOUT"), 10_000);
+        let exporter_timeout = read_timeout(
+            variables,
+            &variables.exporter_variable("TIMEOUT"),
+            DEFAULT_EXPORTER_TIMEOUT_MS,
+        );
         Ok(CollectorSettings {
             protocol,
             headers,
@@ -229,7 +252,7 @@ impl CollectorSettings {
             timeout: exporter_timeout.min(read_timeout(
                 variables,
                 "OTEL_BSP_EXPORT_TIMEOUT",
-                30_000,
+                DEFAULT_BATCH_TIMEOUT_MS,
             )),
             tls: (url.scheme_str() == Some("https")).then(|| read_tls_files(variables)),
             url,
@@ -243,17 +266,18 @@ impl CollectorSettings {
     }
 
     pub(super) fn protocol_name(&self) -> &'static str {
-        let entry = PROTOCOLS
+        PROTOCOLS
             .iter()
-            .find(|(_, protocol)| *protocol == self.protocol);
-        entry.expect("the protocol is one of these").0
+            .find(|(_, protocol)| *protocol == self.protocol)
+            .map(|(name, _)| *name)
+            .expect("the protocol is one of these")
     }
 }
 
 /// Reads a timeout. In the specification, 0 means no limit, so it selects the longest timeout.
 fn read_timeout(variables: &mut EnvReader, name: &str, default_ms: u32) -> Duration {
-    let milliseconds = match variables.read_number(name, "milliseconds", 0..=MILLISECONDS_MAX) {
-        Some(0) => MILLISECONDS_MAX,
+    let milliseconds = match variables.read_number(name, "milliseconds", 0..=DURATION_MS_MAX) {
+        Some(0) => DURATION_MS_MAX,
         configured => configured.unwrap_or(default_ms),
     };
     Duration::from_millis(milliseconds.into())
@@ -281,13 +305,13 @@ fn read_endpoint(
     protocol: Protocol,
 ) -> Result<(Uri, Option<HeaderValue>), ExportError> {
     let name = variables.exporter_variable("ENDPOINT");
-    let (default, path) = match protocol {
+    let (default_url, traces_path) = match protocol {
         Protocol::Grpc => ("http://localhost:4317", None),
         _ => ("http://localhost:4318", Some("/v1/traces")),
     };
     let raw_url = variables
         .read_text(&name)
-        .unwrap_or_else(|| default.to_owned());
+        .unwrap_or_else(|| default_url.to_owned());
 
     // An endpoint without a scheme uses TLS unless `INSECURE` is set, as the specification demands
     // for gRPC. Guessing `http` would send the API keys in the headers unencrypted.
@@ -297,9 +321,10 @@ fn read_endpoint(
         .split_once("://")
         .unwrap_or((default_scheme, raw_url.as_str()));
 
-    // Only the endpoint for all signals is a base URL. The one for traces is used as it is.
+    // The general endpoint is a base URL for traces, metrics and logs, so it needs the path for
+    // traces. `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is used as it is.
     let path_suffix = if name == "OTEL_EXPORTER_OTLP_ENDPOINT" {
-        path
+        traces_path
     } else {
         None
     };
@@ -314,22 +339,25 @@ fn parse_url(
     rest: &str,
     path_suffix: Option<&str>,
 ) -> Option<(Uri, Option<HeaderValue>)> {
-    let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (user_info, server) = match authority.rsplit_once('@') {
-        Some((user_info, server)) => (Some(user_info), server),
+    let (authority, path_and_query) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (user_info, host_and_port) = match authority.rsplit_once('@') {
+        Some((user_info, host_and_port)) => (Some(user_info), host_and_port),
         None => (None, authority),
     };
-    let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
+    let (path, query) =
+        path_and_query.split_at(path_and_query.find('?').unwrap_or(path_and_query.len()));
     let path = match path_suffix {
         Some(suffix) => [path.trim_end_matches('/'), suffix].concat(),
         None => path.to_owned(),
     };
 
-    let url: Uri = format!("{scheme}://{server}{path}{query}").parse().ok()?;
+    let url: Uri = format!("{scheme}://{host_and_port}{path}{query}")
+        .parse()
+        .ok()?;
     let host = url.host().filter(|host| !host.is_empty())?;
     // `Uri` treats an invalid port as missing, so require a port if anything follows the host.
     let is_valid =
-        matches!(scheme, "http" | "https") && (host == server || url.port_u16().is_some());
+        matches!(scheme, "http" | "https") && (host == host_and_port || url.port_u16().is_some());
     if !is_valid {
         return None;
     }

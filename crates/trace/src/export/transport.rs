@@ -1,4 +1,4 @@
-//! OpenTelemetry's exporter on our connections, which use the same TLS as all others.
+//! Runs OpenTelemetry's exporter over `kv_tls`, the TLS connector that all programs use.
 //!
 //! The exporter adds the headers from the `OTEL_…` environment variables verbatim, after any that
 //! it is given. So the normalized ones in `CollectorSettings` replace them just before sending.
@@ -68,7 +68,7 @@ impl OtlpExporter {
         self.otlp.set_resource(resource);
     }
 
-    /// Blocks until the collector has the spans, or returns why it may not have them.
+    /// Sends the spans, and blocks until the collector confirms them. Returns a message on failure.
     pub(super) fn send(&self, spans: Vec<SpanData>) -> Result<(), String> {
         let export = async { tokio::time::timeout(self.timeout, self.otlp.export(spans)).await };
         let result = self.runtime.block_on(export);
@@ -121,7 +121,7 @@ fn build_http_exporter(
 ) -> Result<SpanExporter, ExporterBuildError> {
     let authorization = None;
     let client = CollectorClient {
-        // `OtlpExporter::send` has the timeout, which includes retries.
+        // No timeout here: `OtlpExporter::send` enforces one that also covers retries.
         hyper: HyperClient::new(connector, Duration::MAX, authorization),
         headers: collector.headers.clone(),
         last_http_error,

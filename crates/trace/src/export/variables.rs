@@ -2,7 +2,7 @@
 //! missing, and so does an invalid one, with a warning.
 //!
 //! The SDK can read most of them itself, but takes stray quotes and line ends literally, and
-//! ignores what it does not understand. Here, `clean` strips those quotes and line ends.
+//! silently ignores invalid values. Here, `clean` strips those quotes and line ends.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -33,8 +33,8 @@ impl<'a> EnvReader<'a> {
         Some(clean(&raw.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
     }
 
-    /// The variable for an option of the exporter: the one for traces if it is set, or else the one
-    /// for all signals.
+    /// The name of the variable to read for an option of the exporter: the one for traces if it is
+    /// set, or else the general one, which also covers metrics and logs.
     pub(super) fn exporter_variable(&self, option: &str) -> String {
         let traces_variable = format!("OTEL_EXPORTER_OTLP_TRACES_{option}");
         match self.read_text(&traces_variable) {
@@ -43,7 +43,8 @@ impl<'a> EnvReader<'a> {
         }
     }
 
-    /// Parses the value in lower case. `expected` tells the user what `parse` accepts.
+    /// Passes a variable's value to `parse`, in lower case. If that returns `None`, adds a warning
+    /// in which `expected` describes the valid values.
     pub(super) fn parse_with<T>(
         &mut self,
         name: &str,
@@ -61,7 +62,8 @@ impl<'a> EnvReader<'a> {
     pub(super) fn read_choice<T: Clone>(&mut self, name: &str, choices: &[(&str, T)]) -> Option<T> {
         let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
         self.parse_with(name, &format!("one of {}", words.join(", ")), |value| {
-            Some(choices.iter().find(|(word, _)| *word == value)?.1.clone())
+            let (_, choice) = choices.iter().find(|(word, _)| *word == value)?;
+            Some(choice.clone())
         })
     }
 
@@ -85,19 +87,20 @@ impl<'a> EnvReader<'a> {
         })
     }
 
-    /// The entries of a list such as `a=1,b=x%20y` that `accept` returns something for.
+    /// Reads a list such as `a=1,b=x%20y`, and passes each key and value to `convert`. Skips
+    /// entries that are malformed or for which it returns `None`, and warns about the first one.
     pub(super) fn read_pairs<T>(
         &mut self,
         name: &str,
-        accept: impl Fn(&str, &str) -> Option<T>,
+        convert: impl Fn(&str, &str) -> Option<T>,
     ) -> Vec<T> {
         let list = self.read_text(name).unwrap_or_default();
 
-        let mut accepted = Vec::new();
+        let mut pairs = Vec::new();
         let mut first_invalid = None;
         for (number, entry) in (1..).zip(list.split(',')) {
-            match decode_pair(entry).and_then(|(key, value)| accept(&key, &value)) {
-                Some(pair) => accepted.push(pair),
+            match decode_pair(entry).and_then(|(key, value)| convert(&key, &value)) {
+                Some(pair) => pairs.push(pair),
                 None if entry.trim().is_empty() => {}
                 None => first_invalid = first_invalid.or(Some(number)),
             }
@@ -108,7 +111,7 @@ impl<'a> EnvReader<'a> {
                 "entry {number} of {name} has no effect: use NAME=VALUE,NAME=VALUE, with %2C for a comma in a value"
             ));
         }
-        accepted
+        pairs
     }
 }
 

@@ -2,9 +2,11 @@
 
 use super::*;
 
+const NO_WARNINGS: [&str; 0] = [];
+
 /// Reads variables in the form `NAME=VALUE NAME=VALUE`. `OTEL_` is left out, and `*` stands for
-/// `EXPORTER_OTLP_`. Each value is passed through `format_value`. Returns the settings and the
-/// warnings.
+/// `EXPORTER_OTLP_`, so `*ENDPOINT` means `OTEL_EXPORTER_OTLP_ENDPOINT`. Each value is passed
+/// through `format_value`. Returns the settings and the warnings.
 fn read_settings(
     list: &str,
     format_value: fn(&str) -> String,
@@ -28,7 +30,7 @@ fn read_settings(
 
 fn read_valid_settings(list: &str) -> Option<ExportSettings> {
     let (settings, warnings) = read_settings(list, str::to_owned);
-    assert_eq!(warnings, [""; 0], "{list}");
+    assert_eq!(warnings, NO_WARNINGS, "{list}");
     settings.unwrap()
 }
 
@@ -74,9 +76,8 @@ fn endpoints_follow_the_specification() {
         "http://c:99999",
         "http://me:hidden/word@c",
     ] {
-        let error = read_settings(&format!("*ENDPOINT={url}"), str::to_owned)
-            .0
-            .unwrap_err();
+        let (settings, _warnings) = read_settings(&format!("*ENDPOINT={url}"), str::to_owned);
+        let error = settings.unwrap_err();
         // The error must not reveal any part of the password in the last URL.
         assert!(!error.to_string().contains("word"), "{error}");
     }
@@ -144,7 +145,7 @@ fn stray_quotes_and_line_ends_change_nothing() {
     for format_value in formatters {
         let (settings, warnings) = read_settings(all, format_value);
         let settings = settings.unwrap().unwrap();
-        assert_eq!(warnings, [""; 0]);
+        assert_eq!(warnings, NO_WARNINGS);
         assert_eq!(format!("{settings:?}"), format!("{clean:?}"));
         assert_eq!(settings.collector.headers, clean.collector.headers);
     }
@@ -173,9 +174,14 @@ fn invalid_value_warns_and_keeps_the_default() {
     ] {
         let (settings, warnings) = read_settings(&format!("*ENDPOINT=c {variable}"), str::to_owned);
         assert_eq!(format!("{:?}", settings.unwrap()), default, "{variable}");
-        let name = variable.split_once('=').unwrap().0.trim_start_matches('*');
-        let names_variable = matches!(&warnings[..], [warning] if warning.contains(name) && !warning.contains("secret"));
-        assert!(names_variable, "{variable}: {warnings:?}");
+
+        let (name, _value) = variable.split_once('=').unwrap();
+        let name = name.trim_start_matches('*');
+        let has_one_safe_warning = matches!(
+            &warnings[..],
+            [warning] if warning.contains(name) && !warning.contains("secret")
+        );
+        assert!(has_one_safe_warning, "{variable}: {warnings:?}");
     }
 
     // A ratio must be a number from 0 to 1, not a percentage. The default is 1.
