@@ -27,6 +27,10 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Flow-control window of requests.
 const WINDOW_BYTES: u32 = 64 << 10;
 
+// Values for the `end_of_stream` argument of h2's methods.
+const END_OF_STREAM: bool = true;
+const MORE_DATA_FOLLOWS: bool = false;
+
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// `/echo` returns the size of the request, `/hold` never ends and reads nothing, `/metadata`
@@ -117,7 +121,11 @@ async fn fetch_http2(
     request: Request<()>,
 ) -> Result<String, h2::Error> {
     let fetch = async {
-        let (response, _) = sender.clone().ready().await?.send_request(request, true)?;
+        let (response, _) = sender
+            .clone()
+            .ready()
+            .await?
+            .send_request(request, END_OF_STREAM)?;
         let mut body = response.await?.into_body();
         let data = body.data().await.transpose()?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&data).into_owned())
@@ -228,18 +236,18 @@ async fn silent_connections_do_not_block_other_clients() {
             .await
             .starts_with("HTTP/1.1 200")
     );
-    let busy = connect_http2(address).await;
-    let (held, _upload) = busy
+    let busy_connection = connect_http2(address).await;
+    let (open_response, _upload) = busy_connection
         .clone()
-        .send_request(post_request("/hold"), false)
+        .send_request(post_request("/hold"), MORE_DATA_FOLLOWS)
         .unwrap();
-    let held = held.await.unwrap();
+    let open_response = open_response.await.unwrap();
 
-    let mut silent = Vec::new();
+    let mut silent_connections = Vec::new();
     for _ in 0..200 {
         // One at a time: connections beyond the listen backlog would be accepted a second later,
         // after those that follow.
-        silent.push(TcpStream::connect(address).await.unwrap());
+        silent_connections.push(TcpStream::connect(address).await.unwrap());
     }
 
     assert_eq!(
@@ -254,31 +262,33 @@ async fn silent_connections_do_not_block_other_clients() {
             .starts_with("HTTP/1.1 200")
     );
     assert_eq!(
-        fetch_http2(&busy, post_request("/echo")).await.unwrap(),
+        fetch_http2(&busy_connection, post_request("/echo"))
+            .await
+            .unwrap(),
         "0"
     );
     assert!(clients.connections() <= 50);
-    drop((silent, held));
+    drop((silent_connections, open_response));
 }
 
 #[tokio::test]
 async fn cancelled_requests_do_not_close_their_connection() {
     let address = start_server(&Clients::new(10, 10_000)).await;
     let sender = connect_http2(address).await;
-    let (held, _upload) = sender
+    let (open_response, _upload) = sender
         .clone()
-        .send_request(post_request("/hold"), false)
+        .send_request(post_request("/hold"), MORE_DATA_FOLLOWS)
         .unwrap();
-    let mut held = held.await.unwrap().into_body();
+    let mut open_body = open_response.await.unwrap().into_body();
 
-    // More resets than the default limits of 20 and 1024, at which the connection would be closed.
+    // By default, h2 closes a connection after 20 or 1024 resets, depending on their kind.
     for _ in 0..3_000 {
         let (_, mut upload) = sender
             .clone()
             .ready()
             .await
             .unwrap()
-            .send_request(post_request("/echo"), false)
+            .send_request(post_request("/echo"), MORE_DATA_FOLLOWS)
             .unwrap();
         upload.send_reset(Reason::CANCEL);
     }
@@ -287,8 +297,11 @@ async fn cancelled_requests_do_not_close_their_connection() {
         fetch_http2(&sender, post_request("/echo")).await.unwrap(),
         "0"
     );
-    let more = held.data().now_or_never();
-    assert!(more.is_none(), "the other request ended: {more:?}");
+    let next_chunk = open_body.data().now_or_never();
+    assert!(
+        next_chunk.is_none(),
+        "the other request ended: {next_chunk:?}"
+    );
 }
 
 #[tokio::test]
@@ -329,19 +342,19 @@ async fn an_http1_request_may_have_128_headers() {
 #[tokio::test]
 async fn unread_request_body_does_not_delay_other_requests() {
     let sender = connect_http2(start_server(&Clients::new(10, 1_000)).await).await;
-    let mut held = Vec::new();
+    let mut open_requests = Vec::new();
     for _ in 0..200 {
         let (response, mut upload) = sender
             .clone()
             .ready()
             .await
             .unwrap()
-            .send_request(post_request("/hold"), false)
+            .send_request(post_request("/hold"), MORE_DATA_FOLLOWS)
             .unwrap();
         upload
-            .send_data(Bytes::from(vec![0; 1 << 20]), false)
+            .send_data(Bytes::from(vec![0; 1 << 20]), MORE_DATA_FOLLOWS)
             .unwrap();
-        held.push((response.await.unwrap(), upload));
+        open_requests.push((response.await.unwrap(), upload));
     }
 
     let (response, mut upload) = sender
@@ -349,10 +362,10 @@ async fn unread_request_body_does_not_delay_other_requests() {
         .ready()
         .await
         .unwrap()
-        .send_request(post_request("/echo"), false)
+        .send_request(post_request("/echo"), MORE_DATA_FOLLOWS)
         .unwrap();
     upload
-        .send_data(Bytes::from(vec![0; 1 << 20]), true)
+        .send_data(Bytes::from(vec![0; 1 << 20]), END_OF_STREAM)
         .unwrap();
 
     let response = tokio::time::timeout(TEST_TIMEOUT, response)
@@ -369,7 +382,7 @@ async fn unread_request_body_does_not_delay_other_requests() {
 async fn a_client_with_too_many_requests_gets_an_error() {
     let clients = Clients::new(10, 100);
     let sender = connect_http2(start_server(&clients).await).await;
-    let mut held = Vec::new();
+    let mut open_requests = Vec::new();
     // A client on its own may use half of the limit on requests.
     for _ in 0..50 {
         let (response, upload) = sender
@@ -377,9 +390,9 @@ async fn a_client_with_too_many_requests_gets_an_error() {
             .ready()
             .await
             .unwrap()
-            .send_request(post_request("/hold"), false)
+            .send_request(post_request("/hold"), MORE_DATA_FOLLOWS)
             .unwrap();
-        held.push((response.await.unwrap(), upload));
+        open_requests.push((response.await.unwrap(), upload));
     }
 
     let rejection = fetch_http2(&sender, post_request("/echo")).await.unwrap();
@@ -388,7 +401,8 @@ async fn a_client_with_too_many_requests_gets_an_error() {
         "{rejection}"
     );
 
-    held.clear();
+    open_requests.clear();
+    // Retry until the server has noticed that the open requests have ended.
     while fetch_http2(&sender, post_request("/echo")).await.unwrap() != "0" {}
     assert!(clients.requests_refused() >= 1);
 }
@@ -420,7 +434,7 @@ async fn an_upgraded_connection_counts_as_a_request_in_progress() {
     }
 }
 
-/// curl in front of a full pipe reads nothing, so it answers no pings either.
+/// When its output pipe is full, curl stops reading from the socket, so it answers no pings either.
 #[tokio::test]
 async fn http2_client_that_ignores_pings_is_closed_only_after_the_timeout() {
     const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -458,9 +472,9 @@ async fn a_client_can_finish_sending_a_request_that_was_answered_early() {
 async fn all_http2_clients_above_the_limit_are_served_in_turn() {
     let clients = Clients::new(1, 100);
     let address = start_server(&clients).await;
-    let mut busy = TcpStream::connect(address).await.unwrap();
+    let mut busy_connection = TcpStream::connect(address).await.unwrap();
     exchange_raw(
-        &mut busy,
+        &mut busy_connection,
         b"GET /hold HTTP/1.1\r\nhost: server.test\r\n\r\n",
     )
     .await;
@@ -475,7 +489,7 @@ async fn all_http2_clients_above_the_limit_are_served_in_turn() {
     while clients.connections_refused() < 5 {
         tokio::task::yield_now().await;
     }
-    drop(busy);
+    drop(busy_connection);
 
     for call in calls {
         assert_eq!(call.await.unwrap().unwrap(), "0");

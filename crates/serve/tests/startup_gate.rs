@@ -48,11 +48,17 @@ impl GatePolicy for TestPolicy {
     }
 }
 
-/// A server that cannot answer `/data` and `/patient` yet. Its service gets `/repeated` and `/held`
-/// at once, and answers `/held` only after the gate has opened.
+/// A server whose gate is still closed. It treats calls according to their path:
+///
+/// - `/data` gets a GOAWAY without delay.
+/// - `/patient` would get one after an hour, so it waits until the gate opens.
+/// - `/repeated` passes the gate and is answered at once.
+/// - `/held` passes the gate, but the service answers it only after the gate has opened.
+/// - Any other path, such as `/status`, is answered unless its connection gets a GOAWAY.
 struct StartingServer {
     address: SocketAddr,
-    opened: CancellationToken,
+    /// Cancelling this token opens the gate.
+    gate_opened: CancellationToken,
     request_count: Arc<AtomicUsize>,
 }
 
@@ -68,14 +74,14 @@ impl StartingServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = StartingServer {
             address: listener.local_addr().unwrap(),
-            opened: CancellationToken::new(),
+            gate_opened: CancellationToken::new(),
             request_count: Arc::default(),
         };
 
         let connections_max = 100;
         let requests_max = 100;
         let clients = Clients::new(connections_max, requests_max);
-        let gate = StartupGate::new(server.opened.clone(), policy);
+        let gate = StartupGate::new(server.gate_opened.clone(), policy);
         set_startup_gate(&clients, gate);
         let port = Port {
             security: Security::Plain,
@@ -87,16 +93,16 @@ impl StartingServer {
         };
 
         let request_count = server.request_count.clone();
-        let opened = server.opened.clone();
+        let gate_opened = server.gate_opened.clone();
         tokio::spawn(port.serve(listener, move |_| {
             let request_count = request_count.clone();
-            let opened = opened.clone();
+            let gate_opened = gate_opened.clone();
             move |request: Request<hyper::body::Incoming>| {
                 request_count.fetch_add(1, SeqCst);
-                let opened = opened.clone();
+                let gate_opened = gate_opened.clone();
                 async move {
                     if request.uri().path() == "/held" {
-                        opened.cancelled().await;
+                        gate_opened.cancelled().await;
                     }
                     Response::new(Empty::<Bytes>::new())
                 }
@@ -105,13 +111,17 @@ impl StartingServer {
         server
     }
 
-    /// Waits for the server's settings, as gRPC's libraries do, and sends these requests. It reads
-    /// only afterwards, so that it cannot miss the call window on a busy machine.
+    fn open_gate(&self) {
+        self.gate_opened.cancel();
+    }
+
+    /// Waits for the server's settings, as gRPC's libraries do, and sends these requests. h2 sees
+    /// the server's bytes only afterwards, so it cannot miss the call window on a busy machine.
     async fn connect_and_send<const N: usize>(&self, paths: [&str; N]) -> [ResponseFuture; N] {
         let (mut from_server, to_server) =
             TcpStream::connect(self.address).await.unwrap().into_split();
-        let (delayed, mut received) = tokio::io::duplex(64 << 10);
-        let stream = tokio::io::join(delayed, to_server);
+        let (h2_input, mut to_h2) = tokio::io::duplex(64 << 10);
+        let stream = tokio::io::join(h2_input, to_server);
         let (mut sender, mut connection) = h2::client::handshake(stream).await.unwrap();
 
         from_server.peek(&mut [0]).await.unwrap();
@@ -119,7 +129,7 @@ impl StartingServer {
         // Poll the connection once, which writes the requests.
         assert!((&mut connection).now_or_never().is_none());
 
-        tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut received).await });
+        tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_h2).await });
         tokio::spawn(connection);
         responses
     }
@@ -148,7 +158,7 @@ async fn calls_rejected_with_goaway_never_reach_the_service() {
         );
     }
 
-    server.opened.cancel();
+    server.open_gate();
     let [response] = server.connect_and_send(["/data"]).await;
     assert_eq!(response.await.unwrap().status(), 200);
     assert_eq!(server.request_count.load(SeqCst), 1);
@@ -170,7 +180,7 @@ async fn call_with_a_long_hold_is_answered_once_the_gate_opens() {
     rejected.await.unwrap_err();
     assert_eq!(server.request_count.load(SeqCst), 0);
 
-    server.opened.cancel();
+    server.open_gate();
     assert_eq!(waiting.await.unwrap().status(), 200);
 }
 
@@ -187,8 +197,8 @@ async fn no_client_is_rejected_unless_another_replica_serves() {
 #[tokio::test]
 async fn passed_call_does_not_wait_for_other_calls_on_its_connection() {
     let server = StartingServer::start().await;
-    let [_waiting, repeated] = server.connect_and_send(["/patient", "/repeated"]).await;
-    assert_eq!(repeated.await.unwrap().status(), 200);
+    let [_waiting, passed_call] = server.connect_and_send(["/patient", "/repeated"]).await;
+    assert_eq!(passed_call.await.unwrap().status(), 200);
 }
 
 #[tokio::test]
@@ -196,10 +206,10 @@ async fn no_client_is_rejected_while_the_service_holds_one_of_its_calls() {
     let server = StartingServer::start().await;
     let responses = server.connect_and_send(["/held", "/data"]).await;
     // By then, the first call window has ended.
-    let [later] = server.connect_and_send(["/data"]).await;
-    later.await.unwrap_err();
+    let [later_call] = server.connect_and_send(["/data"]).await;
+    later_call.await.unwrap_err();
 
-    server.opened.cancel();
+    server.open_gate();
     for response in responses {
         assert_eq!(response.await.unwrap().status(), 200);
     }

@@ -1,8 +1,6 @@
 //! Applies committed entries to the state, and queues their effects for the engine.
 //!
-//! `LiveGeneration` is the open store. Each revision gets an *author*, from the command's user and
-//! its *origin* (time and client address). A standby cluster copies the authors from its source
-//! instead. The *journal* lists recent changes of leases, users and roles.
+//! `LiveGeneration` is the open store: its state in memory, its engine, and the queue between them.
 
 use std::collections::BTreeMap;
 
@@ -74,11 +72,11 @@ pub(crate) fn commands<'a>(
 
 /// Applies entries to a generation. No other thread may do so at the same time.
 ///
-/// `raft` is Raft's own state after the last entry, which is stored as opaque bytes.
+/// `raft_state` is Raft's own state after the last entry, which is stored as opaque bytes.
 pub(crate) fn apply(
     live: &LiveGeneration,
     entries: &[LogEntry<'_>],
-    raft: Bytes,
+    raft_state: Bytes,
 ) -> Result<Applied, StoreFault> {
     let Some(&(last_index, _)) = entries.last() else {
         return Ok(Applied {
@@ -95,12 +93,12 @@ pub(crate) fn apply(
         _ => live.record_fault(fault),
     })?;
 
-    // `written` collects the effects of all commands. `effects` has those of the current one, and
-    // is reused to avoid allocations.
-    let mut written = Effects::default();
-    let mut effects = Effects::default();
+    let mut all_effects = Effects::default();
+    // Reused for each command, to avoid allocations.
+    let mut command_effects = Effects::default();
     let mut outcomes = Vec::with_capacity(entries.len());
     let mut authors = Vec::new();
+    // The state machine and its journal stay locked until all entries are applied.
     let mut core = live.core.write();
     for &(index, ref log_command) in entries {
         let Some(log_command) = log_command else {
@@ -111,19 +109,21 @@ pub(crate) fn apply(
         let values = CurrentValues {
             live,
             prefetched: &prefetched,
-            written: &written.records,
+            written: &all_effects.records,
         };
 
         let attribution = core.state.attribute(command);
         let revision_before = core.state.revision();
         let compacted_before = core.state.compacted();
-        match log_command.apply_resolved(&mut core.state, &values, command, &mut effects) {
+        match log_command.apply_resolved(&mut core.state, &values, command, &mut command_effects) {
             Ok(outcome) => {
                 let revision = outcome.revision;
-                if let Some(copied) = log_command.copied_authors() {
+                // Record who made each new revision. A standby copies this from its source. Other
+                // clusters derive it from the command's user and origin (time and client address).
+                if let Some(copied_authors) = log_command.copied_authors() {
                     let new_revisions = revision_before + 1..=revision;
                     authors.extend(
-                        copied
+                        copied_authors
                             .iter()
                             .filter(|author| new_revisions.contains(&author.revision))
                             .cloned(),
@@ -132,26 +132,30 @@ pub(crate) fn apply(
                     attribution.finish(origin, &outcome, &mut authors);
                 }
 
-                if let Some(step) =
-                    MetadataStep::of(Position { revision, index }, command, &effects.metadata)
-                {
+                // The journal lists changes of leases, users and roles for archives and standbys.
+                if let Some(step) = MetadataStep::of(
+                    Position { revision, index },
+                    command,
+                    &command_effects.metadata,
+                ) {
                     core.journal.push(step);
                 }
                 outcomes.push(outcome);
             }
-            Err(missing) => return Err(fail_store(live, missing)),
+            Err(read_error) => return Err(fail_store(live, read_error)),
         }
 
         // A standby may never have received what its source has compacted.
-        if core.state.compacted() != compacted_before && core.state.source().is_some() {
+        let is_standby = core.state.source().is_some();
+        if core.state.compacted() != compacted_before && is_standby {
             core.mark_compacted_history_incomplete();
         }
-        written.append(&mut effects);
+        all_effects.append(&mut command_effects);
     }
 
     let point = AppliedPoint {
         index: last_index,
-        raft,
+        raft: raft_state,
     };
     core.applied = Some(point.clone());
     let change = StoreChange::Applied {
@@ -161,7 +165,7 @@ pub(crate) fn apply(
     };
     let item = QueueItem {
         authors,
-        ..QueueItem::new(written, change)
+        ..QueueItem::new(all_effects, change)
     };
     let records = item.records.clone();
     live.queue.push(item);
@@ -172,10 +176,10 @@ pub(crate) fn apply(
 ///
 /// The state contains the effects of earlier commands, which will never reach the engine. So even
 /// if only the disk was full, the call must not be repeated: the store has to be reopened.
-fn fail_store(live: &LiveGeneration, missing: ValueError) -> StoreFault {
-    let fault = match StoreFault::from(missing) {
-        full @ StoreFault::NoSpace { .. } => {
-            StoreFault::Engine(EngineError::SpaceRanOut(full.to_string()))
+fn fail_store(live: &LiveGeneration, read_error: ValueError) -> StoreFault {
+    let fault = match StoreFault::from(read_error) {
+        no_space @ StoreFault::NoSpace { .. } => {
+            StoreFault::Engine(EngineError::SpaceRanOut(no_space.to_string()))
         }
         fault => fault,
     };

@@ -1,13 +1,10 @@
-//! The times and authors of revisions, in groups of consecutive revisions, each under a key of its
-//! own.
+//! Stores when each revision was made, and its author: the user and the client address. Each group
+//! of consecutive revisions has its own key in the engine.
 //!
-//! Release 0.1.1 does not look at these keys, so they need no new format, and for the same reason
-//! have no tally: it could not keep one up to date. A revision without an author is simply unknown.
-//! Nothing depends on authors, so damaged ones are dropped instead of giving up the store.
-//!
-//! An *author* is who made a revision, such as a user and its address. A *tally* is a running total
-//! against which the store checks its contents. A *sweep* removes compacted data in the background.
-//! `codec::seal` adds a version and a checksum to a value, and `codec::unseal` verifies them.
+//! Release 0.1.1 ignores these keys, so they need no new format. They are not part of the totals
+//! against which the store checks its contents, because that release could not keep those up to
+//! date. Nothing depends on authors, so damaged groups are dropped instead of failing the store,
+//! and the authors of their revisions are then unknown.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -21,15 +18,17 @@ use crate::{
     walk,
 };
 
-/// Groups that one slice of a sweep removes. If there are more, the next sweep continues.
-const GROUPS_PER_SLICE: usize = 1024;
+/// Maximum number of groups that one call removes. A later call removes the rest.
+const GROUPS_PER_REMOVAL_MAX: usize = 1024;
 
 /// The key of the group of a revision.
 fn group_key(revision: i64) -> Bytes {
-    Key::Authors(revision.max(0).cast_unsigned() / Authorship::GROUP_REVISIONS.cast_unsigned())
-        .to_bytes()
+    let group_number =
+        revision.max(0).cast_unsigned() / Authorship::GROUP_REVISIONS.cast_unsigned();
+    Key::Authors(group_number).to_bytes()
 }
 
+/// Verifies the checksum of a stored group, and decodes it.
 fn decode_group(key: &[u8], value: &Bytes) -> Result<Vec<Authorship>, Damage> {
     Authorship::decode(&codec::unseal(key, value)?).ok_or(Damage("invalid authors"))
 }
@@ -56,7 +55,7 @@ fn read_intact_group(
     }
 }
 
-/// Writes a whole group.
+/// Writes a whole group, with a checksum.
 pub(crate) fn put_group(group: &[Authorship], batch: &mut Batch) {
     if let Some(first) = group.first() {
         let key = group_key(first.revision);
@@ -93,8 +92,8 @@ pub(crate) fn sweep(
 ) -> Result<(), StoreFault> {
     let from = group_key(0);
     let to = group_key(compacted);
-    for pair in
-        walk::scan_past_damage(engine, Bound::Included(from), to.clone()).take(GROUPS_PER_SLICE)
+    for pair in walk::scan_past_damage(engine, Bound::Included(from), to.clone())
+        .take(GROUPS_PER_REMOVAL_MAX)
     {
         let (key, _) = pair?;
         // The scan includes the group of the compacted revision, which must stay.

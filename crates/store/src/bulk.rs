@@ -18,7 +18,7 @@ use crate::{
 
 impl Store {
     /// The puts at `put_revisions`, in the given order, which the key index has returned for a read
-    /// at `revision`. About `bytes_max` bytes of them are read at once, and the others when they
+    /// at `revision`. About `bytes_max` bytes of them are read up front, and the others when they
     /// are needed. They are not added to the cache. May block on the disk.
     ///
     /// # Errors
@@ -31,9 +31,8 @@ impl Store {
     ) -> Result<impl Iterator<Item = Result<KeyValue, ReadError>> + use<>, ReadError> {
         let live = self.live();
         // The list of results takes memory too, even if all keys and values are tiny.
-        let first_revisions =
-            &put_revisions[..put_revisions.len().min(bytes_max / size_of::<KeyValue>())];
-        let prefetched = read_ahead(&live, first_revisions, bytes_max)
+        let prefetch_count = put_revisions.len().min(bytes_max / size_of::<KeyValue>());
+        let prefetched = prefetch_puts(&live, &put_revisions[..prefetch_count], bytes_max)
             .map_err(|fault| live.record_damage(fault))?;
 
         let prefetched = prefetched.into_iter().chain(std::iter::repeat(None));
@@ -57,6 +56,7 @@ fn read_uncached(
         Ok(None) if live.core.read().state.compacted() > read_revision => {
             Err(Error::Compacted.into())
         }
+        // The key index has this revision and it is not compacted, so the store is damaged.
         Ok(None) => Err(live
             .record_damage(ValueError::NotFound(put_revision).into())
             .into()),
@@ -65,35 +65,44 @@ fn read_uncached(
 }
 
 /// For each revision, its put, if the engine has it and it fits within `bytes_max`.
-fn read_ahead(
+fn prefetch_puts(
     live: &LiveGeneration,
     put_revisions: &[Revision],
     bytes_max: usize,
 ) -> Result<Vec<Option<KeyValue>>, StoreFault> {
     let mut positions_by_revision: Vec<usize> = (0..put_revisions.len()).collect();
     positions_by_revision.sort_unstable_by_key(|&position| put_revisions[position]);
-    let sorted: Vec<Revision> = positions_by_revision
+    let sorted_revisions: Vec<Revision> = positions_by_revision
         .iter()
         .map(|&position| put_revisions[position])
         .collect();
 
     let mut values = vec![None; put_revisions.len()];
-    let mut next = 0;
-    let mut bytes = 0;
-    // Stop at the first revision that is still queued: it and all later ones are cheap to read from
-    // memory.
-    while next < sorted.len() && bytes < bytes_max && live.queue.find_record(sorted[next]).is_none()
-    {
-        let kvs = match Block::find(&*live.engine, sorted[next])? {
-            Some(block) => block.read_values(&sorted[next..], &live.dictionaries)?,
+    let mut next_index = 0;
+    let mut bytes_read = 0;
+    while next_index < sorted_revisions.len() && bytes_read < bytes_max {
+        // Stop at the first revision that is still queued: it and all later ones are cheap to read
+        // from memory.
+        if live
+            .queue
+            .find_record(sorted_revisions[next_index])
+            .is_some()
+        {
+            break;
+        }
+
+        let kvs = match Block::find(&*live.engine, sorted_revisions[next_index])? {
+            Some(block) => {
+                block.read_values(&sorted_revisions[next_index..], &live.dictionaries)?
+            }
             None => Vec::new(),
         };
 
-        let positions = &positions_by_revision[next..];
+        let positions = &positions_by_revision[next_index..];
         // Skip a revision that the block does not have.
-        next += kvs.len().max(1);
+        next_index += kvs.len().max(1);
         for (&position, kv) in positions.iter().zip(kvs) {
-            bytes += kv.key.len() + kv.value.len();
+            bytes_read += kv.key.len() + kv.value.len();
             values[position] = Some(kv);
         }
     }

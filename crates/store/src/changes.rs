@@ -1,11 +1,11 @@
 //! Reads the stream of changes, for an archive or a standby.
 //!
 //! Records and authors come from the store, so a reader can be as far behind as compaction allows.
-//! The steps of leases, users and roles are only in memory, on every node. A reader that has missed
-//! some gets all metadata instead, as soon as it has caught up.
+//! An *author* says who wrote a revision, and when.
 //!
-//! A *standby* is a cluster that replicates this one. An *author* says who wrote a revision, and
-//! when. A *step* is one change of metadata, and the `journal` keeps the recent ones.
+//! Each change of metadata (leases, users and roles) is a `MetadataStep`. Every node keeps the
+//! recent steps in its *journal*, which is only in memory. A reader that has missed some gets all
+//! metadata instead, as soon as it has caught up.
 
 use kv_core::{Changes, MetadataStep, Position};
 
@@ -36,33 +36,37 @@ impl Store {
         // The current engine and state, which a snapshot can replace.
         let live = self.live();
         let mut changes = Changes::default();
-        let (end, source, steps) = {
+        let (store_position, standby_source, steps_or_all_metadata) = {
             let core = live.core.read();
-            let end = Position {
+            let store_position = Position {
                 revision: core.state.revision(),
                 index: core.applied.as_ref().map_or(0, |point| point.index),
             };
             changes.compacted = core.state.compacted();
 
-            // `steps` is the journal after `from`. It is `Err` with all metadata if the journal
-            // lacks some steps, or if `from` is ahead of this store, whose journal then says
-            // nothing about what the reader has.
+            // The journal cannot be used if it lacks some steps, or if the reader is ahead of this
+            // store. The fallback is a copy of all metadata, in `Err`.
             let journal_steps = core
                 .journal
                 .steps_after(from.index)
-                .filter(|_| from.index <= end.index);
-            let steps = journal_steps.ok_or_else(|| core.state.metadata().collect::<Vec<_>>());
-            // `source` is the cluster that this one replicates, if it is a standby.
-            (end, core.state.source().copied(), steps)
+                .filter(|_| from.index <= store_position.index);
+            let steps_or_all_metadata =
+                journal_steps.ok_or_else(|| core.state.metadata().collect::<Vec<_>>());
+            (
+                store_position,
+                core.state.source().copied(),
+                steps_or_all_metadata,
+            )
         };
 
-        from.revision = from.revision.clamp(0, end.revision);
+        from.revision = from.revision.clamp(0, store_position.revision);
         let limits = HistoryLimits {
             bytes_max,
             records_max: RECORDS_MAX,
         };
-        let mut history = self.visible_history(from.revision + 1, |_| true, limits, visibility)?;
-        let last_revision = history.through.min(end.revision);
+        let all_keys = |_: &[u8]| true;
+        let mut history = self.visible_history(from.revision + 1, all_keys, limits, visibility)?;
+        let last_revision = history.through.min(store_position.revision);
         history
             .records
             .retain(|(revision, _)| revision.main <= last_revision);
@@ -87,17 +91,19 @@ impl Store {
 
         changes.cluster_id = live.cluster_id.unwrap_or(0);
         changes.from = from;
-        changes.newest = end.revision;
+        changes.newest = store_position.revision;
 
-        if last_revision == end.revision {
-            changes.metadata = steps
-                .unwrap_or_else(|all_metadata| vec![MetadataStep::complete(end, all_metadata)]);
-            changes.to = end;
-            changes.source = source;
+        let has_caught_up = last_revision == store_position.revision;
+        if has_caught_up {
+            changes.metadata = steps_or_all_metadata.unwrap_or_else(|all_metadata| {
+                vec![MetadataStep::complete(store_position, all_metadata)]
+            });
+            changes.to = store_position;
+            changes.source = standby_source;
         } else {
             // The complete metadata describes only the current revision. So if the journal lacks
             // steps, a reader that has not caught up gets no metadata, and keeps its index.
-            changes.metadata = steps.unwrap_or_default();
+            changes.metadata = steps_or_all_metadata.unwrap_or_default();
             changes
                 .metadata
                 .retain(|step| step.at.revision <= last_revision);

@@ -14,9 +14,9 @@ use kv_core::Revision;
 /// The version byte of an envelope. Readers reject any other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Layout {
-    /// All values except the blocks of format 4.
+    /// The payload has no frames. Used for all values except the blocks of store format 4.
     Plain = 2,
-    /// The blocks of format 4, which consist of separately compressed frames, see `block`.
+    /// The blocks of store format 4, which consist of separately compressed frames, see `block`.
     Frames = 3,
 }
 
@@ -26,13 +26,13 @@ pub(crate) const ENVELOPE_BYTES: usize = 1 + 4;
 /// Every key that the store writes. The order of the variants is the order on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key<'a> {
-    /// The last applied log entry and related data, see `meta`.
+    /// The store's own bookkeeping, such as the last applied log entry, see `meta`.
     Meta,
     /// A compression dictionary, see `compression`.
     Dictionary(u32),
-    /// A part of a copy of the index, see `saved_index`.
+    /// A part of the saved key index, see `saved_index`. Each save gets a new `copy` number.
     IndexPart { copy: u64, part: u32 },
-    /// Revisions that were swept after the index was saved, with the first of them.
+    /// A list of revisions that were swept after the index was saved, keyed by the first of them.
     Dropped(Revision),
     /// Who wrote each of a group of revisions, see `authors`.
     Authors(u64),
@@ -40,7 +40,7 @@ pub(crate) enum Key<'a> {
     DictionaryPiece { number: u32, piece: u32 },
     /// How far compacted values have been erased from the files, see `erase_state`.
     Erasure,
-    /// A metadata entry, with its key from kv-core.
+    /// Replicated state other than keys, such as a lease, user or role, with its key from kv-core.
     Metadata(&'a [u8]),
     /// A block of records, with the revision of the first one, see `block`.
     Block(Revision),
@@ -137,6 +137,7 @@ impl<'a> Key<'a> {
                 Ok(Key::Authors(u64::from_be_bytes(group)))
             }
             Some((&DICTIONARY_PIECE_PREFIX, rest)) => {
+                // Both numbers have the same width.
                 let (dictionary, piece) = rest.split_at(rest.len() / 2);
                 Ok(Key::DictionaryPiece {
                     number: decode_u32(dictionary)?,

@@ -1,4 +1,5 @@
-//! Released types that cannot grow, and their conversion into those that the store uses.
+//! Public types that are frozen because they were released, and their conversion into the store's
+//! internal types.
 //!
 //! The author of a revision is the user and the client address that wrote it. An `Origin` is the
 //! time and the client address of a request.
@@ -16,14 +17,15 @@ pub type Entry = (u64, Option<Command>);
 pub enum Provenance<'a> {
     /// From [`Command::origin`]. Without one, they are unknown.
     InCommand,
-    /// From this origin, which was taken out of a command that only writes keys.
+    /// From this origin, which was sent separately from its command. Only commands that do nothing
+    /// but write keys are sent this way.
     Sent(Origin<'a>),
     /// A standby has copied them with the records.
     Copied(Vec<Authorship>),
 }
 
 impl<'a> Provenance<'a> {
-    /// The origin of the command that it belongs to.
+    /// The origin of `command`, whether it is still in the command or was taken out of it.
     pub fn origin(&self, command: &'a Command) -> Option<Origin<'a>> {
         match self {
             Provenance::Sent(origin) => Some(*origin),

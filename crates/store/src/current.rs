@@ -14,7 +14,7 @@ use std::{
 
 use crate::error::OpenError;
 
-/// The version of the whole format: layout, keys, records.
+/// The newest format of a store. A format covers the layout of files, the keys and the records.
 pub(crate) const FORMAT: u32 = 4;
 /// The format with the current engine, but without compressed blocks and a saved index.
 pub(crate) const UNCOMPRESSED_FORMAT: u32 = 3;
@@ -27,8 +27,8 @@ pub(crate) const SLED_FORMAT: u32 = 2;
 pub(crate) struct StoreFormat(Arc<AtomicBool>);
 
 impl StoreFormat {
-    pub(crate) fn new(is_current: bool) -> StoreFormat {
-        StoreFormat(Arc::new(is_current.into()))
+    pub(crate) fn new(is_newest: bool) -> StoreFormat {
+        StoreFormat(Arc::new(is_newest.into()))
     }
 
     pub(crate) fn is_current(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Tracks the damaged engine values (*pieces*) of an open store until `repair` has fixed them.
+//! Tracks the damaged engine values of an open store until `repair` has fixed them.
 //!
 //! The list is not persisted: after a restart, reads and the scrub find the damage again.
 //!
@@ -12,29 +12,30 @@ use kv_core::Revision;
 
 use crate::{codec::Key, walk::RevisionSpan};
 
-/// Maximum number of tracked pieces. Further ones are found again after these are repaired.
-const PIECES_MAX: usize = 1 << 16;
+/// Maximum number of tracked values. Further ones are found again after these are repaired.
+const TRACKED_VALUES_MAX: usize = 1 << 16;
 
-/// The damaged pieces of a store.
+/// The damaged engine values of a store.
 #[derive(Debug, Default)]
 pub(crate) struct DamageTracker {
-    /// The error message of each piece, by engine key. A block can be listed under any of its
-    /// revisions.
-    pieces: BTreeMap<Bytes, String>,
-    /// The error message of a reader that could not tell which piece is damaged.
+    /// The error message of each damaged value. A block can be listed under any of its revisions.
+    errors_by_key: BTreeMap<Bytes, String>,
+    /// The error message of a reader that could not tell which value is damaged.
     unlocated_error: Option<String>,
-    /// Set by the first finding. Damage tends to affect several pieces, so the whole store should
-    /// be verified.
+    /// Set when the first damage is found. Damage tends to affect several values, so the whole
+    /// store should be verified.
     needs_full_scan: bool,
 }
 
 impl DamageTracker {
-    /// Records a damaged piece. It is taken to explain any earlier error without a location.
+    /// Records a damaged value. It is assumed to explain any earlier error without a location.
     pub(crate) fn record(&mut self, key: Bytes, reason: &str) {
-        self.needs_full_scan |= self.pieces.is_empty();
+        self.needs_full_scan |= self.errors_by_key.is_empty();
         self.unlocated_error = None;
-        if self.pieces.len() < PIECES_MAX {
-            self.pieces.entry(key).or_insert_with(|| reason.to_owned());
+        if self.errors_by_key.len() < TRACKED_VALUES_MAX {
+            self.errors_by_key
+                .entry(key)
+                .or_insert_with(|| reason.to_owned());
         }
     }
 
@@ -42,9 +43,9 @@ impl DamageTracker {
         self.record(Key::Block(revision).to_bytes(), reason);
     }
 
-    /// Records damage at an unknown location, unless a known piece may explain it.
+    /// Records damage at an unknown location, unless a tracked value may explain it.
     pub(crate) fn record_unlocated_damage(&mut self, reason: &str) {
-        if self.pieces.is_empty() {
+        if self.errors_by_key.is_empty() {
             self.needs_full_scan = true;
             self.unlocated_error = Some(reason.to_owned());
         }
@@ -61,13 +62,13 @@ impl DamageTracker {
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) {
-        self.pieces.remove(key);
+        self.errors_by_key.remove(key);
     }
 
     pub(crate) fn remove_blocks(&mut self, span: &RevisionSpan) {
         let range = Key::Block(span.start).to_bytes()..Key::Block(span.end).to_bytes();
         let keys: Vec<_> = self
-            .pieces
+            .errors_by_key
             .range(range)
             .map(|(key, _)| key.clone())
             .collect();
@@ -78,7 +79,7 @@ impl DamageTracker {
 
     /// Ascending revisions whose blocks are damaged.
     pub(crate) fn block_revisions(&self) -> impl Iterator<Item = Revision> {
-        self.pieces
+        self.errors_by_key
             .keys()
             .filter_map(|key| match Key::from_bytes(key) {
                 Ok(Key::Block(revision)) => Some(revision),
@@ -86,9 +87,9 @@ impl DamageTracker {
             })
     }
 
-    /// The keys of the pieces that are not blocks.
+    /// The keys of the damaged values that are not blocks.
     pub(crate) fn non_block_keys(&self) -> Vec<Bytes> {
-        self.pieces
+        self.errors_by_key
             .keys()
             .filter(|key| !matches!(Key::from_bytes(key), Ok(Key::Block(_))))
             .cloned()
@@ -96,12 +97,12 @@ impl DamageTracker {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.pieces.len()
+        self.errors_by_key.len()
     }
 
-    /// The error message of the first piece, or else of damage that is not located yet.
+    /// The error message of the first damaged value, or else of damage that is not located yet.
     pub(crate) fn first_error(&self) -> Option<&String> {
-        self.pieces
+        self.errors_by_key
             .values()
             .next()
             .or(self.unlocated_error.as_ref())

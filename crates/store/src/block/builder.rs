@@ -27,7 +27,7 @@ pub(crate) struct BlockBuilder {
     format: StoreFormat,
     pub(crate) compressor: Compressor,
     /// The finished frames of the open block.
-    draft: Option<BlockDraft>,
+    open_block: Option<BlockDraft>,
     /// The first revision of the open frame.
     frame_start: Option<Revision>,
     /// The entries of the open frame.
@@ -37,6 +37,7 @@ pub(crate) struct BlockBuilder {
 }
 
 impl BlockBuilder {
+    /// `sample_bytes` is how much data a compression dictionary is trained on.
     pub(crate) fn new(
         format: StoreFormat,
         dictionaries: Arc<Dictionaries>,
@@ -45,14 +46,15 @@ impl BlockBuilder {
         BlockBuilder {
             format,
             compressor: Compressor::new(dictionaries, sample_bytes),
-            draft: None,
+            open_block: None,
             frame_start: None,
             frame_entries: Vec::new(),
             scratch: Vec::new(),
         }
     }
 
-    /// How new blocks are stored.
+    /// How new blocks are stored: as compressed frames, or in the older format as one uncompressed
+    /// frame.
     pub(crate) fn layout(&self) -> Layout {
         if self.format.is_current() {
             Layout::Frames
@@ -104,7 +106,7 @@ impl BlockBuilder {
     /// Closes the open frame, and returns the remaining blocks. There are two if that frame does
     /// not fit into the open block.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = BlockDraft> + use<> {
-        [self.finish_frame(), self.draft.take()]
+        [self.finish_frame(), self.open_block.take()]
             .into_iter()
             .flatten()
     }
@@ -127,12 +129,12 @@ impl BlockBuilder {
             frames: vec![frame],
         };
 
-        match &mut self.draft {
-            Some(draft) if draft.has_room_for(&next_block) => {
-                draft.append(next_block);
+        match &mut self.open_block {
+            Some(block) if block.has_room_for(&next_block) => {
+                block.append(next_block);
                 None
             }
-            draft => draft.replace(next_block),
+            open_block => open_block.replace(next_block),
         }
     }
 }

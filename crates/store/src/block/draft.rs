@@ -47,7 +47,6 @@ impl BlockDraft {
         self.frames.iter().map(|frame| frame.plain_bytes).sum()
     }
 
-    /// Whether it is less than half full.
     pub(crate) fn is_small(&self) -> bool {
         self.stored_bytes() < STORED_BYTES_MAX / 2 && self.plain_bytes() < PLAIN_BYTES_MAX / 2
     }
@@ -74,50 +73,54 @@ impl BlockDraft {
         }
     }
 
-    /// Removes the records of the sorted revisions in `dropped`, and stops at the first one that
+    /// Removes the records of the sorted revisions in `to_remove`, and stops at the first one that
     /// this block does not have. Returns the number of removed records.
     pub(crate) fn remove(
         &mut self,
-        dropped: &[Revision],
+        to_remove: &[Revision],
         compressor: &mut Compressor,
     ) -> Result<usize, Damage> {
-        let mut rest = dropped;
+        let mut remaining = to_remove;
         let mut frames = std::mem::take(&mut self.frames).into_iter().peekable();
         while let Some(frame) = frames.next() {
-            // Whether the next revision to drop lies before the start of the following frame.
-            let is_in_frame = rest.first().is_some_and(|revision| {
+            // Whether the next revision to remove lies before the start of the following frame.
+            let may_be_in_frame = remaining.first().is_some_and(|revision| {
                 frames
                     .peek()
                     .is_none_or(|next| *revision < next.first_revision)
             });
-            // A frame with a single record is kept or dropped without decompressing it.
-            if !is_in_frame || (frame.has_single_record && rest[0] != frame.first_revision) {
+            if !may_be_in_frame {
                 self.frames.push(frame);
             } else if frame.has_single_record {
-                rest = &rest[1..];
+                // Such a frame is kept or removed without decompressing it.
+                if remaining[0] == frame.first_revision {
+                    remaining = &remaining[1..];
+                } else {
+                    self.frames.push(frame);
+                }
             } else {
                 self.frames
-                    .extend(self.remove_from_frame(frame, &mut rest, compressor)?);
+                    .extend(self.remove_from_frame(frame, &mut remaining, compressor)?);
             }
         }
 
-        Ok(dropped.len() - rest.len())
+        Ok(to_remove.len() - remaining.len())
     }
 
-    /// Removes the records at the front of `dropped` from a frame, and advances `dropped` past
-    /// them. Returns what is left of the frame; `None` if it has no more records.
+    /// Removes the records at the front of `to_remove` from a frame, and advances `to_remove` past
+    /// them. Returns the frame with its remaining records; `None` if it has none.
     fn remove_from_frame(
         &self,
         frame: Frame,
-        dropped: &mut &[Revision],
+        to_remove: &mut &[Revision],
         compressor: &mut Compressor,
     ) -> Result<Option<Frame>, Damage> {
         let entries = frame.decompress(compressor.dictionaries())?;
         let mut kept_entries = Vec::with_capacity(entries.bytes.len());
         for entry in entries.iter() {
             let (revision, encoded) = entry?;
-            match dropped.split_first() {
-                Some((first, rest)) if *first == revision => *dropped = rest,
+            match to_remove.split_first() {
+                Some((first, remaining)) if *first == revision => *to_remove = remaining,
                 _ => put_entry(frame.first_revision, revision, encoded, &mut kept_entries),
             }
         }
@@ -132,7 +135,7 @@ impl BlockDraft {
         })
     }
 
-    /// The key and value for the engine. The value includes its checksum.
+    /// The key and value for the engine. The `codec::seal` functions add the value's checksum.
     pub(crate) fn seal(&self) -> (Bytes, Bytes) {
         let key = Key::Block(self.first_revision).to_bytes();
         let value = match (self.layout, &self.frames[..]) {

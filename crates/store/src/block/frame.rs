@@ -22,17 +22,20 @@ use crate::{
 /// A frame as it is stored.
 #[derive(Debug, Clone)]
 pub(crate) struct Frame {
-    /// No record is before it, and no record of the previous frame is at or after it.
+    /// A lower bound for the revisions in this frame, and greater than all in the previous frame.
+    /// The record at this revision may have been removed.
     pub(crate) first_revision: Revision,
     /// Set only if the one record is that at `first_revision`. A sweep then need not decompress the
     /// frame to remove it.
     pub(super) has_single_record: bool,
     pub(crate) coding: Coding,
+    /// The size of the entries before compression.
     pub(super) plain_bytes: usize,
+    /// The entries, compressed as `coding` says.
     pub(super) stored: Bytes,
 }
 
-/// The fields of a frame, without the cost of sharing its bytes.
+/// A [`Frame`] that borrows its bytes, which avoids the cost of reference counting.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FrameView<'a> {
     pub(super) first_revision: Revision,
@@ -60,6 +63,7 @@ impl<'a> FrameView<'a> {
         input: &mut &'a [u8],
     ) -> Result<FrameView<'a>, Damage> {
         let first_revision = take_revision(block_revision, input)?;
+        // The lowest bit is `has_single_record`, and the other bits are the coding.
         let coding_and_flag = take_varint(input)?;
         let plain_bytes = take_varint(input)?;
         let length = take_varint(input)?;
@@ -87,7 +91,8 @@ impl<'a> FrameView<'a> {
 }
 
 impl Frame {
-    /// A frame of entries; without a compressor, one that the older store format 3 can hold.
+    /// Builds a frame from encoded entries. Without a compressor they stay uncompressed, as the
+    /// older store format 3 requires.
     pub(super) fn new(
         first_revision: Revision,
         entries: &[u8],

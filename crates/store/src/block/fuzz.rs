@@ -34,19 +34,21 @@ type Records = Vec<(Revision, Vec<u8>)>;
 pub fn block(input: &[u8]) {
     let key = Key::Block(FIRST_REVISION).to_bytes();
     let payload = input.get(codec::ENVELOPE_BYTES..).unwrap_or_default();
-    let sealed = [Layout::Plain, Layout::Frames]
+    let sealed_values = [Layout::Plain, Layout::Frames]
         .map(|layout| codec::seal_with_layout(layout, &key, payload));
-    let unchanged = Bytes::copy_from_slice(input);
+    let raw_value = Bytes::copy_from_slice(input);
+    // The input is accepted only if it already has the correct envelope.
     assert_eq!(
-        Block::decode(&key, &unchanged).is_ok(),
-        sealed.contains(&unchanged)
+        Block::decode(&key, &raw_value).is_ok(),
+        sealed_values.contains(&raw_value)
     );
 
     let dictionaries = test_dictionaries();
-    for value in &sealed {
+    for value in &sealed_values {
         let block = Block::decode(&key, value).expect("the checksum is correct");
 
-        // After a start from the saved index, blocks are searched that were never verified.
+        // A store that loads its key index from disk searches blocks without verifying them first,
+        // so a search must tolerate any payload.
         for main in FIRST_REVISION.main..FIRST_REVISION.main + 4 {
             let revision = Revision { main, sub: 0 };
             if let Ok(Some(kv)) = block.read_value(revision, &dictionaries) {
@@ -87,10 +89,11 @@ fn seed_block(format: StoreFormat, dictionaries: Arc<Dictionaries>, value: &[u8]
     }
 
     let draft = builder.finish().next().expect("there are records");
-    let (_key, sealed) = draft.seal();
-    sealed.to_vec()
+    let (_key, stored_value) = draft.seal();
+    stored_value.to_vec()
 }
 
+/// A put of `value`. Its other fields are arbitrary.
 fn put_record(mod_revision: i64, value: &[u8]) -> Record {
     Record::Put(KeyValue {
         key: "k".into(),
@@ -111,8 +114,8 @@ fn test_dictionaries() -> Arc<Dictionaries> {
 }
 
 fn verify_and_scan(block: &Block, dictionaries: &Dictionaries) -> Result<Records, Damage> {
-    let mut last = Revision::default();
-    let unpacked = block.verify(&mut last, dictionaries)?;
+    let mut last_revision = Revision::default();
+    let unpacked = block.verify(&mut last_revision, dictionaries)?;
     assert_eq!(unpacked.plain_bytes(), block.plain_bytes());
 
     let records = unpacked
@@ -122,7 +125,10 @@ fn verify_and_scan(block: &Block, dictionaries: &Dictionaries) -> Result<Records
         .map(|(revision, encoded)| (revision, encoded.to_vec()))
         .collect();
     assert!(records.is_sorted_by(|previous, next| previous.0 < next.0));
-    assert_eq!(records.last().map(|(revision, _)| *revision), Some(last));
+    assert_eq!(
+        records.last().map(|(revision, _)| *revision),
+        Some(last_revision)
+    );
     Ok(records)
 }
 
@@ -146,8 +152,8 @@ fn check_search(block: &Block, records: &Records, dictionaries: &Dictionaries) {
     }
 }
 
-/// In either format, a sweep removes just what it is told to, and new blocks have just what they
-/// were given.
+/// Checks in both formats that removing records from a draft leaves exactly the other records, and
+/// that blocks built from all the records contain exactly those.
 fn check_rewriting(block: &Block, records: &Records, dictionaries: &Arc<Dictionaries>) {
     let read_back = |drafts: &[BlockDraft]| -> Records {
         let pairs = drafts

@@ -3,7 +3,7 @@
 //! In sled a key costs about 20 µs, and its bytes cost little. So records that are written together
 //! share a block, whose key is the revision of the first one. The record of a revision, if it
 //! exists, is in the last block at or before that revision. A sweep removes records from a block
-//! without changing its key, and adds what is left of a small block to the previous one.
+//! without changing its key, and merges a block that has become small into the previous one.
 //!
 //! A block consists of frames, which are compressed separately, so that reading a value
 //! decompresses little else. In format 3, a block is the plain entries of one frame. Both kinds can
@@ -139,9 +139,11 @@ impl Block {
             let (entry_revision, encoded) = entry?;
             if entry_revision == revision {
                 let record = RecordView::decode(encoded)?;
-                // Sharing any other buffer would keep unrelated records in memory.
-                let has_own_memory = frame.has_single_record && frame.coding != Coding::Plain;
-                return Ok(if has_own_memory {
+                // The value may point into the buffer only if that keeps no unrelated records in
+                // memory. An uncompressed frame shares the buffer of its whole block.
+                let buffer_has_only_this_record =
+                    frame.has_single_record && frame.coding != Coding::Plain;
+                return Ok(if buffer_has_only_this_record {
                     record.to_shared_key_value(revision, &entries.bytes)
                 } else {
                     record.to_key_value(revision)
@@ -168,14 +170,15 @@ impl Block {
 
         for entry in frame.decompress(dictionaries)?.iter() {
             let (revision, encoded) = entry?;
-            if revisions.get(values.len()) == Some(&revision) {
+            let next_wanted = revisions.get(values.len());
+            if next_wanted == Some(&revision) {
                 values.extend(RecordView::decode(encoded)?.to_key_value(revision));
             }
         }
         Ok(values)
     }
 
-    /// All its records.
+    /// Decompresses all its records.
     pub(crate) fn unpack(&self, dictionaries: &Dictionaries) -> Result<UnpackedBlock, Damage> {
         self.frames()
             .map(|frame| frame?.to_frame(&self.payload).decompress(dictionaries))
@@ -183,8 +186,8 @@ impl Block {
             .map(UnpackedBlock)
     }
 
-    /// Like [`Block::unpack`], if every record is after `last_revision` and where a search would
-    /// look for it. Advances `last_revision`.
+    /// Like [`Block::unpack`], but also checks that the records are in order, follow
+    /// `last_revision`, and match their frames' headers. Advances `last_revision` to the last one.
     pub(crate) fn verify(
         &self,
         last_revision: &mut Revision,
@@ -215,9 +218,9 @@ impl Block {
                 count += 1;
             }
 
-            if count == 0
-                || entries.bytes.len() != frame.plain_bytes
-                || frame.has_single_record && (count, *last_revision) != (1, frame.first_revision)
+            let is_single_record_flag_wrong =
+                frame.has_single_record && (count != 1 || *last_revision != frame.first_revision);
+            if count == 0 || entries.bytes.len() != frame.plain_bytes || is_single_record_flag_wrong
             {
                 return Err(Damage("a frame without the records that it announces"));
             }
@@ -237,6 +240,7 @@ impl Block {
             .map(|frame| Ok(frame?.to_frame(&self.payload)));
         Ok(BlockDraft {
             first_revision: self.first_revision,
+            // `Layout::Frames` is greater than `Layout::Plain`.
             layout: self.layout.max(layout),
             frames: frames.collect::<Result<_, Damage>>()?,
         })
@@ -248,7 +252,7 @@ impl Block {
 pub(crate) struct UnpackedBlock(Vec<FrameEntries>);
 
 impl UnpackedBlock {
-    /// Reads a pair of the engine.
+    /// Decodes a key and value of the engine, and decompresses the block.
     pub(crate) fn decode(
         key: &[u8],
         value: &Bytes,

@@ -1,5 +1,5 @@
-//! Blocks in a packed snapshot. Compressed frames travel as they are stored, so neither side
-//! compresses them again, and the network carries a fraction of the bytes.
+//! Encodes blocks for a *packed* snapshot, which contains compressed frames as they are stored.
+//! Neither side compresses them again, and the network carries a fraction of the bytes.
 //!
 //! ```text
 //! item = 0, main varint, sub varint, length varint, record
@@ -11,9 +11,7 @@
 //! it.
 //!
 //! A block is a stored run of records, in the order of their revisions. It consists of frames, each
-//! of which is compressed separately, optionally with a shared compression dictionary. The `put_`
-//! functions append to a buffer, and the `take_` functions decode from the front of one. Both
-//! encode revisions relative to a base, which is always zero (`Revision::default()`) here.
+//! of which is compressed separately, optionally with a shared compression dictionary.
 
 use bytes::Bytes;
 use kv_core::Revision;
@@ -32,6 +30,9 @@ const RECORD_TAG: u8 = 0;
 const DICTIONARY_TAG: u8 = 1;
 const FRAME_TAG: u8 = 2;
 
+/// Records and frames encode their revisions relative to a base. In a snapshot they are absolute.
+const BASE_REVISION: Revision = Revision { main: 0, sub: 0 };
+
 /// A part of a packed snapshot.
 pub(crate) enum PackedItem<'a> {
     Record(Revision, &'a [u8]),
@@ -39,18 +40,18 @@ pub(crate) enum PackedItem<'a> {
     Frame(Frame),
 }
 
-/// The items of a chunk. Ends at the first error.
+/// Decodes the items in one chunk of a snapshot, up to and including the first error.
 pub(crate) fn decode_items<'a>(
     payload: &'a Bytes,
 ) -> impl Iterator<Item = Result<PackedItem<'a>, Damage>> {
     take_all(payload, |rest: &mut &'a [u8]| match take_bytes(rest, 1)? {
-        [RECORD_TAG] => take_entry(Revision::default(), rest)
+        [RECORD_TAG] => take_entry(BASE_REVISION, rest)
             .map(|(revision, encoded)| PackedItem::Record(revision, encoded)),
         [DICTIONARY_TAG] => {
             let length = take_varint(rest)?;
             take_bytes(rest, length).map(PackedItem::Dictionary)
         }
-        [FRAME_TAG] => FrameView::take(Revision::default(), rest)
+        [FRAME_TAG] => FrameView::take(BASE_REVISION, rest)
             .map(|frame| PackedItem::Frame(frame.to_frame(payload))),
         _ => Err(Damage("an item of an unknown kind")),
     })
@@ -84,7 +85,7 @@ impl BlockPacker {
                     let (revision, encoded) = entry?;
                     if last_revision.is_none_or(|last| revision.main <= last) {
                         payload.push(RECORD_TAG);
-                        put_entry(Revision::default(), revision, encoded, payload);
+                        put_entry(BASE_REVISION, revision, encoded, payload);
                         item_count += 1;
                     }
                 }
@@ -92,6 +93,7 @@ impl BlockPacker {
             }
 
             if let Coding::Dictionary(number) = frame.coding {
+                // In the snapshot, a dictionary's number is its position among those sent.
                 let sent_position = self
                     .sent_dictionaries
                     .iter()
@@ -109,7 +111,7 @@ impl BlockPacker {
             }
 
             payload.push(FRAME_TAG);
-            frame.encode(Revision::default(), payload);
+            frame.encode(BASE_REVISION, payload);
             item_count += 1;
         }
         Ok(item_count)

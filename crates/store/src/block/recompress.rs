@@ -1,4 +1,4 @@
-//! Moves the frames of a block to another dictionary.
+//! Recompresses the frames of a block with another dictionary.
 //!
 //! A block is a stored run of records, in the order of their revisions. It consists of frames, each
 //! of which is compressed separately, optionally with a shared compression dictionary. A dictionary
@@ -12,14 +12,14 @@ use crate::{
 };
 
 impl Block {
-    /// Adds frames that have a dictionary to a sample, until that has grown by `bytes`.
+    /// Adds the frames that use a dictionary to a sample, until it has grown by `bytes_to_add`.
     pub(crate) fn add_to_sample(
         &self,
         sample: &mut TrainingSample,
-        bytes: usize,
+        bytes_to_add: usize,
         dictionaries: &Dictionaries,
     ) -> Result<(), Damage> {
-        let target_bytes = sample.bytes() + bytes;
+        let target_bytes = sample.bytes() + bytes_to_add;
         for frame in self.frames() {
             let frame = frame?.to_frame(&self.payload);
             if sample.bytes() < target_bytes && matches!(frame.coding, Coding::Dictionary(_)) {

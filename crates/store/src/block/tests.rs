@@ -1,8 +1,7 @@
 //! Tests the encoding of blocks, which store neighbouring records (puts and deletions) under one
 //! key. In the current format, a block consists of separately compressed frames.
 //!
-//! A `BlockDraft` is a block that can still be changed. Sealing it yields its key, and its value
-//! with a checksum.
+//! A `BlockDraft` is a block that can still be changed.
 
 use std::sync::Arc;
 
@@ -11,6 +10,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::current::StoreFormat;
+
+// Values for `is_current_format`.
+const FORMAT_3: bool = false;
+const CURRENT_FORMAT: bool = true;
 
 fn put_record(main: i64, sub: i64, value: Vec<u8>) -> (Revision, Record) {
     let kv = KeyValue {
@@ -34,7 +37,7 @@ fn new_builder(is_current_format: bool) -> BlockBuilder {
     )
 }
 
-fn seal_and_decode(draft: &BlockDraft) -> Block {
+fn encode_and_decode(draft: &BlockDraft) -> Block {
     let (key, value) = draft.seal();
     Block::decode(&key, &value).unwrap()
 }
@@ -51,15 +54,19 @@ fn build_blocks(builder: &mut BlockBuilder, records: &[(Revision, Record)]) -> V
         0,
         "a builder is empty after its last block"
     );
-    drafts.iter().map(seal_and_decode).collect()
+    drafts.iter().map(encode_and_decode).collect()
 }
 
 fn read_records(blocks: &[Block]) -> Vec<(Revision, Record)> {
     let dictionaries = Dictionaries::default();
-    let mut last = Revision::default();
+    let mut last_revision = Revision::default();
     let mut records = Vec::new();
     for block in blocks {
-        for entry in block.verify(&mut last, &dictionaries).unwrap().records() {
+        for entry in block
+            .verify(&mut last_revision, &dictionaries)
+            .unwrap()
+            .records()
+        {
             let (revision, encoded) = entry.unwrap();
             records.push((
                 revision,
@@ -87,11 +94,11 @@ fn arbitrary_history() -> impl Strategy<Value = Vec<(Revision, Record)>> {
         let mut main = 2;
         let mut sub = 0;
         let mut records = Vec::new();
-        for (step, value) in writes {
-            if step == 0 {
+        for (main_increment, value) in writes {
+            if main_increment == 0 {
                 sub += 1;
             } else {
-                main += step;
+                main += main_increment;
                 sub = 0;
             }
             records.push(put_record(main, sub, value));
@@ -110,8 +117,8 @@ proptest! {
         was_current_format: bool,
         is_upgraded: bool,
     ) {
-        let written = build_blocks(&mut new_builder(was_current_format), &records);
-        prop_assert_eq!(&read_records(&written), &records);
+        let written_blocks = build_blocks(&mut new_builder(was_current_format), &records);
+        prop_assert_eq!(&read_records(&written_blocks), &records);
 
         let mut dropped = Vec::new();
         let mut kept = Vec::new();
@@ -123,23 +130,25 @@ proptest! {
             }
         }
 
-        // The store's format may have been upgraded between writing the blocks and sweeping them.
+        // The store's format may have been upgraded since the blocks were written.
         let mut builder = new_builder(was_current_format || is_upgraded);
-        let mut rest = &dropped[..];
-        let mut swept = Vec::new();
-        for block in written {
+        let mut still_to_drop = &dropped[..];
+        let mut blocks_after_removal = Vec::new();
+        for block in written_blocks {
             let mut draft = block.to_draft(builder.layout()).unwrap();
-            let removed_count = draft.remove(rest, &mut builder.compressor).unwrap();
-            rest = &rest[removed_count..];
+            let removed_count = draft.remove(still_to_drop, &mut builder.compressor).unwrap();
+            still_to_drop = &still_to_drop[removed_count..];
             if !draft.is_empty() {
-                swept.push(seal_and_decode(&draft));
+                blocks_after_removal.push(encode_and_decode(&draft));
             }
         }
 
-        prop_assert!(rest.is_empty());
-        prop_assert_eq!(read_records(&swept), kept);
+        prop_assert!(still_to_drop.is_empty());
+        prop_assert_eq!(read_records(&blocks_after_removal), kept);
         for ((revision, record), is_dropped) in records.iter().zip(is_dropped) {
-            let block = swept.iter().rfind(|block| block.first_revision() <= *revision);
+            let block = blocks_after_removal
+                .iter()
+                .rfind(|block| block.first_revision() <= *revision);
             let actual = block
                 .and_then(|block| block.read_value(*revision, &Dictionaries::default()).unwrap());
             prop_assert_eq!(actual.map(Record::Put), (!is_dropped).then(|| record.clone()));
@@ -161,11 +170,11 @@ fn records_share_blocks_up_to_the_size_limits() {
 
     // In format 3, a block is one frame of at most 4 KiB, or one larger record.
     assert_eq!(
-        record_counts(&build_blocks(&mut new_builder(false), &records)),
+        record_counts(&build_blocks(&mut new_builder(FORMAT_3), &records)),
         [18, 10, 1, 2]
     );
     assert_eq!(
-        record_counts(&build_blocks(&mut new_builder(true), &records)),
+        record_counts(&build_blocks(&mut new_builder(CURRENT_FORMAT), &records)),
         [31]
     );
 
@@ -174,7 +183,7 @@ fn records_share_blocks_up_to_the_size_limits() {
         .map(|main| put_record(main, 0, vec![0; 20_000]))
         .collect();
     assert_eq!(
-        record_counts(&build_blocks(&mut new_builder(true), &large)),
+        record_counts(&build_blocks(&mut new_builder(CURRENT_FORMAT), &large)),
         [3, 3, 1],
         "however well they compress"
     );
@@ -183,6 +192,7 @@ fn records_share_blocks_up_to_the_size_limits() {
 /// Existing stores contain these bytes.
 #[test]
 fn block_encoding_is_stable() {
+    // The relative revision (0, 1), the length 13, and the encoded record.
     let entry = b"\0\x01\x0d\x01\x07key-2-1\x02\x01\0v";
     let payload = |is_current_format| {
         build_blocks(
@@ -193,9 +203,12 @@ fn block_encoding_is_stable() {
         .payload
     };
 
-    assert_eq!(payload(false), entry[..]);
+    assert_eq!(payload(FORMAT_3), entry[..]);
     // The frame's header: its revision, the flag for a single record, and both lengths.
-    assert_eq!(payload(true), [b"\0\x01\x01\x10\x10", &entry[..]].concat());
+    assert_eq!(
+        payload(CURRENT_FORMAT),
+        [b"\0\x01\x01\x10\x10", &entry[..]].concat()
+    );
 }
 
 #[test]
@@ -218,11 +231,13 @@ fn truncated_block_is_rejected() {
 
 #[test]
 fn frame_with_wrong_order_or_size_is_rejected() {
+    // Verifies a block whose frame announces `plain_bytes`, and has records at these sub-revisions.
     let is_intact = |plain_bytes, subs: [u8; 2]| {
         let block = Block {
             first_revision: Revision { main: 2, sub: 0 },
             layout: Layout::Frames,
-            // A plain frame with 6 bytes of entries: two empty records.
+            // The header of an uncompressed frame: main, sub, coding, plain length, stored length.
+            // Then two empty records, each as main, sub, length.
             payload: vec![0, 0, 0, plain_bytes, 6, 0, subs[0], 0, 0, subs[1], 0].into(),
         };
         block

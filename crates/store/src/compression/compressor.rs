@@ -21,24 +21,26 @@ const FAILURES_TOLERATED: u32 = 4;
 /// The number of skipped inputs doubles with each further failure, up to 2 to the power of this.
 const SKIP_SHIFT_MAX: u32 = 7;
 
-/// The only writer of a store's dictionaries.
+/// Compresses frames, which are runs of records, and trains dictionaries on them. It is the only
+/// writer of a store's dictionaries.
 pub(crate) struct Compressor {
     dictionaries: Arc<Dictionaries>,
     context: CCtx<'static>,
     /// The dictionary with the highest number that is not retiring.
     newest_dictionary: Option<(u32, CDict<'static>)>,
-    /// The dictionaries that no new frame may use.
+    /// The numbers of the dictionaries that are being replaced. No new frame may use them.
     retiring: BTreeSet<u32>,
     trainer: DictionaryTrainer,
-    /// Inputs in a row that did not shrink, and how many to skip because of that. Encrypted values
-    /// thus cost almost nothing.
+    /// Inputs in a row that did not shrink.
     consecutive_failures: u32,
+    /// How many inputs to store without trying to compress them, after repeated failures. Encrypted
+    /// values thus cost almost nothing.
     inputs_to_skip: u32,
     output: Vec<u8>,
 }
 
 impl Compressor {
-    /// `sample_bytes` is how much data a dictionary is learned from.
+    /// `sample_bytes` is how much data a dictionary is trained on.
     pub(crate) fn new(dictionaries: Arc<Dictionaries>, sample_bytes: usize) -> Compressor {
         // `select_newest_dictionary` below sets the real count.
         let dictionary_count = 0;
@@ -82,7 +84,8 @@ impl Compressor {
         &self.dictionaries
     }
 
-    /// Compresses records if that pays, and offers them for training. Returns the bytes to store.
+    /// Compresses records if that saves enough, and offers them for training.
+    /// Returns the bytes to store.
     pub(crate) fn compress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         if plain.len() >= INPUT_BYTES_MIN {
             let compressed = self.compress_or_skip(plain);
@@ -129,14 +132,14 @@ impl Compressor {
             .unwrap_or_else(|| (Coding::Plain, Bytes::copy_from_slice(plain)))
     }
 
-    /// Compresses data other than records if that pays, without using or training a dictionary.
+    /// Compresses other data if that saves enough, without using or training a dictionary.
     pub(crate) fn compress(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         let with_dictionary = false;
         self.try_compress(plain, with_dictionary)
             .unwrap_or_else(|| (Coding::Plain, Bytes::copy_from_slice(plain)))
     }
 
-    /// `None` unless it saves an eighth, which pays for decompressing at every read.
+    /// `None` unless it saves an eighth, which justifies the cost of decompressing at every read.
     fn try_compress(&mut self, plain: &[u8], with_dictionary: bool) -> Option<(Coding, Bytes)> {
         if plain.len() > INPUT_BYTES_MAX {
             return None;
@@ -160,11 +163,14 @@ impl Compressor {
         saves_enough.then(|| (coding, Bytes::copy_from_slice(&self.output)))
     }
 
-    /// Now and then learns a dictionary, which takes about a tenth of a second, and uses it if it
-    /// is better than the last one.
+    /// Trains a dictionary if the sample is complete, which takes about a tenth of a second, and
+    /// uses it if it is better than the last one.
     pub(crate) fn train_if_due(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
         let newest = self.newest_dictionary.as_ref().map(|(_, newest)| newest);
-        if let Some(dictionary) = self.trainer.train(&mut self.context, newest) {
+        if let Some(dictionary) = self
+            .trainer
+            .train_if_sample_complete(&mut self.context, newest)
+        {
             let number = self.add_dictionary(engine, &dictionary)?;
             tracing::debug!(number, "learned a dictionary");
         }
@@ -177,15 +183,16 @@ impl Compressor {
         engine: &dyn Engine,
         dictionary: &Bytes,
     ) -> Result<u32, StoreFault> {
-        // The newest dictionary is the active one with the highest number.
-        let number =
-            self.dictionaries
-                .store(engine, dictionary, self.active_numbers().pop_last())?;
+        // To become the newest, it needs a higher number than all active dictionaries.
+        let highest_active = self.active_numbers().pop_last();
+        let number = self
+            .dictionaries
+            .persist(engine, dictionary, highest_active)?;
         self.select_newest_dictionary();
         Ok(number)
     }
 
-    /// Stops using these dictionaries. If no other is left, learns one from `sample`.
+    /// Stops using these dictionaries. If no other remains, trains one on `sample`.
     pub(crate) fn begin_retiring(
         &mut self,
         engine: &dyn Engine,
@@ -238,8 +245,8 @@ mod tests {
         output
     }
 
-    /// Objects of a kind share most of their bytes, but none can be compressed alone.
-    fn object(kind: u64, number: u64) -> Vec<u8> {
+    /// Values of one kind share most of their bytes, but none can be compressed alone.
+    fn sample_value(kind: u64, number: u64) -> Vec<u8> {
         [
             random_bytes(kind, 300),
             random_bytes(number + 1_000, 16),
@@ -263,16 +270,19 @@ mod tests {
     fn each_kind_of_data_gets_a_dictionary_and_old_ones_stay_readable() {
         let engine = MemEngine::default();
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
-        assert_eq!(compressor.compress_records(&object(1, 0)).0, Coding::Plain);
+        assert_eq!(
+            compressor.compress_records(&sample_value(1, 0)).0,
+            Coding::Plain
+        );
 
         let mut stored = Vec::new();
-        for (kind, objects) in [(1, 600), (2, 1_000)] {
+        for (kind, value_count) in [(1, 600), (2, 1_000)] {
             compress_and_train(
                 &mut compressor,
                 &engine,
-                (0..objects).map(|number| object(kind, number)),
+                (0..value_count).map(|number| sample_value(kind, number)),
             );
-            let plain = object(kind, 9_999);
+            let plain = sample_value(kind, 9_999);
             let (coding, bytes) = compressor.compress_records(&plain);
             assert!(bytes.len() < plain.len() / 8, "{} bytes", bytes.len());
             stored.push((coding, bytes, plain));
@@ -289,7 +299,8 @@ mod tests {
             );
         }
 
-        let (_, bytes, plain) = &stored[0];
+        // Decompression fails with the wrong dictionary, or with the wrong length.
+        let (coding, bytes, plain) = &stored[0];
         for wrong_coding in [Coding::Zstd, Coding::Dictionary(1), Coding::Dictionary(2)] {
             assert!(
                 dictionaries
@@ -299,7 +310,7 @@ mod tests {
         }
         assert!(
             dictionaries
-                .decompress(stored[0].0, bytes, plain.len() + 1)
+                .decompress(*coding, bytes, plain.len() + 1)
                 .is_err()
         );
     }
@@ -312,22 +323,22 @@ mod tests {
         compress_and_train(
             &mut source,
             &source_engine,
-            (0..100).map(|number| object(2, number)),
+            (0..100).map(|number| sample_value(2, number)),
         );
 
-        // 58 objects almost fill a sample. The ten below would complete it, if it were kept.
+        // 58 values almost fill a sample. The ten below would complete it, if it were kept.
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
         compress_and_train(
             &mut compressor,
             &engine,
-            (0..58).map(|number| object(1, number)),
+            (0..58).map(|number| sample_value(1, number)),
         );
 
         let added_number = compressor.add_dictionary(&engine, &source.dictionaries.get(0).unwrap());
         compress_and_train(
             &mut compressor,
             &engine,
-            (0..10).map(|number| object(2, number)),
+            (0..10).map(|number| sample_value(2, number)),
         );
 
         assert_eq!(

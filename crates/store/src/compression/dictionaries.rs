@@ -1,8 +1,8 @@
 //! The dictionaries of a store, and decompression.
 //!
-//! Release 0.1.2 needs a dictionary for every number up to the highest, and compresses with that
-//! one. So a retired dictionary leaves a placeholder until its number is used again, and the
-//! highest number is never a placeholder: no frame may depend on one.
+//! Release 0.1.2 needs a dictionary for every number up to the highest, and compresses with the
+//! highest. So a retired dictionary leaves a placeholder until its number is used again. The
+//! highest number is never a placeholder, or that release would compress frames with it.
 //!
 //! A *frame* is one unit of zstd-compressed data in a block of records. Each dictionary is stored
 //! twice in the local storage engine, as two *replicas*. It is *retired* once no frame needs it.
@@ -24,11 +24,11 @@ use crate::{
     error::StoreFault,
 };
 
-/// zstd accepts any text as a dictionary.
+/// Stored in place of a retired dictionary. zstd accepts any text as a dictionary.
 const PLACEHOLDER: &[u8] = b"a retired dictionary";
 /// A reader may have fetched a block just before it was recompressed, so dictionaries stay in
-/// memory for this many retirements. Each takes a compaction and several syncs. A reader that slept
-/// through them all would get an error, not a wrong value.
+/// memory for this many retirements. Each takes a compaction and several syncs. A reader that is
+/// delayed for longer gets an error, not a wrong value.
 const RETIREMENTS_KEPT: usize = 8;
 const MISSING_DICTIONARY: Damage = Damage("a dictionary is missing");
 
@@ -82,7 +82,7 @@ pub(crate) struct DictionaryPin {
 #[derive(Default)]
 struct DictionaryTable {
     slots: Vec<DictionarySlot>,
-    /// What the last retirements have removed, the latest first.
+    /// The dictionaries that each recent retirement removed, with their numbers, the latest first.
     retired: VecDeque<Vec<(u32, DDict<'static>)>>,
 }
 
@@ -91,6 +91,7 @@ enum DictionarySlot {
     Free,
     /// Neither replica could be read, and frames may still refer to the dictionary.
     Lost,
+    /// The dictionary as it is stored, and as zstd has prepared it for decompression.
     Used(Bytes, DDict<'static>),
 }
 
@@ -126,7 +127,7 @@ impl DictionarySlot {
 
 impl DictionaryTable {
     /// The dictionary that has a number, and those that had it before.
-    fn candidates(&self, number: u32) -> impl Iterator<Item = &DDict<'static>> {
+    fn current_and_retired(&self, number: u32) -> impl Iterator<Item = &DDict<'static>> {
         let current = match self.slots.get(number as usize) {
             Some(DictionarySlot::Used(_, prepared)) => Some(prepared),
             _ => None,
@@ -168,7 +169,7 @@ impl Dictionaries {
             .collect();
         for (dictionary, number) in stored.into_iter().zip(0..) {
             if let Some(dictionary) = dictionary {
-                replicas::put(engine, number, &dictionary, batch)?;
+                replicas::write_if_different(engine, number, &dictionary, batch)?;
             }
         }
         Ok(())
@@ -221,8 +222,8 @@ impl Dictionaries {
 
     /// Adds a dictionary under the first free number that follows `after`, or under the lowest free
     /// one if that is `None`, and returns the number. The dictionary is written to the engine
-    /// first, so no crash keeps a block without it.
-    pub(super) fn store(
+    /// first, so that a crash never leaves a block without its dictionary.
+    pub(super) fn persist(
         &self,
         engine: &dyn Engine,
         dictionary: &Bytes,
@@ -237,12 +238,12 @@ impl Dictionaries {
         }
 
         let mut batch = Batch::default();
-        replicas::put(engine, number, dictionary, &mut batch)?;
+        replicas::write_if_different(engine, number, dictionary, &mut batch)?;
         engine.batch(&batch)?;
 
         let slots = &mut self.table.write().slots;
         match slots.get_mut(number as usize) {
-            Some(free) => *free = slot,
+            Some(free_slot) => *free_slot = slot,
             None => slots.push(slot),
         }
         Ok(number)
@@ -260,7 +261,7 @@ impl Dictionaries {
             .last()
             .map_or(0, |last| last + 1);
         for &number in numbers.range(..slot_count) {
-            replicas::put(engine, number, PLACEHOLDER, &mut batch)?;
+            replicas::write_if_different(engine, number, PLACEHOLDER, &mut batch)?;
         }
         for number in slot_count..replicas::count(engine)? {
             replicas::delete(engine, number, &mut batch)?;
@@ -286,8 +287,8 @@ impl Dictionaries {
         Ok(())
     }
 
-    /// The original of stored bytes, which had the given length. zstd notices if it is given the
-    /// wrong dictionary.
+    /// Decompresses `stored`, whose original length was `plain_bytes`. zstd detects a wrong
+    /// dictionary.
     pub(crate) fn decompress(
         &self,
         coding: Coding,
@@ -304,7 +305,7 @@ impl Dictionaries {
                 // Numbers are reused, and the frame may have been read before its dictionary was
                 // retired. So try each dictionary that has recently had this number.
                 let mut result = Err(MISSING_DICTIONARY);
-                for dictionary in self.table.read().candidates(number) {
+                for dictionary in self.table.read().current_and_retired(number) {
                     result = decompress_with(Some(dictionary), stored, plain_bytes);
                     if result.is_ok() {
                         break;

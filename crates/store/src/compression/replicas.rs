@@ -21,7 +21,7 @@ use crate::{
 const PIECE_BYTES: usize = 256 - ENVELOPE_BYTES;
 /// Upper bound on dictionary numbers, far above real use. Keeps a damaged key from causing a large
 /// allocation.
-const COUNT_MAX: u32 = 1 << 16;
+const DICTIONARY_COUNT_MAX: u32 = 1 << 16;
 
 /// The engine keys and values of both replicas. A dictionary that fits into one piece needs only
 /// the first.
@@ -40,7 +40,7 @@ fn encode_replicas(number: u32, dictionary: &[u8]) -> Vec<(Bytes, Bytes)> {
 }
 
 /// Writes the parts of both replicas that are missing or damaged.
-pub(super) fn put(
+pub(super) fn write_if_different(
     engine: &dyn Engine,
     number: u32,
     dictionary: &[u8],
@@ -50,16 +50,17 @@ pub(super) fn put(
 
     // Remove pieces that are left from a longer dictionary with this number.
     for key in list_keys(engine, piece_key_range(number..=number))? {
-        if pairs
+        let is_needed = pairs
             .binary_search_by(|(expected_key, _)| expected_key.cmp(&key))
-            .is_err()
-        {
+            .is_ok();
+        if !is_needed {
             batch.delete(key);
         }
     }
 
     for (key, value) in pairs {
-        if none_if_damaged(get_required(engine, &key))?.as_ref() != Some(&value) {
+        let stored_value = none_if_damaged(get_required(engine, &key))?;
+        if stored_value.as_ref() != Some(&value) {
             batch.put(key, value);
         }
     }
@@ -79,7 +80,7 @@ pub(super) fn delete(
     Ok(())
 }
 
-/// One more than the highest dictionary number in any engine key.
+/// One more than the highest dictionary number in any engine key. Lower numbers may be unused.
 pub(super) fn count(engine: &dyn Engine) -> Result<u32, StoreFault> {
     let mut count = 0;
     for range in [
@@ -89,7 +90,7 @@ pub(super) fn count(engine: &dyn Engine) -> Result<u32, StoreFault> {
         for key in list_keys(engine, range)? {
             match Key::from_bytes(&key)? {
                 Key::Dictionary(number) | Key::DictionaryPiece { number, .. }
-                    if number < COUNT_MAX =>
+                    if number < DICTIONARY_COUNT_MAX =>
                 {
                     count = count.max(number + 1);
                 }

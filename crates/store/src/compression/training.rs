@@ -1,9 +1,9 @@
-//! When to learn a dictionary, from what, and whether it is an improvement.
+//! Decides when to train a compression dictionary, on which data, and whether to keep the result.
 //!
-//! Everything is measured in bytes written, not in time, so a quiet store does nothing. Failed
-//! attempts become rare. So do successful ones, because a dictionary stays until it is retired:
-//! with n of them in use, n² times the size of a sample has to be written, which allows about 150
-//! dictionaries for a terabyte.
+//! Intervals are measured in bytes written, not in time, so an idle store does nothing. The
+//! interval grows after each failed attempt. It also grows with the number of dictionaries, which
+//! stay until retired: with n in use, n² times the size of a sample must be written before the next
+//! attempt. That allows about 150 dictionaries for a terabyte.
 
 use bytes::Bytes;
 use zstd::zstd_safe::{CCtx, CDict, compress_bound, train_from_buffer};
@@ -15,25 +15,25 @@ const SAMPLE_TO_DICTIONARY_RATIO: usize = 16;
 /// Maximum size of a dictionary. For the pods of Kubernetes, larger ones compress no better.
 pub(super) const DICTIONARY_BYTES_MAX: usize = 32 << 10;
 /// Only the beginning of a larger input is sampled. Later parts find their matches in earlier ones.
-const INPUT_BYTES_MAX: usize = 16 << 10;
-/// One in so many inputs is kept from the training, to judge its result.
+const SAMPLED_PREFIX_BYTES: usize = 16 << 10;
+/// Every nth input is withheld from training, and used to evaluate the dictionary.
 const VALIDATION_INTERVAL: usize = 8;
-/// The longest wait after attempts without success, in samples.
-const BACKOFF_MAX: u64 = 256;
+/// The longest wait after failed attempts, as a multiple of the sample size.
+const BACKOFF_SAMPLES_MAX: u64 = 256;
 
 /// Samples the compressor's inputs, and decides when to train a dictionary.
 pub(super) struct DictionaryTrainer {
+    /// The size at which a sample is complete.
     sample_bytes: usize,
     /// The number of dictionaries in use.
     dictionary_count: u32,
-    /// Bytes to let pass before the next sample is taken.
-    wait_bytes: u64,
+    bytes_until_next_sample: u64,
     /// The wait after the last attempt, in samples.
     backoff_samples: u64,
     sample: TrainingSample,
 }
 
-/// What a dictionary is learned from.
+/// The data that a dictionary is trained on.
 #[derive(Default)]
 pub(crate) struct TrainingSample {
     training_set: InputSet,
@@ -53,7 +53,7 @@ impl DictionaryTrainer {
         let mut trainer = DictionaryTrainer {
             sample_bytes,
             dictionary_count,
-            wait_bytes: 0,
+            bytes_until_next_sample: 0,
             backoff_samples: 0,
             sample: TrainingSample::default(),
         };
@@ -61,13 +61,13 @@ impl DictionaryTrainer {
         trainer
     }
 
-    /// Lets this many samples' worth of input pass before the next sample is taken. With n
+    /// Skips `samples` times the sample size of input before the next sample is taken. With n
     /// dictionaries in use, the wait is at least n² samples.
     fn set_backoff(&mut self, samples: u64) {
         self.backoff_samples = samples
-            .min(BACKOFF_MAX)
+            .min(BACKOFF_SAMPLES_MAX)
             .max(u64::from(self.dictionary_count).pow(2));
-        self.wait_bytes = self
+        self.bytes_until_next_sample = self
             .backoff_samples
             .saturating_mul(self.sample_bytes as u64);
     }
@@ -83,18 +83,20 @@ impl DictionaryTrainer {
 
     /// Counts an input, and adds it to the sample if one is being taken.
     pub(super) fn observe_input(&mut self, input: &[u8]) {
-        if self.wait_bytes > 0 || self.is_sample_complete() {
-            self.wait_bytes = self.wait_bytes.saturating_sub(input.len() as u64);
+        if self.bytes_until_next_sample > 0 || self.is_sample_complete() {
+            self.bytes_until_next_sample = self
+                .bytes_until_next_sample
+                .saturating_sub(input.len() as u64);
             return;
         }
         self.sample.add(input);
     }
 
     /// [`TrainingSample::train`], if a sample is complete.
-    pub(super) fn train(
+    pub(super) fn train_if_sample_complete(
         &mut self,
         context: &mut CCtx<'_>,
-        newest: Option<&CDict<'_>>,
+        current_dictionary: Option<&CDict<'_>>,
     ) -> Option<Bytes> {
         if !self.is_sample_complete() {
             return None;
@@ -102,7 +104,7 @@ impl DictionaryTrainer {
 
         // Assume a failure, and wait four times as long. Adding a dictionary resets the trainer.
         self.set_backoff(self.backoff_samples.saturating_mul(4).max(1));
-        std::mem::take(&mut self.sample).train(context, newest)
+        std::mem::take(&mut self.sample).train(context, current_dictionary)
     }
 }
 
@@ -113,26 +115,25 @@ impl TrainingSample {
     }
 
     pub(crate) fn add(&mut self, input: &[u8]) {
-        let is_for_validation = (self.training_set.lengths.len()
-            + self.validation_set.lengths.len())
-        .is_multiple_of(VALIDATION_INTERVAL);
+        let input_count = self.training_set.lengths.len() + self.validation_set.lengths.len();
+        let is_for_validation = input_count.is_multiple_of(VALIDATION_INTERVAL);
         let inputs = if is_for_validation {
             &mut self.validation_set
         } else {
             &mut self.training_set
         };
 
-        let input = &input[..input.len().min(INPUT_BYTES_MAX)];
+        let input = &input[..input.len().min(SAMPLED_PREFIX_BYTES)];
         inputs.bytes.extend_from_slice(input);
         inputs.lengths.push(input.len());
     }
 
-    /// Trains a dictionary. Returns it only if it compresses the validation set to a tenth less
-    /// than `newest` does, or than zstd does without a dictionary if `newest` is `None`.
+    /// Trains a dictionary. Returns it only if the validation set becomes a tenth smaller than with
+    /// `current_dictionary`, or than without a dictionary if that is `None`.
     pub(super) fn train(
         &self,
         context: &mut CCtx<'_>,
-        newest: Option<&CDict<'_>>,
+        current_dictionary: Option<&CDict<'_>>,
     ) -> Option<Bytes> {
         let TrainingSample {
             training_set,
@@ -142,9 +143,11 @@ impl TrainingSample {
         // This test is much cheaper than training: if compressing the inputs together saves less
         // than a quarter over compressing them separately, they share too little for a dictionary
         // to help. The test is valid only if the baseline was compressed without a dictionary.
-        let baseline_bytes = validation_set.total_compressed_bytes(context, newest);
-        let concatenated_bytes = compressed_bytes(context, &validation_set.bytes, None);
-        if newest.is_none() && concatenated_bytes > baseline_bytes - baseline_bytes / 4 {
+        let baseline_bytes = validation_set.total_compressed_bytes(context, current_dictionary);
+        let no_dictionary = None;
+        let concatenated_bytes = compressed_bytes(context, &validation_set.bytes, no_dictionary);
+        if current_dictionary.is_none() && concatenated_bytes > baseline_bytes - baseline_bytes / 4
+        {
             return None;
         }
 
@@ -163,12 +166,14 @@ impl TrainingSample {
     }
 }
 
-/// A frame names the ID of its dictionary, which tells apart those that have had the same number.
-/// The ID that zstd chooses does not depend on the entropy tables, and similar samples can yield
-/// dictionaries that differ in nothing else.
+/// Replaces the ID in a dictionary's header with a checksum of the whole dictionary.
+///
+/// The store reuses the numbers of dictionaries, and relies on zstd to reject the wrong one by its
+/// ID. zstd's own ID does not cover the entropy tables, so similar samples can yield different
+/// dictionaries with the same ID.
 fn set_dictionary_id(dictionary: &mut [u8]) {
-    // The format reserves the IDs below 2¹⁵ and from 2³¹.
-    let id = crc32c::crc32c(dictionary) >> 2 | 1 << 30;
+    // zstd reserves the IDs below 2¹⁵ and from 2³¹, so map the checksum into 2³⁰..2³¹.
+    let id = (crc32c::crc32c(dictionary) >> 2) | (1 << 30);
     // The ID follows the four bytes of zstd's magic number.
     dictionary[4..8].copy_from_slice(&id.to_le_bytes());
 }

@@ -53,6 +53,11 @@ const VERIFY_MARKER: &str = "VERIFY";
 /// Accepts or rejects the contents of an engine, without changing them.
 pub(crate) type VerifyFn<'a, T> = &'a dyn Fn(&dyn Engine) -> Result<T, EngineError>;
 
+/// A [`VerifyFn`] for a new engine, which has nothing to verify.
+fn accept_any_contents(_: &dyn Engine) -> Result<(), EngineError> {
+    Ok(())
+}
+
 /// Where generations are stored.
 #[derive(Debug)]
 pub(crate) enum StoreDir {
@@ -116,53 +121,53 @@ impl Drop for Generation {
             && self.is_abandoned()
             && let Err(error) = fs::remove_dir_all(dir)
         {
-            // The next open removes what is left.
+            // The next open removes the remaining files.
             incidents::warn(dir, format!("cannot remove an old generation: {error}"));
         }
     }
 }
 
 impl StoreDir {
-    /// Locks a directory, which is created in `new_format` if it is missing.
+    /// Locks a directory, which is created in `format_if_created` if it is missing.
     pub(crate) fn open(
         dir: &Path,
         sled_options: SledOptions,
-        new_format: u32,
+        format_if_created: u32,
     ) -> Result<StoreDir, OpenError> {
         assert!(
-            (UNCOMPRESSED_FORMAT..=FORMAT).contains(&new_format),
-            "format {new_format} cannot be written"
+            (UNCOMPRESSED_FORMAT..=FORMAT).contains(&format_if_created),
+            "format {format_if_created} cannot be written"
         );
 
-        let to_open_error = |error: io::Error| open_error(dir, error.into());
-        fs::create_dir_all(dir).map_err(to_open_error)?;
+        let from_io_error = |error: io::Error| open_error(dir, error.into());
+        fs::create_dir_all(dir).map_err(from_io_error)?;
         let lock = File::options()
             .write(true)
             .create(true)
             .truncate(false)
             .open(dir.join("LOCK"))
-            .map_err(to_open_error)?;
+            .map_err(from_io_error)?;
         lock_with_retries(&lock).map_err(|error| match error {
             TryLockError::WouldBlock => OpenError::Locked {
                 dir: dir.to_owned(),
             },
-            TryLockError::Error(error) => to_open_error(error),
+            TryLockError::Error(error) => from_io_error(error),
         })?;
 
         // `None` if `CURRENT` is damaged or lost. Recovery then searches for the live generation.
-        let stored = match fs::read(dir.join("CURRENT")) {
+        let current_file = match fs::read(dir.join("CURRENT")) {
             Ok(text) => match parse_current(dir, &text) {
                 Err(OpenError::Damaged { .. }) => None,
                 parsed => Some(parsed?),
             },
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(to_open_error(error));
+                return Err(from_io_error(error));
             }
             // Neither `CURRENT` nor a generation exists: this is a new store.
-            Err(_) if list_generations(dir).map_err(to_open_error)?.is_empty() => {
-                sync_parent(dir).map_err(to_open_error)?;
-                write_current(dir, new_format, FIRST_GENERATION).map_err(to_open_error)?;
-                Some((new_format, FIRST_GENERATION))
+            Err(_) if list_generations(dir).map_err(from_io_error)?.is_empty() => {
+                sync_parent(dir).map_err(from_io_error)?;
+                write_current(dir, format_if_created, FIRST_GENERATION).map_err(from_io_error)?;
+                Some((format_if_created, FIRST_GENERATION))
             }
             Err(_) => None,
         };
@@ -170,13 +175,13 @@ impl StoreDir {
         // Without `CURRENT`, the format is unknown. The newest format is assumed, which also covers
         // a store in format 3. `FIRST_GENERATION` is a placeholder, which recovery replaces with
         // the generation that it finds.
-        let (format, current) = stored.unwrap_or((FORMAT, FIRST_GENERATION));
+        let (format, current) = current_file.unwrap_or((FORMAT, FIRST_GENERATION));
         Ok(StoreDir::Disk(DiskDir {
             dir: dir.to_owned(),
             sled_options,
             current: Mutex::new(current),
             format: StoreFormat::new(format == FORMAT),
-            format_at_open: stored.map(|(format, _)| format),
+            format_at_open: current_file.map(|(format, _)| format),
             _lock: lock,
         }))
     }
@@ -197,19 +202,19 @@ impl StoreDir {
         }
     }
 
-    /// What may be written here.
+    /// The format in which this store must be written.
     pub(crate) fn format(&self) -> StoreFormat {
         match self {
             StoreDir::Memory => {
-                let is_current = true;
-                StoreFormat::new(is_current)
+                let is_newest = true;
+                StoreFormat::new(is_newest)
             }
             StoreDir::Simulated(dir) => dir.format(),
             StoreDir::Disk(disk) => disk.format.clone(),
         }
     }
 
-    /// Changes to the current format, which includes all of format 3.
+    /// Changes to the newest format. No data are rewritten, because it includes all of format 3.
     pub(crate) fn upgrade(&self) -> Result<(), EngineError> {
         let StoreDir::Disk(disk) = self else {
             self.format().upgrade();
@@ -325,7 +330,7 @@ impl StoreDir {
             is_abandoned: is_abandoned.into(),
         };
         record_if_failed(&dir, "create", fs::create_dir(&dir))?;
-        let (engine, ()) = disk.open_engine(number, &|_| Ok(()))?;
+        let (engine, ()) = disk.open_engine(number, &accept_any_contents)?;
         Ok((Arc::new(engine), generation))
     }
 
@@ -362,7 +367,7 @@ impl StoreDir {
         durable_index: u64,
     ) -> Result<(), EngineError> {
         // The new contents of `CURRENT`; `None` if they stay the same.
-        let advance = |current: CurrentGeneration| {
+        let with_new_durable_index = |current: CurrentGeneration| {
             let is_newer =
                 current.generation == generation.number && current.durable_index < durable_index;
             is_newer.then_some(CurrentGeneration {
@@ -374,13 +379,13 @@ impl StoreDir {
         match self {
             StoreDir::Memory => {}
             StoreDir::Simulated(dir) => {
-                if let Some(next) = advance(dir.current()) {
+                if let Some(next) = with_new_durable_index(dir.current()) {
                     dir.set_current(next)?;
                 }
             }
             StoreDir::Disk(disk) => {
                 let mut current = disk.current.lock();
-                if let Some(next) = advance(*current) {
+                if let Some(next) = with_new_durable_index(*current) {
                     disk.save_current(next)?;
                     *current = next;
                 }

@@ -8,7 +8,7 @@ use std::{fs, ops::Bound};
 
 use kv_wal::internals::incidents;
 
-use super::{DiskDir, VerifyFn, list_generations};
+use super::{DiskDir, VerifyFn, accept_any_contents, list_generations};
 use crate::{
     current::{CurrentGeneration, FIRST_GENERATION, SLED_FORMAT, UNCOMPRESSED_FORMAT},
     engine::{Batch, Engine, EngineError, SledEngine, ValueLog},
@@ -24,23 +24,28 @@ enum RecoveryMode {
     /// Open the generation that `CURRENT` names, or create the first one.
     OpenCurrent,
     /// Convert the named generation from format 2.
-    Convert,
+    ConvertFromSledFormat,
     /// Take the newest complete generation.
-    Search,
+    SearchNewestComplete,
 }
 
 impl RecoveryMode {
     /// `format` is `None` if `CURRENT` is missing or damaged. Otherwise the generation that it
     /// names is used, if that exists. It may also be absent from a new store, because `CURRENT` is
     /// written before the first generation is created.
-    fn choose(format: Option<u32>, current: CurrentGeneration, existing: &[u64]) -> RecoveryMode {
-        let exists = existing.contains(&current.generation);
+    fn choose(
+        format: Option<u32>,
+        current: CurrentGeneration,
+        existing_generations: &[u64],
+    ) -> RecoveryMode {
+        let exists = existing_generations.contains(&current.generation);
+        let is_new_store = existing_generations.is_empty() && current == FIRST_GENERATION;
         match format {
-            Some(SLED_FORMAT) if exists || existing.is_empty() => RecoveryMode::Convert,
-            Some(_) if exists || (existing.is_empty() && current == FIRST_GENERATION) => {
-                RecoveryMode::OpenCurrent
+            Some(SLED_FORMAT) if exists || existing_generations.is_empty() => {
+                RecoveryMode::ConvertFromSledFormat
             }
-            _ => RecoveryMode::Search,
+            Some(_) if exists || is_new_store => RecoveryMode::OpenCurrent,
+            _ => RecoveryMode::SearchNewestComplete,
         }
     }
 }
@@ -49,14 +54,19 @@ impl DiskDir {
     /// Opens and verifies the live generation, and then removes all others.
     pub(super) fn recover<T>(&self, verify: VerifyFn<'_, T>) -> Result<(ValueLog, T), EngineError> {
         let current = *self.current.lock();
-        let existing: Vec<_> = list_generations(&self.dir)?
+        let existing_generations: Vec<_> = list_generations(&self.dir)?
             .into_iter()
             .map(|(number, _)| number)
             .collect();
-        let opened = match RecoveryMode::choose(self.format_at_open, current, &existing) {
+        let opened = match RecoveryMode::choose(self.format_at_open, current, &existing_generations)
+        {
             RecoveryMode::OpenCurrent => self.open_engine(current.generation, verify)?,
-            RecoveryMode::Convert => self.convert_from_sled_format(current, verify)?,
-            RecoveryMode::Search => self.open_newest_complete(&existing, verify)?,
+            RecoveryMode::ConvertFromSledFormat => {
+                self.convert_from_sled_format(current, verify)?
+            }
+            RecoveryMode::SearchNewestComplete => {
+                self.open_newest_complete(&existing_generations, verify)?
+            }
         };
 
         for (number, path) in list_generations(&self.dir)? {
@@ -71,10 +81,10 @@ impl DiskDir {
     /// Opens the newest generation that is complete and passes `verify`, and makes it the live one.
     fn open_newest_complete<T>(
         &self,
-        existing: &[u64],
+        existing_generations: &[u64],
         verify: VerifyFn<'_, T>,
     ) -> Result<(ValueLog, T), EngineError> {
-        // The applied index is the last thing that the installation of a snapshot writes.
+        // The installation of a snapshot writes the applied index last, so 0 means incomplete.
         let verify_complete = |engine: &dyn Engine| match applied_index(engine) {
             0 => Err(EngineError::Corrupt("it is incomplete".into())),
             _ => verify(engine),
@@ -89,7 +99,7 @@ impl DiskDir {
             None => "the file CURRENT is missing or damaged".to_owned(),
         };
 
-        for &generation in existing.iter().rev() {
+        for &generation in existing_generations.iter().rev() {
             match self.open_engine(generation, &verify_complete) {
                 Ok((engine, verified)) => {
                     incidents::warn(
@@ -134,7 +144,7 @@ impl DiskDir {
             fs::remove_dir_all(dir)?;
         }
 
-        let (engine, ()) = self.open_engine(generation, &|_| Ok(()))?;
+        let (engine, ()) = self.open_engine(generation, &accept_any_contents)?;
         let mut batch = Batch::default();
         for pair in old_engine.scan((Bound::Unbounded, Bound::Unbounded)) {
             let (key, value) = pair?;

@@ -3,8 +3,8 @@
 //! sled 0.34 panics on damaged data, both when it opens and when it loads a page later. A single
 //! flipped bit would then end the whole process, although the store can be rebuilt from the log or
 //! a peer. So every call into sled runs under `catch_unwind`. After a panic sled's memory may be
-//! inconsistent. The first panic therefore stops the engine for good: no later call reaches sled,
-//! which makes it safe to continue.
+//! inconsistent. The first panic therefore stops the engine permanently: no later call reaches
+//! sled, which makes it safe to continue.
 
 use std::{
     any::Any,
@@ -22,28 +22,31 @@ use super::EngineError;
 /// The first failure, after which an engine rejects further calls.
 #[derive(Debug, Default)]
 pub(super) struct FailureGuard {
-    /// The message of sled's first panic. It stops writes too, because they run through `read`.
-    reads_stopped: OnceLock<String>,
+    /// The message of sled's first panic. Once it is set, all reads and writes are rejected.
+    panic_reason: OnceLock<String>,
     /// The error that all further writes return.
-    writes_stopped: OnceLock<EngineError>,
+    write_error: OnceLock<EngineError>,
 }
 
 impl FailureGuard {
     /// Runs a read. A panic stops the engine.
-    pub(super) fn read<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
-        if let Some(reason) = self.reads_stopped.get() {
+    pub(super) fn run_read<T>(
+        &self,
+        call: impl FnOnce() -> sled::Result<T>,
+    ) -> Result<T, EngineError> {
+        if let Some(reason) = self.panic_reason.get() {
             return Err(EngineError::Stopped(reason.clone()));
         }
 
         let result = catch_panic(call).unwrap_or_else(|panic| {
             let reason = panic.to_string();
             // Only the first reason is kept.
-            let _ = self.reads_stopped.set(reason.clone());
+            let _ = self.panic_reason.set(reason.clone());
             Err(EngineError::Corrupt(reason))
         });
 
         // `NoSpace` would tell the caller to try again, but sled does not retry a failed write, and
-        // from then on returns the same error for reads. `SpaceRanOut` has the engine reopened.
+        // from then on returns the same error for reads. `SpaceRanOut` tells it to reopen.
         result.map_err(|error| match error {
             EngineError::NoSpace { .. } => EngineError::SpaceRanOut(error.to_string()),
             other => other,
@@ -52,7 +55,7 @@ impl FailureGuard {
 
     /// Returns an error if writes are stopped.
     pub(super) fn check_writable(&self) -> Result<(), EngineError> {
-        match self.writes_stopped.get() {
+        match self.write_error.get() {
             Some(error) => Err(error.clone()),
             None => Ok(()),
         }
@@ -61,23 +64,23 @@ impl FailureGuard {
     /// Runs a write. Any failure stops further writes, because sled may have applied part of the
     /// batch in memory. Reads continue: the records of such a batch are either correct or never
     /// read.
-    pub(super) fn write<T>(
+    pub(super) fn run_write<T>(
         &self,
         call: impl FnOnce() -> sled::Result<T>,
     ) -> Result<T, EngineError> {
         self.check_writable()?;
-        let result = self.read(call);
+        let result = self.run_read(call);
         self.stop_writes_on_error(result)
     }
 
-    /// Returns the result unchanged; an error stops further writes. For our own system calls: after
-    /// a failed fsync the next one may succeed although pages were lost.
+    /// Returns the result unchanged; an error stops further writes. This also applies to system
+    /// calls outside sled: after a failed fsync, the next one may succeed although pages were lost.
     pub(super) fn stop_writes_on_error<T>(
         &self,
         result: Result<T, EngineError>,
     ) -> Result<T, EngineError> {
         if let Err(error) = &result {
-            let _ = self.writes_stopped.set(match error {
+            let _ = self.write_error.set(match error {
                 // Later writes must still learn that a full disk was the cause.
                 EngineError::SpaceRanOut(_) => error.clone(),
                 other => EngineError::Stopped(other.to_string()),
@@ -96,7 +99,7 @@ pub(super) struct SledPanic(String);
 pub(super) fn catch_panic<T>(
     call: impl FnOnce() -> sled::Result<T>,
 ) -> Result<Result<T, EngineError>, SledPanic> {
-    // Outside `contain`, the panic hook would end the process.
+    // `contain` tells the panic hook not to end the process if `call` panics.
     catch_unwind(AssertUnwindSafe(|| contain(call)))
         .map(|result| result.map_err(EngineError::from))
         .map_err(|panic| SledPanic(panic_message(panic.as_ref())))
@@ -146,8 +149,8 @@ fn is_lock_held(error: &str) -> bool {
     error.starts_with("could not acquire lock") && error.contains("WouldBlock")
 }
 
-/// Records an error of the disk for the node's status. Callers often recover with another copy, or
-/// at a later attempt.
+/// Returns the result unchanged, and records an I/O error for the node's status. Otherwise it could
+/// go unnoticed, because callers often recover with another copy or at a later attempt.
 pub(crate) fn report_io_error<T>(
     dir: &Path,
     result: Result<T, EngineError>,
@@ -180,21 +183,22 @@ mod tests {
     #[test]
     fn a_write_that_failed_on_a_full_disk_is_not_retried() {
         let guard = FailureGuard::default();
-        let first_write = guard.write(|| Err::<(), _>(disk_full_error()));
+        let first_write = guard.run_write(|| Err::<(), _>(disk_full_error()));
         assert!(
             matches!(first_write, Err(EngineError::SpaceRanOut(_))),
             "{first_write:?}"
         );
 
-        let read = guard.read(|| Err::<(), _>(disk_full_error()));
+        let read = guard.run_read(|| Err::<(), _>(disk_full_error()));
         assert!(matches!(read, Err(EngineError::SpaceRanOut(_))), "{read:?}");
 
-        let later_write = guard.write(|| -> sled::Result<()> { panic!("sled is called again") });
+        let later_write =
+            guard.run_write(|| -> sled::Result<()> { panic!("sled is called again") });
         assert!(
             matches!(later_write, Err(EngineError::SpaceRanOut(_))),
             "{later_write:?}"
         );
-        assert_eq!(guard.read(|| Ok(7)).expect("reads continue"), 7);
+        assert_eq!(guard.run_read(|| Ok(7)).expect("reads continue"), 7);
     }
 
     #[test]
@@ -208,7 +212,7 @@ mod tests {
             "{failed:?}"
         );
 
-        let later_write = guard.write(|| Ok(()));
+        let later_write = guard.run_write(|| Ok(()));
         assert!(
             matches!(later_write, Err(EngineError::Stopped(_))),
             "{later_write:?}"

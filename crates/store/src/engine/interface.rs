@@ -171,7 +171,8 @@ pub trait Engine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Lets the next calls of [`Engine::upkeep`] do the work of [`Engine::defragment`]. Not public.
+    /// Like [`Engine::defragment`], but returns at once, and later calls of [`Engine::upkeep`] do
+    /// the work in steps. Not public.
     #[doc(hidden)]
     fn begin_defragmenting(&self) -> Result<(), EngineError> {
         Ok(())
@@ -184,7 +185,7 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// Whether some of the work of defragmenting is left. Not public.
+    /// Whether the work that [`Engine::begin_defragmenting`] started is unfinished. Not public.
     #[doc(hidden)]
     fn is_defragmenting(&self) -> bool {
         false

@@ -45,16 +45,17 @@ impl Engine for MemEngine {
             return Box::new(std::iter::empty());
         }
 
-        let mut from = range.0.map(Bytes::copy_from_slice);
-        let to = range.1.map(Bytes::copy_from_slice);
+        let (start, end) = range;
+        let mut from = start.map(Bytes::copy_from_slice);
+        let to = end.map(Bytes::copy_from_slice);
         let mut page = Vec::new().into_iter();
         Box::new(std::iter::from_fn(move || {
             if page.len() == 0 {
                 page = self.read_page(&from, &to).into_iter();
             }
-            let pair: (Bytes, Bytes) = page.next()?;
-            from = Bound::Excluded(pair.0.clone());
-            Some(Ok(pair))
+            let (key, value): (Bytes, Bytes) = page.next()?;
+            from = Bound::Excluded(key.clone());
+            Some(Ok((key, value)))
         }))
     }
 

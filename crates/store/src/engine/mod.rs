@@ -19,8 +19,9 @@ pub use interface::{Batch, Engine, EngineError, KeyRange, Scan, Size};
 pub use mem::MemEngine;
 pub(crate) use sled_engine::{CLOSE_POLL_INTERVAL, CLOSE_TIMEOUT};
 pub use sled_engine::{SledEngine, SledOptions};
-// What the owner of an engine tells it about its contents.
+// `EngineSchema` holds the functions with which `ValueLog` interprets opaque values.
 pub(crate) use value_log::EngineSchema;
 pub use value_log::ValueLog;
-// An `IndexCopy` is one of the sources from which a salvage can read the engine's index.
+// `ReadOnlyLog` reads a damaged engine for `quorate salvage`. `IndexCopy` selects the copy of the
+// engine's index that it uses.
 pub(crate) use value_log::salvage::{IndexCopy, ReadOnlyLog};

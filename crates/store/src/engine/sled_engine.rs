@@ -57,7 +57,7 @@ pub struct SledOptions {
     /// space of rewritten pages.
     pub flush_every_ms: u64,
     /// Bytes of the file system to keep free. A batch that would leave less is rejected before it
-    /// reaches sled, because sled stops for good after the first failed write.
+    /// reaches sled, because sled stops permanently after the first failed write.
     pub reserve_bytes: u64,
 }
 
@@ -99,10 +99,10 @@ impl SledEngine {
     /// [`EngineError::Corrupt`] if sled rejects the files or panics on them,
     /// [`EngineError::Locked`] and [`EngineError::NotWritable`].
     pub fn open(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
-        report_io_error(dir, Self::open_files(dir, options))
+        report_io_error(dir, Self::open_sled(dir, options))
     }
 
-    fn open_files(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
+    fn open_sled(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
         remove_unfinished_snapshots(dir)?;
 
         let deadline = Instant::now() + CLOSE_TIMEOUT;
@@ -122,7 +122,7 @@ impl SledEngine {
         };
         let tree = (*db).clone();
 
-        // sled syncs none of these.
+        // sled syncs neither its configuration file nor its directories.
         for path in [&dir.join("conf"), dir, &dir.join(BLOBS_DIR)] {
             File::open(path)?.sync_all()?;
         }
@@ -161,22 +161,27 @@ impl SledEngine {
 
     fn flush(&self) -> Result<(), EngineError> {
         self.unflushed_bytes.store(0, Ordering::Relaxed);
-        self.write(|| self.tree().flush()).map(|_bytes| ())
+        self.guarded_write(|| self.tree().flush()).map(|_bytes| ())
     }
 
-    fn read<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
-        self.check_result(self.guard.read(call))
+    /// Runs a read of sled, and converts its errors and panics.
+    fn guarded_read<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
+        self.classify_and_report_error(self.guard.run_read(call))
     }
 
-    fn write<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
-        self.check_result(self.guard.write(call))
+    /// Runs a write of sled, and converts its errors and panics.
+    fn guarded_write<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
+        self.classify_and_report_error(self.guard.run_write(call))
     }
 
-    /// If sled has failed on a full disk, returns [`EngineError::NoSpace`] as long as the disk is
-    /// full: reopening the engine would not help before.
-    fn check_result<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
+    /// Records I/O errors for the node's status. If sled has failed on a full disk, returns
+    /// [`EngineError::NoSpace`] as long as the disk is full, because reopening would not help yet.
+    fn classify_and_report_error<T>(
+        &self,
+        result: Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
         if let Err(EngineError::SpaceRanOut(_)) = result {
-            self.check_space_for_batch(0)?;
+            check_space(&self.dir, self.reserve_bytes)?;
         }
         report_io_error(&self.dir, result)
     }
@@ -224,7 +229,7 @@ impl SledEngine {
 }
 
 /// sled leaves a `.generating` file if the disk is full or the process dies while it opens, and
-/// then takes it for its snapshot (sled#1527).
+/// then mistakes it for its snapshot (sled#1527).
 fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
     if !dir.try_exists()? {
         return Ok(());
@@ -244,13 +249,14 @@ fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
 
 /// Frees the memory of the pages that a batch has replaced, about 3 kB for each write.
 ///
-/// sled frees a bounded amount now and then, in proportion to the number of calls, and a batch is
-/// only one. An index that is hardly read would grow in memory without end.
-fn free_replaced_pages(writes: usize) {
+/// sled uses epoch-based reclamation, which frees a bounded amount of garbage per call into sled. A
+/// batch counts as one call, so the memory of an index that is rarely read would grow without
+/// bound.
+fn free_replaced_pages(write_count: usize) {
     // Each round frees up to 512 objects that were replaced at least two rounds before, so it takes
     // three rounds to free anything. One more round per 32 writes is enough to free 16 objects per
     // write.
-    for _ in 0..3 + writes / 32 {
+    for _ in 0..3 + write_count / 32 {
         sled::crossbeam_pin().flush();
     }
 }
@@ -296,7 +302,7 @@ fn open_if_exists(path: &Path) -> io::Result<Option<File>> {
 
 impl Engine for SledEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let value = self.read(|| self.tree().get(key))?;
+        let value = self.guarded_read(|| self.tree().get(key))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -307,7 +313,7 @@ impl Engine for SledEngine {
 
         let mut pairs = Some(self.tree().range::<&[u8], _>(range));
         Box::new(std::iter::from_fn(move || {
-            let next = self.read(|| pairs.as_mut().and_then(Iterator::next).transpose());
+            let next = self.guarded_read(|| pairs.as_mut().and_then(Iterator::next).transpose());
             match next {
                 Ok(Some((key, value))) => Some(Ok((
                     Bytes::copy_from_slice(&key),
@@ -325,25 +331,24 @@ impl Engine for SledEngine {
             return Ok(None);
         }
 
-        let last = self.read(|| self.tree().range::<&[u8], _>(range).next_back().transpose())?;
+        let last =
+            self.guarded_read(|| self.tree().range::<&[u8], _>(range).next_back().transpose())?;
         Ok(last.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
     }
 
     fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
         self.check_space_for_batch(batch.bytes())?;
 
-        if self
+        let unsynced_before = self
             .unsynced_bytes
-            .fetch_add(batch.bytes(), Ordering::Relaxed)
-            > UNSYNCED_BYTES_MAX
-        {
+            .fetch_add(batch.bytes(), Ordering::Relaxed);
+        if unsynced_before > UNSYNCED_BYTES_MAX {
             self.sync()?;
         }
-        if self
+        let unflushed_before = self
             .unflushed_bytes
-            .fetch_add(batch.bytes(), Ordering::Relaxed)
-            > UNFLUSHED_BYTES_MAX
-        {
+            .fetch_add(batch.bytes(), Ordering::Relaxed);
+        if unflushed_before > UNFLUSHED_BYTES_MAX {
             self.flush()?;
         }
 
@@ -355,7 +360,7 @@ impl Engine for SledEngine {
             }
         }
 
-        self.write(|| {
+        self.guarded_write(|| {
             self.tree().apply_batch(writes)?;
             free_replaced_pages(batch.len());
             Ok(())
@@ -404,7 +409,7 @@ impl Drop for SledEngine {
         if self.remove_when_dropped.load(Ordering::Relaxed)
             && let Err(error) = std::fs::remove_dir_all(&self.dir)
         {
-            // The next open removes what is left.
+            // The next open removes the remaining files.
             incidents::warn(&self.dir, format!("cannot remove an old index: {error}"));
         }
     }

@@ -16,7 +16,8 @@ use super::guard::{SledPanic, catch_panic, report_io_error};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A thread that keeps a database open, until it is stopped.
+/// A thread that polls sled for a failed write, and then wakes the waiting threads. It keeps the
+/// database open until it is stopped.
 #[derive(Debug)]
 pub(super) struct SledWaker {
     stop_sender: mpsc::Sender<()>,
@@ -27,8 +28,8 @@ impl SledWaker {
     pub(super) fn start(db: &sled::Db, dir: &Path) -> io::Result<SledWaker> {
         let (stop_sender, stop_receiver) = mpsc::channel();
         let context = db.context.clone();
-        // Taken when the error is reported, so that this happens only once.
-        let mut unreported_dir = Some(dir.to_owned());
+        let dir = dir.to_owned();
+        let mut is_error_reported = false;
 
         let builder = thread::Builder::new().name("sled-waker".to_owned());
         let thread = builder.spawn(move || {
@@ -37,13 +38,14 @@ impl SledWaker {
                     let is_stopped =
                         stop_receiver.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout);
                     if let Err(error) = context.global_error() {
-                        // Waiting for durability finds the error, and wakes the other threads.
-                        // Unlike a flush, it takes no lock that they could hold. It returns the
-                        // same error.
+                        // `make_stable` waits until the log is durable up to an offset. It finds
+                        // the error, wakes the other threads, and returns the same error. Unlike a
+                        // flush, it takes no lock that they could hold.
                         let _ = context.pagecache.log.make_stable(i64::MAX);
                         // Report the error here, because if the index is idle or about to be
                         // removed, no other call to sled would return it.
-                        if let Some(dir) = unreported_dir.take() {
+                        if !is_error_reported {
+                            is_error_reported = true;
                             let _ = report_io_error(&dir, Err::<(), _>(error.into()));
                         }
                     }
@@ -96,10 +98,16 @@ mod tests {
         db.flush().expect("flushes");
         let waker = SledWaker::start(&db, dir.path()).expect("a thread");
 
-        // The flush cannot write the buffer while a part of it is reserved, so it leaves that to
-        // the end of the reservation.
+        // While part of sled's write buffer is reserved, a flush has to wait. The buffer is written
+        // when the reservation is dropped, and that write fails because the file is sealed.
         let log = &db.context.pagecache.log;
-        let reservation = log.reserve(sled::LogKind::Replace, 7, &7_u64, &sled::pin());
+        let (any_page_id, any_contents) = (7, 7_u64);
+        let reservation = log.reserve(
+            sled::LogKind::Replace,
+            any_page_id,
+            &any_contents,
+            &sled::pin(),
+        );
         let reservation = reservation.expect("there is room");
         fcntl_add_seals(&file, SealFlags::WRITE).expect("seals");
 

@@ -1,16 +1,16 @@
-//! Replaces the dictionaries of a store by ones that were learned after a sweep.
+//! Replaces a store's compression dictionaries, which can contain parts of compacted values.
 //!
-//! A dictionary is removed only after a walk has read every block that existed when the writer
-//! stopped using it. So a block that cannot be read keeps them all, because the error may pass. The
-//! position of the walk is not stored: after a restart, perhaps with an earlier release, any block
-//! may use the old dictionaries again.
+//! Once the *sweep* has removed the compacted records, a new dictionary is trained. A *walk* then
+//! recompresses all blocks in short slices, and finally the old dictionaries are *retired*, which
+//! deletes them. The `EraseLedger` stores which ones are to be retired.
 //!
-//! On a full disk, each of these jobs may run several times.
+//! A dictionary is deleted only after the walk has read every block that existed when the writer
+//! stopped using it. If a block cannot be read, all dictionaries are kept, because the error may be
+//! transient. The position of the walk is not stored: after a restart, perhaps with an earlier
+//! release, any block may use the old dictionaries again.
 //!
-//! The dictionaries are for compression, and can contain parts of compacted values. A *sweep*
-//! removes compacted records from their *blocks*, the groups of records under one engine key. The
-//! *walk* then recompresses all blocks, in short *slices*. A *job* prepares one batch for the
-//! writer of the store's current data, the `LiveGeneration`. The `EraseLedger` stores the progress.
+//! The steps run as *jobs*: closures that prepare one batch on the writer's thread of the open
+//! store (`LiveGeneration`). On a full disk, each job may run several times.
 
 use std::{
     collections::{BTreeSet, BinaryHeap},
@@ -33,8 +33,8 @@ use crate::{
     removal::put_block,
 };
 
-/// Blocks from which a sample is taken at most.
-const SAMPLE_BLOCKS: usize = 1024;
+/// Maximum number of blocks that contribute to the training sample.
+const SAMPLE_BLOCKS_MAX: usize = 1024;
 /// Bytes that a slice reads or recompresses, while the engine gets no other writes (a few
 /// milliseconds).
 const SLICE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
@@ -63,8 +63,8 @@ pub(super) fn choose_retirement(
     })
 }
 
-/// Switches to a dictionary that is trained on blocks from all over the store. Where it fits badly,
-/// the compressor learns others during the walk.
+/// Switches to a dictionary that is trained on blocks from all over the store. If it compresses
+/// some of them badly, the compressor trains further ones during the walk.
 pub(super) fn train_replacement(
     live: &LiveGeneration,
     retiring: BTreeSet<u32>,
@@ -76,7 +76,7 @@ pub(super) fn train_replacement(
 
     let mut sample = TrainingSample::default();
     for (position, key) in keys.iter().enumerate() {
-        // What the sample still lacks is divided evenly among the remaining blocks.
+        // The missing bytes of the sample are divided evenly among the remaining blocks.
         let share_bytes = sample_bytes
             .saturating_sub(sample.bytes())
             .div_ceil(keys.len() - position);
@@ -107,16 +107,17 @@ fn sample_block_keys(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
     let from = Key::FIRST_BLOCK.to_bytes();
     let to = Key::LAST_BLOCK.to_bytes();
     let mut chosen = BinaryHeap::<(u32, Bytes)>::new();
+    // Visits each key without reading its value.
     engine.lengths(
         (Bound::Included(&from), Bound::Included(&to)),
         &mut |key, _| {
             let hash = crc32c::crc32c(key);
-            if chosen.len() == SAMPLE_BLOCKS
+            if chosen.len() == SAMPLE_BLOCKS_MAX
                 && chosen.peek().is_some_and(|(highest, _)| hash < *highest)
             {
                 chosen.pop();
             }
-            if chosen.len() < SAMPLE_BLOCKS {
+            if chosen.len() < SAMPLE_BLOCKS_MAX {
                 chosen.push((hash, Bytes::copy_from_slice(key)));
             }
         },
@@ -146,7 +147,8 @@ pub(super) fn recompress_slice(
         return Ok(None);
     }
 
-    // A sweep may have moved the next frames to a block that the walk has passed.
+    // Start with the block that now contains `from`: since the last slice, a sweep may have merged
+    // it into an earlier block.
     let first_key = Key::encode_block_key(
         Block::find(engine, from)?.map_or(from, |block| block.first_revision()),
     );
@@ -155,20 +157,21 @@ pub(super) fn recompress_slice(
         sub: i64::MAX,
     });
 
-    let mut bytes = 0;
+    let mut processed_bytes = 0;
     for pair in engine.scan((Bound::Included(&first_key), Bound::Included(&last_key))) {
         let (key, value) = pair?;
         let block = Block::decode(&key, &value)?;
-        if bytes >= SLICE_BYTES {
+        if processed_bytes >= SLICE_BYTES {
             return Ok(Some(EraseStage::Recompress {
                 from: block.first_revision(),
                 last_revision,
             }));
         }
 
-        bytes += block.stored_bytes();
+        processed_bytes += block.stored_bytes();
         if let Some(draft) = block.recompress(&mut builder.compressor)? {
-            bytes += block.plain_bytes() as u64;
+            processed_bytes += block.plain_bytes() as u64;
+            // Take the old block out of the store's totals. `put_block` adds the new one.
             meta.block_tally
                 .remove(block.first_revision(), block.stored_bytes());
             put_block(&draft, meta, batch);
@@ -178,7 +181,8 @@ pub(super) fn recompress_slice(
 }
 
 /// Removes the old dictionaries after a complete walk, and returns the next stage; `None` while a
-/// snapshot is open. No crash keeps this batch without those of the walk.
+/// snapshot is open. Batches are recovered in order, so this one never survives a crash without
+/// those of the walk.
 pub(super) fn retire_dictionaries(edit: BatchEdit<'_>) -> Result<Option<EraseStage>, StoreFault> {
     let BatchEdit {
         engine, builder, ..

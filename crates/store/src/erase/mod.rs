@@ -1,14 +1,13 @@
 //! Erases compacted values from all files of a store.
 //!
-//! A sweep only removes records from their blocks. Parts of them stay in dictionaries and in the
-//! sample for the next one, their keys in the saved index, and all of it in the garbage of the
-//! engine's files. A pass replaces each of these in turn (`stages`). That can rewrite the whole
-//! store, so it happens on request, or long after a compaction for all that have followed.
+//! The *sweep* after each compaction only removes records from their blocks. Parts of their values
+//! remain in the compression dictionaries and in the training sample, their keys in the saved key
+//! index, and both as garbage in the engine's files. An erase *pass* replaces each of these in turn
+//! (`stages`), and records its progress in the `EraseLedger`. A pass can rewrite the whole store,
+//! so it runs only on request, or after a long delay for all compactions up to then.
 //!
-//! A *sweep* follows each compaction. A *block* is a group of records under one engine key,
-//! compressed with a dictionary. A *generation* is one complete copy of the store's data:
-//! installing a snapshot replaces the live one. The `EraseLedger` is the persistent state of
-//! erasure.
+//! A *generation* is one complete copy of the store's data. Installing a snapshot replaces the live
+//! one.
 
 mod dictionary_rotation;
 mod stages;
@@ -28,10 +27,10 @@ use crate::{
 };
 
 /// Erases everything that was compacted before the call, and frees all disk space that the store
-/// does not need. Returns false if a snapshot that is being read or received is in the way.
+/// does not need. Returns false if a snapshot that is being read or received prevents this.
 ///
 /// # Errors
-/// [`StoreFault`] if something may be left. No data is lost.
+/// [`StoreFault`] if compacted data may remain. No data is lost.
 pub fn erase(store: &Store) -> Result<bool, StoreFault> {
     let live = store.live();
     let compacted = live.core.read().state.compacted();
@@ -51,7 +50,7 @@ pub fn erase(store: &Store) -> Result<bool, StoreFault> {
     }
 
     match run_passes(&worker, &mut erase_state, compacted) {
-        // The pass that has failed may have freed enough.
+        // Retry once, because the failed pass may itself have freed enough space.
         Err(StoreFault::NoSpace { .. }) => run_passes(&worker, &mut erase_state, compacted),
         result => result,
     }
@@ -69,8 +68,8 @@ fn run_passes(
         erase_state
             .pass
             .get_or_insert_with(|| ErasePass::new(compacted));
-        let is_replaced = !Arc::ptr_eq(worker.live, &worker.store.live());
-        if is_replaced || worker.step(&mut erase_state.pass)? == EraseStep::Waiting {
+        let is_generation_replaced = !Arc::ptr_eq(worker.live, &worker.store.live());
+        if is_generation_replaced || worker.step(&mut erase_state.pass)? == EraseStep::Waiting {
             return Ok(false);
         }
     }
@@ -90,23 +89,22 @@ pub fn reclaim_disk_space(store: &Store) -> Result<(), StoreFault> {
 /// is the time since 1970.
 ///
 /// # Errors
-/// [`StoreFault`] at the end of a pass that may have left something. The next one begins after
-/// another `delay`.
+/// [`StoreFault`] at the end of a pass that may not have erased everything. The next one begins
+/// after another `delay`.
 pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<EraseStep, StoreFault> {
     let live = store.live();
     let Some(mut erase_state) = live.erasure.try_lock() else {
         return Ok(EraseStep::Waiting);
     };
 
-    // On a full disk, a job would stay in the writer's queue until there is space, and backups
-    // would wait behind it.
-    if store.inner.dir.free_bytes().map_err(EngineError::from)?
-        <= store.inner.options.sled.reserve_bytes
-    {
+    // Do nothing on a full disk. The closures passed to `run_job` would stay in the writer's queue
+    // until there is space, and backups would wait behind them.
+    let free_bytes = store.inner.dir.free_bytes().map_err(EngineError::from)?;
+    if free_bytes <= store.inner.options.sled.reserve_bytes {
         return Ok(EraseStep::Idle);
     }
 
-    // Write the second replicas of dictionaries, which a store of an earlier release lacks.
+    // Each dictionary is stored twice, except by earlier releases. Write any missing copies.
     if !erase_state.has_dictionary_replicas && !live.dictionaries.numbers().is_empty() {
         live.run_job(|edit| {
             edit.builder
@@ -144,9 +142,10 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
     worker.step(&mut erase_state.pass)
 }
 
-/// Whether a compaction has not been erased completely.
+/// Whether a compaction has not been erased, or old dictionaries are still waiting to be deleted.
 ///
-/// A pass also removes a lost dictionary, once its frames have been repaired or swept.
+/// A pass is also needed to remove an unreadable dictionary, which succeeds once the data that were
+/// compressed with it have been repaired or swept.
 fn needs_erase_pass(live: &LiveGeneration, compacted: i64) -> Result<bool, StoreFault> {
     let ledger = EraseLedger::read(&*live.engine)?;
     Ok(ledger.erased_revision < compacted

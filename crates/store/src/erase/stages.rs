@@ -1,5 +1,5 @@
 //! The stages of an erasure pass. After a restart, the pass begins again at the first stage;
-//! completed stages have little left to do.
+//! stages that were already completed then finish quickly.
 //!
 //! A pass removes every trace of compacted values from the disk. It sweeps (deletes their records),
 //! replaces the compression dictionaries that were trained on them, saves the key index again, and
@@ -23,7 +23,7 @@ use crate::{
     sweep::SweepStep,
 };
 
-/// The result of a slice of erasing.
+/// The result of one slice, a short step of an erasure pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EraseStep {
     /// There may be more to do.
@@ -51,16 +51,17 @@ pub(super) struct EraseWorker<'a> {
 }
 
 impl EraseWorker<'_> {
-    /// Does a slice of a pass, and removes the pass at its end. Only then is a fault returned.
+    /// Does a slice of a pass, and sets `pass` to `None` once it has finished. A fault is recorded
+    /// in the pass, and returned only at its end.
     pub(super) fn step(&self, pass: &mut Option<ErasePass>) -> Result<EraseStep, StoreFault> {
-        let Some(current) = pass else {
+        let Some(current_pass) = pass else {
             return Ok(EraseStep::Idle);
         };
 
-        match self.advance(current) {
-            Ok(Some(stage)) => current.stage = stage,
+        match self.advance(current_pass) {
+            Ok(Some(stage)) => current_pass.stage = stage,
             Ok(None) => return Ok(EraseStep::Waiting),
-            Err(fault) => current.fail(self.live.record_damage(fault)),
+            Err(fault) => current_pass.fail(self.live.record_damage(fault)),
         }
 
         if let Some(finished_pass) = pass.take_if(|pass| pass.stage == EraseStage::Finished) {
@@ -91,8 +92,8 @@ impl EraseWorker<'_> {
         }
     }
 
-    /// Sweeps a slice, until the sweep of this compaction is stored. Does not wait for the sweeps
-    /// of later compactions, which may never end.
+    /// Sweeps a slice, or moves to the next stage if the store is swept up to `compacted`. Does not
+    /// wait for the sweeps of later compactions, which may never end.
     fn sweep(&self, compacted: i64) -> Result<Option<EraseStage>, StoreFault> {
         if let Some(meta) = self.live.engine.get(&Key::Meta.to_bytes())?
             && MetaRecord::decode(&meta)?.swept_revision >= compacted
@@ -117,14 +118,14 @@ impl EraseWorker<'_> {
             return Ok(EraseStage::BeginIndexSave);
         }
 
-        self.check_space()?;
+        self.check_space_for_recompression()?;
         let sample_bytes = self.store.inner.dir.maintenance_thresholds().sample_bytes;
         dictionary_rotation::train_replacement(self.live, retirement.dictionaries, sample_bytes)
     }
 
-    /// Recompressing can be faster than the engine frees the old blocks, and must not fill the
-    /// disk.
-    fn check_space(&self) -> Result<(), StoreFault> {
+    /// Checks that the disk has room for a second copy of the data, because recompression can write
+    /// new blocks faster than the engine frees the old ones.
+    fn check_space_for_recompression(&self) -> Result<(), StoreFault> {
         let free_bytes = self
             .store
             .inner
@@ -155,12 +156,13 @@ impl EraseWorker<'_> {
         // The engine keys in this range hold the parts of all saved indexes.
         let from = Key::IndexPart { copy: 0, part: 0 }.to_bytes();
         let to = Key::FIRST_AUTHORS.to_bytes();
-        let mut has_parts = false;
+        let mut has_saved_index_parts = false;
         let range = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
+        // `lengths` visits each key without reading its value.
         self.live
             .engine
-            .lengths(range, &mut |_, _| has_parts = true)?;
-        if !has_parts {
+            .lengths(range, &mut |_, _| has_saved_index_parts = true)?;
+        if !has_saved_index_parts {
             return Ok(Some(EraseStage::BeginFileRewrite));
         }
 
@@ -183,6 +185,7 @@ impl EraseWorker<'_> {
         Ok(Some(EraseStage::SaveIndex))
     }
 
+    /// Saves the next part of the key index, and moves to the next stage after the last one.
     fn save_index(&self) -> Result<EraseStage, StoreFault> {
         self.store.save_index_step()?;
         if self.live.maintenance.lock().index_save.is_some() {
@@ -197,7 +200,7 @@ impl EraseWorker<'_> {
     fn begin_file_rewrite(&self) -> Result<EraseStage, StoreFault> {
         self.store.sync()?;
         if self.pace == ErasePace::Background {
-            // In a job, because an idle writer would not notice the work.
+            // Run this as a job, which wakes the writer. An idle one would not notice the new work.
             self.live
                 .run_job(|edit| Ok(edit.engine.begin_defragmenting()?))?;
         }
@@ -227,13 +230,13 @@ impl EraseWorker<'_> {
     }
 
     fn finish_pass(&self, pass: ErasePass) -> Result<(), StoreFault> {
-        let erased = pass.fault.is_none().then_some(pass.compacted);
+        let erased_revision = pass.fault.is_none().then_some(pass.compacted);
         let update_result = self.live.run_job(move |edit| {
             EraseLedger::update(edit.engine, edit.batch, |ledger| {
-                // Also after a fault, so that the next pass waits for a whole delay again.
+                // Reset this even after a fault, so that the next pass waits for the whole delay.
                 ledger.pending_since_s = None;
-                if let Some(erased) = erased {
-                    ledger.erased_revision = ledger.erased_revision.max(erased);
+                if let Some(erased_revision) = erased_revision {
+                    ledger.erased_revision = ledger.erased_revision.max(erased_revision);
                     ledger.retirement = None;
                 }
             })

@@ -30,7 +30,8 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Key prefixes of two kinds of objects. Each also occurs throughout the objects' values.
+/// Key prefixes of two kinds of test objects, which are key-value pairs: those to erase and those
+/// to keep. Each prefix also occurs throughout the objects' values.
 const SECRET: &str = "s3cr3t-pw";
 const KEPT: &str = "kept";
 /// A revision near the end of the 200 objects of `store_with_compacted_secrets`, which
@@ -55,7 +56,9 @@ fn open_store(dir: &SimDir) -> Store {
 fn apply(store: &Store, commands: impl IntoIterator<Item = Command>) {
     let first = store.applied().map_or(1, |point| point.index + 1);
     let entries: Vec<_> = (first..).zip(commands.into_iter().map(Some)).collect();
-    store.apply(&entries, Bytes::new()).unwrap();
+    let raft_state = Bytes::new();
+    store.apply(&entries, raft_state).unwrap();
+    // Wait until the engine has all queued writes.
     let live = store.live();
     live.wait_written(live.queue.pushed_count()).unwrap();
 }
@@ -67,7 +70,8 @@ fn shared_text(kind: &str) -> String {
         .collect()
 }
 
-/// Objects of a kind have much in common with each other, and little with themselves.
+/// Puts one object for each number, taking the kinds in turn. Values of one kind share most of
+/// their text, but contain little repetition, so they compress well only with a dictionary.
 fn put_objects(store: &Store, kinds: &[&str], numbers: Range<usize>) {
     let texts: Vec<_> = kinds.iter().copied().map(shared_text).collect();
     for first in numbers.clone().step_by(10) {
@@ -83,7 +87,8 @@ fn put_objects(store: &Store, kinds: &[&str], numbers: Range<usize>) {
 }
 
 fn compact(store: &Store) {
-    // A deletion at the compacted revision would stay, with its key.
+    // Write one more revision first, because a compaction keeps a deletion at the compacted
+    // revision, including its key.
     apply(
         store,
         [Command::Put(Put {
@@ -143,8 +148,7 @@ fn engine_pairs(store: &Store) -> Vec<(Bytes, Bytes)> {
         .collect()
 }
 
-/// The kinds of values in the engine that contain a word once they are decompressed, with the
-/// dictionaries in the engine.
+/// The kinds of engine values that contain a word once they are decompressed.
 fn find_traces(store: &Store, word: &str) -> BTreeSet<&'static str> {
     let dictionaries = Dictionaries::load(&*store.live().engine).unwrap();
     engine_pairs(store)
@@ -157,7 +161,10 @@ fn find_traces(store: &Store, word: &str) -> BTreeSet<&'static str> {
                     .unwrap();
                 unpacked
                     .records()
-                    .any(|record| contains(record.unwrap().1, word))
+                    .any(|record| {
+                        let (_revision, encoded) = record.unwrap();
+                        contains(encoded, word)
+                    })
                     .then_some("block")
             }
             Key::IndexPart { .. } => {
@@ -199,7 +206,8 @@ fn is_in_files(path: &Path, word: &str) -> bool {
 }
 
 fn hash(store: &Store) -> u32 {
-    store.hash_kv(0).unwrap().hash
+    let latest_revision = 0;
+    store.hash_kv(latest_revision).unwrap().hash
 }
 
 fn snapshot_chunks(view: &SnapshotView) -> Vec<Bytes> {
@@ -222,9 +230,9 @@ fn install_snapshot(view: &SnapshotView, to: &Store) {
 }
 
 fn copy_by_snapshot(from: &Store) -> Store {
-    let member = open_store(&SimDir::new());
-    install_snapshot(&from.snapshot().unwrap(), &member);
-    member
+    let receiver = open_store(&SimDir::new());
+    install_snapshot(&from.snapshot().unwrap(), &receiver);
+    receiver
 }
 
 fn run_erase_step(store: &Store) -> EraseStep {
@@ -277,7 +285,8 @@ fn block_at(store: &Store, main: i64) -> Block {
         .unwrap()
 }
 
-/// Release 0.1.2 needs dense numbers, and compresses with the last dictionary. Returns their count.
+/// Checks what release 0.1.2 requires: dictionaries are numbered without gaps, and the last one is
+/// usable for compression. Returns their count.
 fn check_dictionary_numbers(store: &Store) -> usize {
     let mut stored = engine_pairs(store);
     stored.retain(|(key, _)| matches!(Key::from_bytes(key), Ok(Key::Dictionary(_))));
@@ -298,7 +307,7 @@ fn check_dictionary_numbers(store: &Store) -> usize {
 #[test]
 fn erase_removes_compacted_values_from_files_and_snapshots_during_reads() {
     let erase_methods: [fn(&Store); 2] = [|store| store.defragment().unwrap(), erase_in_steps];
-    for erase in erase_methods {
+    for erase_method in erase_methods {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), options(Drive::Thread)).unwrap();
         write_and_compact_secrets(&store, 1800);
@@ -306,7 +315,7 @@ fn erase_removes_compacted_values_from_files_and_snapshots_during_reads() {
         let hash_before = hash(&store);
 
         std::thread::scope(|scope| {
-            let eraser = scope.spawn(|| erase(&store));
+            let eraser = scope.spawn(|| erase_method(&store));
             // Objects 0, 3, 6 and so on are secrets, so these numbers belong to kept ones.
             for number in (1..1800)
                 .step_by(3)
@@ -399,6 +408,7 @@ fn erase_delay_survives_restarts_and_a_wrong_clock_and_the_pass_runs_once() {
     while erase_step(&store, 11 * DAY, DAY).unwrap() == EraseStep::Worked {}
     assert!(find_traces(&store, SECRET).is_empty());
 
+    // After a complete pass, further calls queue no work for the writer.
     let pushed_before = store.live().queue.pushed_count();
     for days in 12..20 {
         assert_eq!(
@@ -418,8 +428,8 @@ fn a_power_cut_after_any_batch_loses_nothing_and_the_next_pass_completes() {
         let dir = original.fork();
         let store = open_store(&dir);
         assert!(erase(&store).unwrap());
-        let batches = dir.unsynced();
-        assert!(batches > 10);
+        let unsynced_batches = dir.unsynced();
+        assert!(unsynced_batches > 10);
 
         dir.crash(kept_batches);
         let store = open_store(&dir);
@@ -431,7 +441,7 @@ fn a_power_cut_after_any_batch_loses_nothing_and_the_next_pass_completes() {
             find_traces(&store, SECRET).is_empty(),
             "after {kept_batches} batches"
         );
-        if kept_batches == batches {
+        if kept_batches == unsynced_batches {
             break;
         }
     }
@@ -441,24 +451,32 @@ fn a_power_cut_after_any_batch_loses_nothing_and_the_next_pass_completes() {
 fn erase_keeps_open_snapshots_unchanged_and_fetched_blocks_readable() {
     let (_dir, store) = store_with_compacted_secrets();
     run_until_partly_recompressed(&store);
-    let fetched = block_at(&store, LATE_REVISION);
+    let fetched_block = block_at(&store, LATE_REVISION);
     let view = store.snapshot().unwrap();
-    let before = snapshot_chunks(&view);
+    let chunks_before = snapshot_chunks(&view);
 
+    // An open snapshot blocks erasing, and its contents do not change.
     assert!(!erase(&store).unwrap());
-    assert_eq!(snapshot_chunks(&view), before);
+    assert_eq!(snapshot_chunks(&view), chunks_before);
     drop(view);
 
-    let member = copy_by_snapshot(&store);
-    assert!(find_traces(&member, SECRET).contains("dictionary"));
-    assert!(erase(&member).unwrap());
-    assert!(find_traces(&member, SECRET).is_empty());
+    // A snapshot of a partly erased store carries the old dictionary, which its receiver erases.
+    let receiver = copy_by_snapshot(&store);
+    assert!(find_traces(&receiver, SECRET).contains("dictionary"));
+    assert!(erase(&receiver).unwrap());
+    assert!(find_traces(&receiver, SECRET).is_empty());
 
-    let read_fetched = || format!("{:?}", fetched.unpack(&store.live().dictionaries).unwrap());
-    let before = read_fetched();
+    // A block that a reader fetched before it was recompressed stays readable for several passes.
+    let read_fetched = || {
+        format!(
+            "{:?}",
+            fetched_block.unpack(&store.live().dictionaries).unwrap()
+        )
+    };
+    let records_before = read_fetched();
     for _ in 0..3 {
         assert!(erase(&store).unwrap());
-        assert_eq!(read_fetched(), before);
+        assert_eq!(read_fetched(), records_before);
         compact(&store);
     }
 }
@@ -493,6 +511,7 @@ fn a_damaged_block_keeps_the_dictionaries_and_does_not_stop_the_writer() {
     }
     assert_eq!(store.live().dictionaries.numbers(), numbers);
 
+    // Flipping the bit back repairs the block.
     flip_bit(&store, damaged);
     assert!(erase(&store).unwrap());
     assert!(find_traces(&store, SECRET).is_empty());
@@ -557,7 +576,7 @@ fn either_copy_of_a_dictionary_restores_the_other() {
 #[test]
 fn lost_dictionary_affects_only_its_frames_and_can_be_reloaded() {
     let (_dir, store) = store_with_compacted_secrets();
-    let flip_both = || {
+    let flip_bit_in_both_copies = || {
         flip_bit(&store, Key::Dictionary(0));
         flip_bit(
             &store,
@@ -568,13 +587,13 @@ fn lost_dictionary_affects_only_its_frames_and_can_be_reloaded() {
         );
     };
 
-    flip_both();
+    flip_bit_in_both_copies();
     let dictionaries = Dictionaries::load(&*store.live().engine).unwrap();
     // Revision 5 was written before the dictionary was trained, and revision 70 after.
     assert!(block_at(&store, 5).unpack(&dictionaries).is_ok());
     assert!(block_at(&store, 70).unpack(&dictionaries).is_err());
 
-    flip_both();
+    flip_bit_in_both_copies();
     dictionaries
         .repair(&*store.live().engine, &mut Batch::default())
         .unwrap();

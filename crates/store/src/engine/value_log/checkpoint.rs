@@ -20,29 +20,31 @@ use super::{
 };
 use crate::engine::guard::to_sync_error;
 
-/// Records have no digest until the manifest describes the whole index.
+/// Records of a new manifest have no digest until it describes the whole index.
 const NO_DIGEST: Option<IndexDigest> = None;
 
 impl ValueLog {
-    /// Does a slice of the work; false if there is nothing to do.
+    /// Does one step of a checkpoint if one is due or in progress, and returns whether it did.
     pub(super) fn checkpoint_if_due(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
         // The last step stores the writer's digest, so no write may be pending then.
-        if writer
+        let is_last_step = writer
             .checkpoint
             .as_ref()
-            .is_some_and(|checkpoint| checkpoint.cursor.is_none())
-        {
+            .is_some_and(|checkpoint| checkpoint.cursor.is_none());
+        if is_last_step {
             self.commit(writer)?;
         }
 
         // A manifest may grow to three times the size of the entries. The fixed allowance keeps a
         // small one from being replaced all the time.
-        let bytes_max = self.options.index_allowance_bytes / 16 + 3 * writer.index_bytes;
-        let is_too_long = writer
+        let manifest_allowance_bytes = self.options.index_allowance_bytes / 16;
+        let bytes_max = manifest_allowance_bytes + 3 * writer.index_entry_bytes;
+        let is_missing_or_too_long = writer
             .manifest
             .as_ref()
             .is_none_or(|manifest| manifest.size_bytes > bytes_max);
-        let is_due = is_too_long || writer.needs_checkpoint || writer.checkpoint.is_some();
+        let is_due =
+            is_missing_or_too_long || writer.needs_checkpoint || writer.checkpoint.is_some();
         if is_due {
             self.checkpoint_step(writer)?;
         }
@@ -61,7 +63,7 @@ impl ValueLog {
     /// checkpoint begins again.
     fn checkpoint_step(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         let Some(mut checkpoint) = writer.checkpoint.take() else {
-            self.index_dirs.check_space(writer.index_bytes)?;
+            self.index_dirs.check_space(writer.index_entry_bytes)?;
             writer.checkpoint = Some(CheckpointProgress {
                 manifest: Manifest::create(&*self.manifest_dir)?,
                 cursor: Some(Bound::Unbounded),
@@ -75,7 +77,7 @@ impl ValueLog {
             return self.finish_checkpoint(writer, checkpoint.manifest);
         };
 
-        let batch = self.read_entries(&from)?;
+        let batch = self.read_next_slice(&from)?;
         checkpoint.cursor = batch
             .writes
             .last()
@@ -93,8 +95,8 @@ impl ValueLog {
         Ok(())
     }
 
-    /// The next entries, from memory. Inline values are verified.
-    fn read_entries(&self, from: &Bound<Bytes>) -> Result<Batch, EngineError> {
+    /// The next entries to copy. Values that are stored in the index itself are verified.
+    fn read_next_slice(&self, from: &Bound<Bytes>) -> Result<Batch, EngineError> {
         let memory_index = self.memory_index.read();
         let mut batch = Batch::default();
         for (key, location) in memory_index
@@ -133,7 +135,7 @@ impl ValueLog {
 }
 
 /// Adds a commit to the manifest that is being written.
-pub(super) fn mirror_batch(writer: &mut WriterState, batch: &Batch) {
+pub(super) fn mirror_to_new_manifest(writer: &mut WriterState, batch: &Batch) {
     if let Some(checkpoint) = &mut writer.checkpoint
         && let Err(error) = checkpoint.manifest.append(batch, NO_DIGEST)
     {

@@ -2,8 +2,8 @@
 //! deletes them.
 //!
 //! The files contain nothing but values, so the live ones are found by a walk over the locations in
-//! memory. It takes a few milliseconds for a million keys, which is little beside copying a file.
-//! Files without live values need none.
+//! memory. It takes a few milliseconds for a million keys, which is far less than copying a file.
+//! Files without live values are deleted without a walk.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -15,20 +15,21 @@ use super::{
     writer_state::{CleaningMode, CleaningProgress, WriterState},
 };
 
-/// Bytes copied per slice, while writes wait. Few, because their sync competes with that of the
-/// log.
+/// Bytes copied in one slice of cleaning, during which writes wait. It is small, because syncing
+/// the copies competes with syncs of the Raft log.
 const SLICE_BYTES: usize = 128 << 10;
 /// A slice of cleaning examines this many times `entries_per_slice` locations. They are in memory,
 /// and so cheaper than the index entries that a slice of a rebuild copies.
-const LOCATIONS_PER_ENTRY: usize = if cfg!(test) { 1 } else { 32 };
+const SLICE_LENGTH_FACTOR: usize = if cfg!(test) { 1 } else { 32 };
 /// Number of files that are tolerated, however small they are.
 const SMALL_FILES_TOLERATED: u64 = 8;
 
-/// The garbage that may stay: half of the live bytes, and two fifths in a large store. With less,
-/// the same values would be copied more often.
+/// How much garbage may remain: a fixed allowance, plus a share of the live bytes. A lower limit
+/// would make cleaning copy the same values more often.
 fn tolerated_garbage_bytes(live_bytes: u64, options: &ValueLogOptions) -> u64 {
-    options.garbage_allowance_bytes
-        + (live_bytes / 2).min(live_bytes / 5 * 2 + options.file_bytes_max)
+    let small_store_limit = live_bytes / 2;
+    let large_store_limit = live_bytes / 5 * 2 + options.file_bytes_max;
+    options.garbage_allowance_bytes + small_store_limit.min(large_store_limit)
 }
 
 /// Chooses the files to clean next.
@@ -53,21 +54,21 @@ fn choose_files_to_clean(
     // There are too many files once they average less than about a quarter of the target size.
     let files_max = SMALL_FILES_TOLERATED + 4 * (live_bytes + garbage_bytes) / file_bytes;
     // The garbage that the chosen files should free. With `u64::MAX`, all candidates are wanted.
-    let mut excess_bytes =
+    let mut bytes_to_free =
         garbage_bytes.saturating_sub(tolerated_garbage_bytes(live_bytes, options));
     if let CleaningMode::Defragment { last_file } = mode {
         usages.retain(|usage| usage.number <= last_file && usage.garbage_bytes() > 0);
-        excess_bytes = u64::MAX;
+        bytes_to_free = u64::MAX;
     }
 
-    if excess_bytes > 0 {
+    if bytes_to_free > 0 {
         // Files with the highest share of garbage first. The key is the live share in fixed point.
         usages.sort_by_key(|usage| usage.live_bytes.saturating_mul(1 << 16) / usage.size_bytes);
     } else if has_disk_space && usages.len() as u64 > files_max {
         // Restarts left many small files: merge the smaller half of them.
         usages.sort_by_key(|usage| usage.size_bytes);
         usages.truncate(usages.len() / 2);
-        excess_bytes = u64::MAX;
+        bytes_to_free = u64::MAX;
     }
 
     // The first file is chosen even if it exceeds the budget, so a budget of 0 yields just one.
@@ -78,10 +79,10 @@ fn choose_files_to_clean(
     };
     let mut chosen = BTreeSet::new();
     for usage in usages {
-        if excess_bytes == 0 || (usage.live_bytes > copy_budget_bytes && !chosen.is_empty()) {
+        if bytes_to_free == 0 || (usage.live_bytes > copy_budget_bytes && !chosen.is_empty()) {
             break;
         }
-        excess_bytes = excess_bytes.saturating_sub(usage.garbage_bytes());
+        bytes_to_free = bytes_to_free.saturating_sub(usage.garbage_bytes());
         copy_budget_bytes = copy_budget_bytes.saturating_sub(usage.live_bytes);
         chosen.insert(usage.number);
     }
@@ -89,7 +90,7 @@ fn choose_files_to_clean(
 }
 
 impl ValueLog {
-    /// Does a slice of the work; false if there is nothing to do.
+    /// Does one slice of cleaning. Returns false if there is nothing to clean.
     pub(super) fn clean_step(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
         let Some(mut cleaning) = writer.cleaning.take() else {
             return self.begin_cleaning(writer);
@@ -105,6 +106,7 @@ impl ValueLog {
         Ok(true)
     }
 
+    /// Chooses the files to clean. Returns false if there are none.
     fn begin_cleaning(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
         let mut usages = self.files.usages();
         // A file with an unreadable live value cannot be emptied, so cleaning it would free
@@ -112,8 +114,8 @@ impl ValueLog {
         usages.retain(|usage| usage.live_bytes == 0 || self.files.is_readable(usage.number));
         let live_bytes: u64 = usages.iter().map(|usage| usage.live_bytes).sum();
 
-        // Nothing is freed before all chosen files are copied, so with little space they go one by
-        // one.
+        // Nothing is freed before all chosen files are copied, so with little space they are
+        // cleaned one at a time.
         let has_disk_space = self
             .index_dirs
             .check_space(self.options.copy_budget_bytes(live_bytes))
@@ -154,11 +156,11 @@ impl ValueLog {
         }
 
         let mut moved = Vec::new();
-        let mut bytes = 0;
+        let mut moved_bytes = 0;
         let mut cursor = None;
-        // Readers do not wait for this lock, because nobody else can write.
+        // Holding this lock blocks no reader: only the holder of `writer` takes it for writing.
         let memory_index = self.memory_index.read();
-        for ((key, location), examined) in memory_index
+        for ((key, location), examined_count) in memory_index
             .locations
             .iter_from(borrow_bound(from))
             .zip(1..)
@@ -168,11 +170,11 @@ impl ValueLog {
                 && files.contains(&extent.file)
                 && let Ok(value) = self.files.file_for_extent(extent).read(extent)
             {
-                bytes += value.len();
+                moved_bytes += value.len();
                 moved.push((Bytes::copy_from_slice(key), Some(value)));
             }
-            if bytes >= SLICE_BYTES
-                || examined >= LOCATIONS_PER_ENTRY * self.options.entries_per_slice
+            if moved_bytes >= SLICE_BYTES
+                || examined_count >= SLICE_LENGTH_FACTOR * self.options.entries_per_slice
             {
                 cursor = Some(Bound::Excluded(Bytes::copy_from_slice(key)));
                 break;
@@ -180,7 +182,8 @@ impl ValueLog {
         }
         drop(memory_index);
 
-        self.write(writer, &moved)?;
+        // Writing the values again gives them locations in the newest file.
+        self.stage_writes(writer, &moved)?;
         if cursor.is_some() && !self.has_live_values(files) {
             return Ok(None);
         }

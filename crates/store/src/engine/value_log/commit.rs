@@ -20,7 +20,8 @@ impl ValueLog {
     /// After [`EngineError::NoSpace`] they are still pending.
     pub(super) fn commit(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         self.ensure_manifest(writer)?;
-        if writer.pending_since.is_none() {
+        let has_pending_writes = writer.pending_since.is_some();
+        if !has_pending_writes {
             return Ok(());
         }
 
@@ -37,7 +38,7 @@ impl ValueLog {
         self.add_to_manifest(writer, &batch)?;
         self.with_index(|index| index.batch(&batch))?;
 
-        // Freed after the lock is released.
+        // Take the map out first, so that it is freed after the lock is released.
         let committed = std::mem::take(&mut self.memory_index.write().pending);
         drop(committed);
         writer.pending_bytes = 0;
@@ -45,8 +46,8 @@ impl ValueLog {
 
         // An index or a manifest that is being built needs the batch too.
         self.mirror_to_new_index(writer, &batch);
-        checkpoint::mirror_batch(writer, &batch);
-        writer.sled_bytes = self.with_index(|index| index.size())?.disk_bytes;
+        checkpoint::mirror_to_new_manifest(writer, &batch);
+        writer.sled_disk_bytes = self.with_index(|index| index.size())?.disk_bytes;
         self.update_index_size(writer);
         Ok(())
     }
@@ -56,8 +57,8 @@ impl ValueLog {
             .manifest
             .as_mut()
             .expect("a commit begins by ensuring it");
-        // The manifest already has the batch if the index had no space for it, or was behind at
-        // startup.
+        // Equal digests mean that the manifest already has the batch. That happens if an earlier
+        // commit failed because sled had no space, or if sled was behind the manifest at startup.
         if manifest.digest == Some(writer.digest) {
             return Ok(());
         }

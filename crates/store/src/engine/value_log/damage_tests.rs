@@ -69,8 +69,8 @@ fn command_at(index: u64) -> Command {
     })
 }
 
-/// Opens a store, which verifies its leases, and applies some more entries. Returns the applied
-/// index and the hash.
+/// Opens a store, which verifies its leases, and applies `entry_count` more entries. Returns the
+/// applied index and the hash.
 fn open_and_apply(dir: &Path, entry_count: u64) -> Result<(u64, HashKv), OpenError> {
     let store = Store::open(dir, Options::default())?;
     let applied = store.applied().map_or(0, |point| point.index);
@@ -82,7 +82,17 @@ fn open_and_apply(dir: &Path, entry_count: u64) -> Result<(u64, HashKv), OpenErr
         store.sync().unwrap();
     }
 
-    Ok((applied + entry_count, store.hash_kv(0).unwrap()))
+    let latest_revision = 0;
+    Ok((
+        applied + entry_count,
+        store.hash_kv(latest_revision).unwrap(),
+    ))
+}
+
+/// The applied index and the hash of the store in a directory.
+fn open_and_read_state(dir: &Path) -> Result<(u64, HashKv), OpenError> {
+    let entry_count = 0;
+    open_and_apply(dir, entry_count)
 }
 
 /// The files of a store at two times.
@@ -90,7 +100,7 @@ struct Fixture {
     older_files: FileContents,
     files: FileContents,
     /// The applied index and the hash of the store in `files`.
-    state: (u64, HashKv),
+    expected_state: (u64, HashKv),
 }
 
 fn fixture() -> Fixture {
@@ -98,11 +108,11 @@ fn fixture() -> Fixture {
     open_and_apply(dir.path(), 6).unwrap();
     let older_files = read_all_files(dir.path());
 
-    let state = open_and_apply(dir.path(), 6).unwrap();
+    let expected_state = open_and_apply(dir.path(), 6).unwrap();
     Fixture {
         older_files,
         files: read_all_files(dir.path()),
-        state,
+        expected_state,
     }
 }
 
@@ -136,7 +146,7 @@ fn store_survives_damage_to_any_one_file_except_value_files() {
     let Fixture {
         older_files,
         files,
-        state,
+        expected_state,
     } = fixture();
     for (path, bytes) in files.iter().filter(|(path, _)| !is_value_file(path)) {
         for (number, damaged_version) in damaged_versions(bytes, older_files.get(path))
@@ -148,10 +158,11 @@ fn store_survives_damage_to_any_one_file_except_value_files() {
             damaged_files.extend(damaged_version.map(|bytes| (path.clone(), bytes)));
             let dir = write_to_temp_dir(&damaged_files);
 
-            let read_state = |dir: &Path| open_and_apply(dir, 0).map_err(|error| error.to_string());
+            let read_state =
+                |dir: &Path| open_and_read_state(dir).map_err(|error| error.to_string());
             assert_eq!(
                 read_state(dir.path()),
-                Ok(state),
+                Ok(expected_state),
                 "{}, harm {number}",
                 path.display()
             );
@@ -167,7 +178,7 @@ fn store_survives_damage_to_any_one_file_except_value_files() {
             repaired_files.retain(|path, _| !path.ends_with(other_copy));
             assert_eq!(
                 read_state(write_to_temp_dir(&repaired_files).path()),
-                Ok(state),
+                Ok(expected_state),
                 "{}, after harm {number}",
                 path.display()
             );
@@ -180,7 +191,7 @@ fn store_without_a_manifest_opens_completely_or_is_left_unchanged() {
     let Fixture {
         older_files,
         mut files,
-        state,
+        expected_state,
     } = fixture();
     files.retain(|path, _| !path.ends_with("MANIFEST"));
     let db = files
@@ -188,17 +199,20 @@ fn store_without_a_manifest_opens_completely_or_is_left_unchanged() {
         .find(|path| path.ends_with("db"))
         .unwrap()
         .clone();
-    // Neither the loss of the index's marker nor an unfinished snapshot of sled may matter.
+    // The store must open even without the file that marks the index as complete, and with an
+    // unfinished snapshot of sled.
     files.remove(&db.with_file_name("COMPLETE"));
     files.insert(
         db.with_file_name("snap.00000000FFFFFFFF.generating"),
         Vec::new(),
     );
     assert_eq!(
-        open_and_apply(write_to_temp_dir(&files).path(), 0).unwrap(),
-        state
+        open_and_read_state(write_to_temp_dir(&files).path()).unwrap(),
+        expected_state
     );
 
+    // With sled's file damaged too, the store either opens with all its data, or reports the damage
+    // and changes no file.
     let mut rejected_count = 0;
     for damaged_version in damaged_versions(&files[&db], older_files.get(&db))
         .into_iter()
@@ -206,8 +220,8 @@ fn store_without_a_manifest_opens_completely_or_is_left_unchanged() {
     {
         files.insert(db.clone(), damaged_version);
         let dir = write_to_temp_dir(&files);
-        match open_and_apply(dir.path(), 0) {
-            Ok(opened) => assert_eq!(opened, state),
+        match open_and_read_state(dir.path()) {
+            Ok(opened) => assert_eq!(opened, expected_state),
             Err(error) => {
                 assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
                 assert!(read_all_files(dir.path()) == files, "a file has changed");
@@ -223,7 +237,7 @@ fn outdated_current_file_does_not_lose_the_live_generation() {
     let Fixture {
         older_files,
         files,
-        state,
+        expected_state,
     } = fixture();
     let dir = write_to_temp_dir(&files);
     // `CURRENT` will name generation 1, but the data is in 2, and 3 is an incomplete one.
@@ -239,7 +253,7 @@ fn outdated_current_file_does_not_lose_the_live_generation() {
     )
     .unwrap();
 
-    assert_eq!(open_and_apply(dir.path(), 0).unwrap(), state);
+    assert_eq!(open_and_read_state(dir.path()).unwrap(), expected_state);
     assert!(!dir.path().join("generation-3").exists());
 }
 
@@ -247,6 +261,7 @@ fn outdated_current_file_does_not_lose_the_live_generation() {
 fn outdated_index_is_rejected_without_deleting_moved_values() {
     let open = |dir: &Path| {
         ValueLog::open_verified(dir, &SledOptions::default(), EngineSchema::NONE, |_| Ok(()))
+            .map(|(engine, ())| engine)
     };
 
     let dir = tempfile::tempdir().unwrap();
@@ -254,19 +269,22 @@ fn outdated_index_is_rejected_without_deleting_moved_values() {
     // The first value becomes garbage, so that defragmenting moves the second to a new file.
     batch.put("key".into(), vec![1; 500].into());
     batch.put("key".into(), vec![2; 500].into());
-    open(dir.path()).unwrap().0.batch(&batch).unwrap();
-    let mut outdated = read_all_files(dir.path());
-    open(dir.path()).unwrap().0.defragment().unwrap();
+    open(dir.path()).unwrap().batch(&batch).unwrap();
+    let mut outdated_files = read_all_files(dir.path());
+    open(dir.path()).unwrap().defragment().unwrap();
 
     // Combine sled's index from before the move with the value files from after it.
-    outdated.retain(|path, _| !is_value_file(path) && !path.ends_with("MANIFEST"));
-    outdated.extend(
+    outdated_files.retain(|path, _| !is_value_file(path) && !path.ends_with("MANIFEST"));
+    outdated_files.extend(
         read_all_files(dir.path())
             .into_iter()
             .filter(|(path, _)| is_value_file(path)),
     );
-    let dir = write_to_temp_dir(&outdated);
+    let dir = write_to_temp_dir(&outdated_files);
 
     assert!(open(dir.path()).is_err());
-    assert!(read_all_files(dir.path()) == outdated, "a file has changed");
+    assert!(
+        read_all_files(dir.path()) == outdated_files,
+        "a file has changed"
+    );
 }

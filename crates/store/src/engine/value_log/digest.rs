@@ -6,13 +6,13 @@
 
 use super::slot::{Extent, Location};
 
-/// Independent of the order of the writes that led to the entries. It is stored, so its function
-/// never changes.
+/// The wrapping sum of the hashes of all entries, and thus independent of the order of the writes.
+/// Digests are stored on disk, so the hash function must never change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct IndexDigest(pub(super) u64);
 
 impl IndexDigest {
-    /// Records that a key has moved; `None` stands for no entry.
+    /// Updates the digest for a key whose location changes; `None` stands for no entry.
     pub(super) fn replace(&mut self, key: &[u8], old: Option<Location>, new: Option<Location>) {
         let key_crc = crc32c::crc32c(key);
         let entry_hash = |location: Option<Location>| {
@@ -25,13 +25,16 @@ impl IndexDigest {
     }
 }
 
+/// `extent` is the entry's location, packed into three numbers by `Location::to_packed`.
 fn hash_entry(key_crc: u32, extent: Extent) -> u64 {
-    let join = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
-    mix(mix(join(key_crc, extent.bytes)) ^ join(extent.file, extent.offset))
+    let concat_u32 = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
+    splitmix64(
+        splitmix64(concat_u32(key_crc, extent.bytes)) ^ concat_u32(extent.file, extent.offset),
+    )
 }
 
-/// A step of splitmix64.
-fn mix(number: u64) -> u64 {
+/// One step of the SplitMix64 generator, used as a hash function.
+fn splitmix64(number: u64) -> u64 {
     let mut x = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use super::{Engine, EngineError, ValueLog, image::IndexImage};
 
 impl ValueLog {
-    /// Calls the index, and remembers if it is damaged.
+    /// Runs `call` on the index. If it finds corruption, marks the index as damaged.
     pub(super) fn with_index<T>(
         &self,
         call: impl FnOnce(&dyn Engine) -> Result<T, EngineError>,
@@ -26,14 +26,14 @@ impl ValueLog {
         self.with_index(|index| index.sync())
     }
 
-    /// Runs an operation, and once more if the index may have caused its failure. The caller must
-    /// hold no lock of the engine.
+    /// Runs an operation. If it fails in a way that a damaged index could explain, replaces the
+    /// index if necessary, and retries once. The caller must hold no lock of the engine.
     pub(super) fn with_index_fallback<T>(
         &self,
         operation: impl Fn() -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
         match operation() {
-            // Another thread may have replaced the index already.
+            // Retry even if the flag is clear, because another thread may have replaced the index.
             Err(error @ (EngineError::Corrupt(_) | EngineError::Stopped(_))) => {
                 if self.is_index_damaged.load(Ordering::Relaxed) {
                     self.replace_index(error)?;
@@ -67,6 +67,7 @@ impl ValueLog {
         *self.recovered_error.lock() = Some(cause);
         *self.index.write() = image.index;
         self.is_index_damaged.store(false, Ordering::Relaxed);
+        // A rebuild in progress starts again from the new index.
         writer.rebuild = None;
         writer.needs_rebuild = true;
         Ok(())

@@ -63,7 +63,7 @@ pub(super) struct ValueAppender {
     next_number: u32,
     /// The file that receives values, and its number. If `None`, the next value starts a new file.
     active: Option<(u32, Arc<ValueFile>)>,
-    /// Size from which on the active file accepts no further batch.
+    /// Once the active file has this size, the next batch starts a new file.
     rotation_bytes: u64,
     unsynced: Vec<Arc<ValueFile>>,
     /// Whether a file was created whose name is not durable yet.
@@ -119,7 +119,7 @@ impl ValueFile {
             .ok_or_else(|| io::Error::other("the file is missing"))
     }
 
-    /// A sector that the disk cannot read is damage, like one with wrong bytes.
+    /// Reads a value. An I/O error is reported as corruption, as wrong bytes would be.
     pub(super) fn read(&self, extent: Extent) -> Result<Bytes, EngineError> {
         let result = self
             .handle()
@@ -165,8 +165,8 @@ impl ValueFiles {
         Ok((files, appender))
     }
 
-    /// Deletes all other files, after `sync_index` has made it durable that the index does not
-    /// refer to them.
+    /// Deletes the value files that the index does not refer to. Calls `sync_index` first, so that
+    /// a crash cannot bring back an older index that needs them.
     pub(super) fn remove_unused(
         &self,
         sync_index: impl FnOnce() -> Result<(), EngineError>,
@@ -191,7 +191,7 @@ impl ValueFiles {
             .is_some_and(|file| !file.is_unreadable.load(Ordering::Relaxed))
     }
 
-    /// Lets cleaning try all files again, because an error of the disk may have passed.
+    /// Lets cleaning try all files again, because a disk error may have been transient.
     pub(super) fn clear_unreadable_flags(&self) {
         for file in self.open_files.read().values() {
             file.is_unreadable.store(false, Ordering::Relaxed);
@@ -232,8 +232,8 @@ impl ValueFiles {
     /// Marks an extent as garbage, because its value was replaced or removed.
     ///
     /// # Panics
-    /// If the extent was released before, or never written.
-    pub(super) fn release(&self, extent: Extent) {
+    /// If the extent is already garbage, or was never written.
+    pub(super) fn mark_as_garbage(&self, extent: Extent) {
         let bytes = u64::from(extent.bytes);
         let file = self.file_for_extent(extent);
         // This may have been the unreadable value, so let cleaning try the file again.
@@ -342,19 +342,19 @@ impl ValueAppender {
         if let Some((number, file)) = &self.active
             && file.size_bytes.load(Ordering::Relaxed) < self.rotation_bytes
         {
-            if !self
+            let is_listed = self
                 .unsynced
                 .iter()
-                .any(|unsynced| Arc::ptr_eq(unsynced, file))
-            {
+                .any(|unsynced| Arc::ptr_eq(unsynced, file));
+            if !is_listed {
                 self.unsynced.push(file.clone());
             }
             return Ok((*number, file.clone()));
         }
 
         let number = self.next_number;
-        // Incremented even if the file cannot be created: what is left of it is deleted when the
-        // engine opens.
+        // The number is used up even if creating the file fails. Any partial file is deleted when
+        // the engine next opens.
         self.next_number = number
             .checked_add(1)
             .ok_or_else(|| io::Error::other("no number is left for a value file"))?;

@@ -27,12 +27,13 @@ const SLED_LAG_BYTES_MAX: usize = 4 << 20;
 /// Where an image comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ImageSource {
-    /// The live index.
+    /// The sled database in the live index directory.
     Sled,
-    /// A copy of it, which is not live yet.
+    /// A copy of that database in another directory, which is not live yet.
     SledCopy,
-    /// The manifest, or nothing in a new engine. The index is in memory, until it is rebuilt.
-    Memory,
+    /// A map in memory, usually read from the manifest, and empty in a new engine. It serves as the
+    /// index until a rebuild has copied it to sled.
+    InMemory,
 }
 
 /// One copy of the index, and the in-memory state that was read from it.
@@ -41,7 +42,7 @@ pub(super) struct IndexImage {
     pub(super) index: Arc<dyn Engine>,
     pub(super) memory_index: MemoryIndex,
     pub(super) digest: IndexDigest,
-    /// Whether both copies agree on it.
+    /// Whether the manifest has confirmed that this is the latest committed state.
     pub(super) is_confirmed: bool,
 }
 
@@ -49,6 +50,7 @@ pub(super) struct IndexImage {
 #[derive(Default)]
 pub(super) struct RecentRecords {
     records: VecDeque<ManifestRecord>,
+    /// The total size of the records' encoded writes.
     bytes: usize,
 }
 
@@ -76,7 +78,8 @@ impl IndexImage {
         for pair in index.scan((Bound::Unbounded, Bound::Unbounded)) {
             let (key, value) = pair?;
             let location = Slot::decode(&value)?.location();
-            digest.replace(&key, locations.insert(&key, location), Some(location));
+            let previous_location = locations.insert(&key, location);
+            digest.replace(&key, previous_location, Some(location));
         }
 
         let pending = BTreeMap::new();
@@ -89,7 +92,8 @@ impl IndexImage {
         })
     }
 
-    /// The last state that the manifest describes before any damage, if there is one.
+    /// Replays the manifest up to its first damaged record. Returns `None` if the result does not
+    /// match the digest in the last intact record.
     pub(super) fn from_manifest(
         manifest_dir: &dyn Disk,
     ) -> Result<Option<IndexImage>, EngineError> {
@@ -100,7 +104,7 @@ impl IndexImage {
             index.batch(&record.to_batch()?)
         })?;
 
-        let image = IndexImage::from_index(Arc::new(index), ImageSource::Memory)?;
+        let image = IndexImage::from_index(Arc::new(index), ImageSource::InMemory)?;
         Ok((Some(image.digest) == expected_digest).then_some(image))
     }
 
@@ -119,7 +123,8 @@ impl IndexImage {
         for record in recent.records.range(last_applied + 1..) {
             for (key, slot) in record.to_batch()?.writes {
                 let slot = slot.as_ref().map(Slot::decode).transpose()?;
-                self.memory_index.set(key, slot, &mut self.digest);
+                self.memory_index
+                    .add_pending_write(key, slot, &mut self.digest);
             }
             if record.digest != Some(self.digest) {
                 return Err(EngineError::Corrupt(

@@ -19,10 +19,10 @@ use crate::engine::{Engine, EngineError, SledEngine, SledOptions, sled_engine::c
 const DIR_PREFIX: &str = "index-";
 /// Name of the file that marks an index as complete.
 const COMPLETE_MARKER: &str = "COMPLETE";
-/// Exists while sled opens the index. If damage makes it hang or abort there, the next start does
-/// without it.
+/// Name of the file that exists while sled opens the index. If damage makes sled hang or abort
+/// there, the next start finds this file and does not use the index.
 const OPENING_MARKER: &str = "OPENING";
-/// Free space without which sled is not opened.
+/// The free space that is required to open sled.
 const FREE_BYTES_TO_OPEN: u64 = 2 << 20;
 
 /// Creates indexes, and knows which one is live.
@@ -30,8 +30,8 @@ pub(super) trait IndexDirs: Send + Sync + 'static {
     /// Opens the live index, if there is one.
     fn open(&self) -> Result<Option<Arc<dyn Engine>>, EngineError>;
 
-    /// Like [`IndexDirs::create`], with the contents of the live index, whose files do not change.
-    /// `None` if there is no index to copy.
+    /// Copies the live index, and opens the copy, which is not live yet. The original's files do
+    /// not change. `None` if there is no index to copy.
     fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError>;
 
     /// Deletes the indexes that are not open. Does nothing while no live index is open.
@@ -124,7 +124,7 @@ impl SledIndexDirs {
         let opened = record_if_failed(&dir, "fill", populate(&dir))
             .map_err(EngineError::from)
             .and_then(|()| SledEngine::open(&dir, &self.options));
-        // If this fails too, `remove_unused` does it later.
+        // After an error, remove the directory. If that fails too, `remove_unused` does it later.
         let next = Arc::new(opened.inspect_err(|_| drop(remove_index_dir(&dir)))?);
 
         open_indexes.next = Some((next.clone(), dir));
@@ -201,15 +201,15 @@ impl IndexDirs for SledIndexDirs {
 
     fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
         let dirs = self.list_dirs()?;
-        // If no index has the `COMPLETE` marker, it was lost. The oldest is then the live one, and
-        // any other an unfinished copy of it.
+        // If no index has the `COMPLETE` marker, the marker was lost. The oldest index is then the
+        // live one, and any other is an unfinished copy of it.
         let Some((live_number, original)) = self.find_live_dir()?.or_else(|| dirs.first().cloned())
         else {
             return Ok(None);
         };
 
-        // A rebuild leaves one extra index. Further ones are from starts that were killed, and must
-        // not fill the disk.
+        // Keep the first index after the live one, which may come from a rebuild. Further ones are
+        // copies made by starts that were killed, and must not fill the disk.
         for (_, dir) in dirs
             .iter()
             .filter(|(number, _)| *number > live_number)

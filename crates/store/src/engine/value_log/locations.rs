@@ -23,7 +23,8 @@ pub(super) struct LocationMap {
 
 #[derive(Debug, Default)]
 struct Page {
-    /// The [`key_prefix`] of the first key, so that a search touches only the page that it ends in.
+    /// The [`key_prefix`] of the first key. A search can usually skip this page without reading
+    /// `keys`.
     first_prefix: u128,
     /// The keys, one after the other.
     keys: Vec<u8>,
@@ -35,11 +36,14 @@ struct PageEntry {
     /// Where its key ends in [`Page::keys`], and the next one begins.
     key_end: u32,
     /// The location, encoded by [`Location::to_packed`] so that an inline one takes no extra space.
-    extent: Extent,
+    packed_location: Extent,
 }
 
 /// The index of a page, and that of an entry in it, which may be one past its last.
 type Position = (usize, usize);
+
+/// The position before all keys.
+const START: Position = (0, 0);
 
 impl LocationMap {
     pub(super) fn get(&self, key: &[u8]) -> Option<Location> {
@@ -53,9 +57,9 @@ impl LocationMap {
         from: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&[u8], Location)> + use<'_> {
         let (first_page, mut start_index) = match from {
-            Bound::Included(key) => self.search(key).0,
+            Bound::Included(key) => self.position_at_or_after(key),
             Bound::Excluded(key) => self.position_after(key),
-            Bound::Unbounded => (0, 0),
+            Bound::Unbounded => START,
         };
 
         // Only the first page starts at `start_index`: taking it leaves 0 for the others.
@@ -83,7 +87,7 @@ impl LocationMap {
         let (from, to) = range;
         let (page, end) = match to {
             Bound::Included(key) => self.position_after(key),
-            Bound::Excluded(key) => self.search(key).0,
+            Bound::Excluded(key) => self.position_at_or_after(key),
             Bound::Unbounded => (self.pages.len(), 0),
         };
 
@@ -107,7 +111,7 @@ impl LocationMap {
 
     /// Sets the location of a key, and returns the previous one.
     pub(super) fn insert(&mut self, key: &[u8], location: Location) -> Option<Location> {
-        let extent = location.to_packed();
+        let packed_location = location.to_packed();
         let ((page_index, index), is_found) = self.search(key);
         if self.pages.is_empty() {
             self.pages.push(Page::default());
@@ -116,11 +120,11 @@ impl LocationMap {
         let page = &mut self.pages[page_index];
         if is_found {
             let previous = page.location(index);
-            page.entries[index].extent = extent;
+            page.entries[index].packed_location = packed_location;
             return Some(previous);
         }
 
-        page.insert(index, key, extent);
+        page.insert(index, key, packed_location);
         if page.entries.len() > PAGE_ENTRIES_MAX {
             let upper = page.split();
             self.pages.insert(page_index + 1, upper);
@@ -140,16 +144,15 @@ impl LocationMap {
         if self.pages[page_index].entries.is_empty() {
             self.pages.remove(page_index);
         } else {
-            self.merge_with_next(page_index);
+            self.merge_with_next_if_small(page_index);
         }
         if let Some(previous) = page_index.checked_sub(1) {
-            self.merge_with_next(previous);
+            self.merge_with_next_if_small(previous);
         }
         Some(location)
     }
 
-    /// Merges two pages if they are small.
-    fn merge_with_next(&mut self, page_index: usize) {
+    fn merge_with_next_if_small(&mut self, page_index: usize) {
         if let [page, next, ..] = &mut self.pages[page_index..]
             && page.entries.len() + next.entries.len() <= PAGE_ENTRIES_MAX / 2
         {
@@ -158,15 +161,16 @@ impl LocationMap {
         }
     }
 
-    /// Where a key is or belongs, and whether it is there.
+    /// The position of a key and `true`, or the position at which to insert it and `false`.
     fn search(&self, key: &[u8]) -> (Position, bool) {
-        // While the engine opens, each key is the highest so far.
+        // Fast path for a key above all others. While the engine opens, that applies to every key.
         if let Some(last) = self.pages.last()
             && last.key(last.entries.len() - 1) < key
         {
             return ((self.pages.len() - 1, last.entries.len()), false);
         }
 
+        // Find the last page whose first key is not above `key`.
         let prefix = key_prefix(key);
         let Some(page_index) = self
             .pages
@@ -175,9 +179,10 @@ impl LocationMap {
             })
             .checked_sub(1)
         else {
-            return ((0, 0), false);
+            return (START, false);
         };
 
+        // Binary search within that page.
         let page = &self.pages[page_index];
         let mut low = 0;
         let mut high = page.entries.len();
@@ -190,6 +195,12 @@ impl LocationMap {
             }
         }
         ((page_index, low), false)
+    }
+
+    /// Where the keys from this one on begin.
+    fn position_at_or_after(&self, key: &[u8]) -> Position {
+        let (position, _is_found) = self.search(key);
+        position
     }
 
     /// Where the keys above this one begin.
@@ -216,18 +227,26 @@ impl Page {
     }
 
     fn location(&self, index: usize) -> Location {
-        Location::from_packed(self.entries[index].extent)
+        Location::from_packed(self.entries[index].packed_location)
     }
 
-    fn insert(&mut self, index: usize, key: &[u8], extent: Extent) {
+    fn insert(&mut self, index: usize, key: &[u8], packed_location: Extent) {
         let start = self.key_start(index);
         reserve_tightly(&mut self.keys, key.len());
+        // Append the key, and rotate it into its place.
         self.keys.extend_from_slice(key);
         self.keys[start..].rotate_right(key.len());
 
         reserve_tightly(&mut self.entries, 1);
+        // The new entry starts out empty. The loop adds the key's length to it and all later ones.
         let key_end = offset_to_u32(start);
-        self.entries.insert(index, PageEntry { key_end, extent });
+        self.entries.insert(
+            index,
+            PageEntry {
+                key_end,
+                packed_location,
+            },
+        );
         for entry in &mut self.entries[index..] {
             entry.key_end = offset_to_u32(entry.key_end as usize + key.len());
         }
@@ -245,10 +264,10 @@ impl Page {
         if !self.entries.is_empty() {
             self.first_prefix = key_prefix(self.key(0));
         }
-        // A sixth is more than the eighth by which a page grows, so that alternating inserts and
-        // removals do not copy it each time.
+        // Shrink once the spare capacity exceeds a sixth. A page grows by only an eighth, so
+        // alternating inserts and removals do not copy it each time.
         if self.entries.capacity() > self.entries.len() + self.entries.len() / 6 {
-            self.shrink();
+            self.shrink_to_fit();
         }
     }
 
@@ -265,7 +284,7 @@ impl Page {
             entry.key_end -= offset_to_u32(start);
         }
 
-        self.shrink();
+        self.shrink_to_fit();
         upper
     }
 
@@ -277,17 +296,18 @@ impl Page {
                 key_end: offset_to_u32(start + entry.key_end as usize),
                 ..*entry
             }));
-        self.shrink();
+        self.shrink_to_fit();
     }
 
-    /// Copies, because an allocator may keep the whole allocation when asked to shrink it.
-    fn shrink(&mut self) {
+    /// Frees spare capacity by cloning, because an allocator may keep the whole allocation when it
+    /// is asked to shrink it.
+    fn shrink_to_fit(&mut self) {
         self.keys = self.keys.clone();
         self.entries = self.entries.clone();
     }
 }
 
-/// The first bytes of a key as a number. A higher key never has a lower one.
+/// The first 16 bytes of a key as a number. A higher key never has a lower prefix.
 fn key_prefix(key: &[u8]) -> u128 {
     let mut bytes = [0; 16];
     let length = key.len().min(bytes.len());

@@ -6,9 +6,9 @@
 //! writes  = { length varint, key, length varint, slot }*        an empty slot removes the key
 //! ```
 //!
-//! A record has a digest if the records up to it describe a whole index. The first ones, a
-//! checkpoint, do not. Nothing is ever appended behind a record that is torn or damaged: the file
-//! is replaced instead, see `checkpoint`.
+//! The file begins with a *checkpoint*: a copy of all entries, in several records. A record
+//! has a digest only if the records up to it describe a whole index. Nothing is ever appended after
+//! a record that is torn or damaged: the file is replaced instead, see `checkpoint`.
 //!
 //! A slot is a key's entry in the index: its value, or the location of its value. A digest is a sum
 //! over all entries, which tells whether the index and the manifest agree.
@@ -49,7 +49,7 @@ pub(super) struct ManifestRecord {
 }
 
 impl Manifest {
-    /// Begins the next manifest, in place of one that was given up.
+    /// Creates an empty `MANIFEST.new`, replacing that of an abandoned checkpoint.
     pub(super) fn create(disk: &dyn Disk) -> io::Result<Manifest> {
         Manifest::remove_unfinished_manifest(disk)?;
         Ok(Manifest {
@@ -59,7 +59,7 @@ impl Manifest {
         })
     }
 
-    /// Removes what [`Manifest::create`] has begun.
+    /// Removes `MANIFEST.new`, if it exists.
     pub(super) fn remove_unfinished_manifest(disk: &dyn Disk) -> io::Result<()> {
         match disk.remove(NEXT_FILE_NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -67,7 +67,7 @@ impl Manifest {
         }
     }
 
-    /// Puts the next manifest, which must be synced, in the place of the present one.
+    /// Renames `MANIFEST.new`, which must be synced, to `MANIFEST`.
     pub(super) fn switch(disk: &dyn Disk) -> io::Result<()> {
         disk.rename(NEXT_FILE_NAME, FILE_NAME)?;
         disk.sync_dir()
@@ -87,7 +87,7 @@ impl Manifest {
     }
 
     /// Visits the records up to the first one that is torn or damaged. Returns the manifest if it
-    /// exists and is whole.
+    /// exists, is undamaged, and describes a whole index.
     pub(super) fn read(
         disk: &dyn Disk,
         mut visit: impl FnMut(ManifestRecord) -> Result<(), EngineError>,
@@ -142,6 +142,7 @@ impl ManifestRecord {
     }
 
     fn decode(payload: &Bytes) -> Option<ManifestRecord> {
+        // The first byte says whether a digest follows.
         let (digest, writes) = match payload.split_first()? {
             (0, writes) => (None, writes),
             (1, rest) => {
@@ -155,7 +156,8 @@ impl ManifestRecord {
     }
 }
 
-/// Copies, so that an entry does not keep the buffer of many records in memory.
+/// Takes a length and that many bytes off `input`. The bytes are copied, so that they do not keep
+/// the buffer of many records in memory.
 fn take_length_prefixed(input: &mut &[u8]) -> Result<Bytes, EngineError> {
     let part = take_varint(input).and_then(|length| take_bytes(input, length));
     part.map(Bytes::copy_from_slice)
@@ -200,32 +202,35 @@ impl RecordReader<'_> {
         use bytes::Buf;
 
         let start = self.offset;
-        let Some(mut header) = self.take(HEADER_BYTES as u64)? else {
+        let Some(mut header) = self.read_bytes(HEADER_BYTES as u64)? else {
             return Ok(None);
         };
-        let Some(payload) = self.take(header.get_u32_le().into())? else {
+        let payload_bytes = header.get_u32_le();
+        let expected_checksum = header.get_u32_le();
+        let Some(payload) = self.read_bytes(payload_bytes.into())? else {
             return Ok(None);
         };
 
-        if checksum(start, &payload) != header.get_u32_le() {
+        if checksum(start, &payload) != expected_checksum {
             return Ok(None);
         }
         Ok(ManifestRecord::decode(&payload))
     }
 
-    /// `None` beyond the end of the file, which also limits what a damaged length can allocate.
-    fn take(&mut self, bytes: u64) -> io::Result<Option<Bytes>> {
+    /// Reads the next `length` bytes. `None` if they exceed the file, which also limits what a
+    /// damaged length can allocate.
+    fn read_bytes(&mut self, length: u64) -> io::Result<Option<Bytes>> {
         let remaining_bytes = self.size_bytes - self.offset;
-        if bytes > remaining_bytes {
+        if length > remaining_bytes {
             return Ok(None);
         }
 
-        if bytes > self.buffer.len() as u64 {
-            let length = bytes.max(READ_BUFFER_BYTES).min(remaining_bytes) as usize;
-            self.buffer = self.file.read_vec_at(length, self.offset)?.into();
+        if length > self.buffer.len() as u64 {
+            let fill_bytes = length.max(READ_BUFFER_BYTES).min(remaining_bytes) as usize;
+            self.buffer = self.file.read_vec_at(fill_bytes, self.offset)?.into();
         }
-        self.offset += bytes;
-        Ok(Some(self.buffer.split_to(bytes as usize)))
+        self.offset += length;
+        Ok(Some(self.buffer.split_to(length as usize)))
     }
 }
 
@@ -237,12 +242,14 @@ mod tests {
     fn record_encoding_is_stable() {
         let slot = Slot::Inline("v".into());
         let mut digest = IndexDigest::default();
-        digest.replace(b"a", None, Some(slot.location()));
+        let previous_location = None;
+        digest.replace(b"a", previous_location, Some(slot.location()));
         let mut batch = Batch::default();
         batch.put("a".into(), slot.encode());
         batch.delete("b".into());
 
-        let record = Bytes::from(encode_record(7, &batch, Some(digest)).unwrap());
+        let offset = 7;
+        let record = Bytes::from(encode_record(offset, &batch, Some(digest)).unwrap());
         assert_eq!(
             format!("{record:x}"),
             "1100000023fba52a017f6f27b28adfaedc0161020076016200"

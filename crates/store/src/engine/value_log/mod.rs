@@ -25,7 +25,7 @@
 //! process is killed, all pending writes are lost together: the engine opens with the state after
 //! one of the batches.
 //!
-//! Space: [`maintenance`](Engine::upkeep) cleans files with much garbage (`clean`), and replaces an
+//! Space: [`Engine::upkeep`] cleans files with much garbage (`clean`), and replaces an
 //! overgrown index (`rebuild`) or manifest (`checkpoint`), in small slices. When the engine opens,
 //! it determines from the index what is live in each file, so nothing else has to be durable.
 
@@ -80,7 +80,7 @@ const EMPTY_INDEX_BYTES_MAX: u64 = 256 << 10;
 /// Pause between two slices of background work.
 const SLICE_PAUSE: Duration = Duration::from_millis(10);
 /// Background work does not pause while garbage exceeds the live bytes by more than this.
-const GARBAGE_BYTES_MAX: u64 = 48 << 20;
+const EXCESS_GARBAGE_BYTES_MAX: u64 = 48 << 20;
 
 /// The in-memory state after the last batch.
 struct MemoryIndex {
@@ -90,10 +90,11 @@ struct MemoryIndex {
 }
 
 impl MemoryIndex {
-    /// Adds a pending write. Returns the previous location of the key, and the new one.
+    /// Returns the previous location of the key, and the new one.
+    ///
     /// A `Slot` is an index entry: a small value itself, or its byte range (`Extent`) in a value
     /// file. `digest` is a checksum over all index entries.
-    fn set(
+    fn add_pending_write(
         &mut self,
         key: Bytes,
         slot: Option<Slot>,
@@ -156,7 +157,7 @@ impl Engine for ValueLog {
     ) -> Result<(), EngineError> {
         let memory_index = self.memory_index.read();
         for (key, location) in memory_index.locations.range(range) {
-            visit(key, location.to_packed().bytes.into());
+            visit(key, location.value_bytes().into());
         }
         Ok(())
     }
@@ -172,7 +173,7 @@ impl Engine for ValueLog {
             if self.should_commit(&writer) {
                 self.commit(&mut writer)?;
             }
-            self.write(&mut writer, &batch.writes)
+            self.stage_writes(&mut writer, &batch.writes)
         })
     }
 
@@ -194,16 +195,15 @@ impl Engine for ValueLog {
     }
 
     fn upkeep(&self) -> Result<Option<Duration>, EngineError> {
-        if !self.with_index_fallback(|| self.run_upkeep_slice())? {
+        let has_worked = self.with_index_fallback(|| self.run_upkeep_slice())?;
+        if !has_worked {
             return Ok(self.writer.lock().time_until_commit());
         }
 
         let size = self.files.size();
-        // Cleaning is behind if the garbage exceeds the live bytes by more than
-        // `GARBAGE_BYTES_MAX`. The factor is 2 because the size on disk includes the live bytes as
-        // well as the garbage.
-        let is_behind = size.disk_bytes > 2 * size.used_bytes + GARBAGE_BYTES_MAX;
-        Ok(Some(if is_behind {
+        let garbage_bytes = size.disk_bytes.saturating_sub(size.used_bytes);
+        let is_cleaning_behind = garbage_bytes > size.used_bytes + EXCESS_GARBAGE_BYTES_MAX;
+        Ok(Some(if is_cleaning_behind {
             Duration::ZERO
         } else {
             SLICE_PAUSE
@@ -231,7 +231,7 @@ impl Engine for ValueLog {
             writer.cleaning_mode = CleaningMode::Defragment { last_file };
 
             // The index and the manifest retain deleted inline values, and so may their partly
-            // built replacements.
+            // built replacements. So start both replacements again.
             writer.rebuild = None;
             writer.needs_rebuild = true;
             writer.checkpoint = None;
@@ -255,7 +255,7 @@ impl Engine for ValueLog {
 impl Drop for ValueLog {
     fn drop(&mut self) {
         // An engine whose state was never accepted at startup must not change any file.
-        if self.writer.get_mut().is_active
+        if self.writer.get_mut().may_change_files
             && self.guard.check_writable().is_ok()
             && let Err(error) = self.commit(&mut self.writer.lock())
         {
@@ -267,11 +267,14 @@ impl Drop for ValueLog {
 }
 
 impl ValueLog {
-    /// Locks the writer's state, after which the engine is known to be writable and to have a
-    /// manifest.
+    /// Locks the writer's state, checks that writes are allowed, and creates a manifest if there is
+    /// none.
     fn lock_writer(&self) -> Result<MutexGuard<'_, WriterState>, EngineError> {
         let mut writer = self.writer.lock();
-        assert!(writer.is_active, "a state is verified before it is changed");
+        assert!(
+            writer.may_change_files,
+            "a state is verified before it is changed"
+        );
 
         self.guard.check_writable()?;
         self.ensure_manifest(&mut writer)?;
@@ -279,23 +282,24 @@ impl ValueLog {
     }
 
     fn update_index_size(&self, writer: &WriterState) {
-        let disk_bytes = writer.sled_bytes
-            + writer
-                .manifest
-                .as_ref()
-                .map_or(0, |manifest| manifest.size_bytes);
+        let manifest_bytes = writer
+            .manifest
+            .as_ref()
+            .map_or(0, |manifest| manifest.size_bytes);
+        let disk_bytes = writer.sled_disk_bytes + manifest_bytes;
 
-        // The quota counts the used bytes, so they leave out the manifest: an upgrade that adds one
-        // must not reach the quota. Of sled's files, at most about twice the entries count as used.
+        // The quota counts the used bytes. They exclude the manifest, so that an upgrade that adds
+        // one cannot exceed the quota. Of sled's files, at most about twice the size of the entries
+        // counts as used.
         let used_bytes = writer
-            .sled_bytes
-            .min(EMPTY_INDEX_BYTES_MAX + 2 * writer.index_bytes);
+            .sled_disk_bytes
+            .min(EMPTY_INDEX_BYTES_MAX + 2 * writer.index_entry_bytes);
 
         self.index_disk_bytes.store(disk_bytes, Ordering::Relaxed);
         self.index_used_bytes.store(used_bytes, Ordering::Relaxed);
     }
 
-    /// Does a slice of background work; false if there is nothing to do.
+    /// Does a slice of background work. Returns false if there is nothing to do.
     fn run_upkeep_slice(&self) -> Result<bool, EngineError> {
         let writer = &mut *self.lock_writer()?;
         if writer
@@ -318,8 +322,9 @@ impl ValueLog {
         }
     }
 
-    /// Appends values to the files and records their locations.
-    fn write(
+    /// Appends values to the files and records their locations. The writes are then pending until
+    /// the next commit.
+    fn stage_writes(
         &self,
         writer: &mut WriterState,
         writes: &[(Bytes, Option<Bytes>)],
@@ -347,12 +352,13 @@ impl ValueLog {
                 }
             });
 
-            writer.record_pending_write((key.len() + value.as_ref().map_or(0, Bytes::len)) as u64);
-            let [old, new] = memory_index.set(key.clone(), slot, &mut writer.digest);
-            writer.index_bytes += new.map_or(0, |new| new.entry_bytes(key));
-            writer.index_bytes -= old.map_or(0, |old| old.entry_bytes(key));
+            let written_bytes = key.len() + value.as_ref().map_or(0, Bytes::len);
+            writer.record_pending_write(written_bytes as u64);
+            let [old, new] = memory_index.add_pending_write(key.clone(), slot, &mut writer.digest);
+            writer.index_entry_bytes += new.map_or(0, |new| new.entry_bytes(key));
+            writer.index_entry_bytes -= old.map_or(0, |old| old.entry_bytes(key));
             if let Some(Location::Extent(extent)) = old {
-                self.files.release(extent);
+                self.files.mark_as_garbage(extent);
             }
         }
         Ok(())

@@ -52,8 +52,9 @@ impl ValueLog {
         Ok(log)
     }
 
-    /// Opens the best state that `verify` accepts, which must only read. If there is none, no data
-    /// has changed. Values can be missing from their files: reading those fails.
+    /// Opens the best state that `verify` accepts. `verify` must only read. If it accepts none, no
+    /// data has changed. The engine opens even if values are missing from their files, but reading
+    /// those values fails.
     pub(crate) fn open_verified<T>(
         dir: &Path,
         options: &SledOptions,
@@ -72,10 +73,10 @@ impl ValueLog {
     }
 
     /// Rejects an unconfirmed state that refers to a missing or short file. Its index may be out of
-    /// date: it then names files that were cleaned since, and takes their moved values for garbage.
-    /// If both copies agree, the file is really lost, and only reads of its values fail.
-    fn check_files(&self) -> Result<(), EngineError> {
-        if self.writer.lock().is_confirmed {
+    /// date: it then names files that were cleaned since, and mistakes their moved values for
+    /// garbage. If both copies agree, the file is really lost, and only reads of its values fail.
+    fn check_files_if_unconfirmed(&self) -> Result<(), EngineError> {
+        if self.writer.lock().copies_agreed_at_open {
             return Ok(());
         }
         self.files.check_readable()
@@ -93,13 +94,13 @@ impl ValueLog {
             self.index_dirs.switch()?;
         }
 
-        // A process that was killed may not have synced these.
+        // A process that was killed may not have synced the manifest or its directory.
         if let Some(manifest) = &writer.manifest {
             manifest.sync()?;
         }
         self.manifest_dir.sync_dir()?;
 
-        writer.is_active = true;
+        writer.may_change_files = true;
         match self.finish_recovery(writer) {
             // Reads work even if the recovery is unfinished, and the background work completes it
             // once there is space.
@@ -108,17 +109,17 @@ impl ValueLog {
         }
     }
 
-    /// Brings both copies of the index up to date, and removes what an earlier process has left.
+    /// Brings both copies of the index up to date, and removes an earlier process's unused files.
     fn finish_recovery(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         Manifest::remove_unfinished_manifest(&*self.manifest_dir)?;
         self.commit(writer)?;
-        while writer.needs_rebuild && writer.index_bytes <= IMMEDIATE_REBUILD_BYTES_MAX {
+        while writer.needs_rebuild && writer.index_entry_bytes <= IMMEDIATE_REBUILD_BYTES_MAX {
             self.rebuild_step(writer)?;
         }
         self.remove_unused(writer)
     }
 
-    /// Removes value files and indexes that an earlier process has left.
+    /// Removes value files and indexes that are no longer used, such as an earlier process's.
     pub(super) fn remove_unused(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         self.commit(writer)?;
         self.files.remove_unused(|| self.sync_index())?;
@@ -151,7 +152,7 @@ impl ValueLogStorage {
         let mut errors = Vec::new();
         let mut candidates = self.open_candidates(&mut errors)?.into_iter();
         while let Some((log, source)) = candidates.next() {
-            match log.check_files().and_then(|()| verify(&log)) {
+            match log.check_files_if_unconfirmed().and_then(|()| verify(&log)) {
                 Ok(verified) => {
                     drop(candidates);
                     for error in errors {
@@ -171,9 +172,8 @@ impl ValueLogStorage {
 
         // A copy that could not be read may be intact, so report corruption only if there is no
         // other error.
-        let cause = errors
-            .into_iter()
-            .min_by_key(|error| matches!(error, EngineError::Corrupt(_)));
+        let is_corruption = |error: &EngineError| matches!(error, EngineError::Corrupt(_));
+        let cause = errors.into_iter().min_by_key(is_corruption);
         Err(cause.unwrap_or_else(|| {
             EngineError::Corrupt("there are values, but no index of them".into())
         }))
@@ -185,15 +185,15 @@ impl ValueLogStorage {
         &self,
         errors: &mut Vec<EngineError>,
     ) -> Result<Vec<(ValueLog, ImageSource)>, EngineError> {
-        let mut recent = RecentRecords::default();
+        let mut recent_records = RecentRecords::default();
         let manifest = Manifest::read(&*self.manifest_dir, |record| {
-            recent.push(record);
+            recent_records.push(record);
             Ok(())
         });
         let manifest = collect_recoverable_error(manifest, errors)?;
 
         let sled_image =
-            collect_recoverable_error(self.read_sled(manifest.is_some(), &recent), errors)?;
+            collect_recoverable_error(self.read_sled(manifest.is_some(), &recent_records), errors)?;
         let is_confirmed = sled_image.as_ref().is_some_and(|image| image.is_confirmed);
         let mut images = Vec::from_iter(sled_image);
         // The manifest is a separate candidate only if it has not confirmed sled's state.
@@ -216,36 +216,34 @@ impl ValueLogStorage {
         {
             images.push(IndexImage::from_index(
                 Arc::new(MemEngine::default()),
-                ImageSource::Memory,
+                ImageSource::InMemory,
             )?);
         }
 
         let results = images
             .into_iter()
-            .map(|image| self.build_candidate(image, manifest.clone()));
+            .map(|image| self.engine_from_image(image, manifest.clone()));
         let mut candidates = results.collect::<Result<Vec<_>, _>>()?;
         // The newest state first, and then the one with fewer damaged value files.
         candidates.sort_by_cached_key(|(log, source)| {
             // A number that grows with each batch that was written; 0 if it is unknown.
             let progress = (self.options.schema.progress)(log);
-            // The manifest's state (`ImageSource::Memory`) wins a tie, because only it is verified
-            // by a digest. But if the manifest is incomplete (`manifest` is `None`) and its
-            // progress is unknown, its state may be older than sled's, and is not preferred.
-            let is_preferred =
-                *source == ImageSource::Memory && (manifest.is_some() || progress > 0);
-            (
-                Reverse(progress),
-                log.files.damage_errors().count(),
-                !is_preferred,
-            )
+            let damaged_file_count = log.files.damage_errors().count();
+            // The manifest's state wins a tie, because only it is verified by a digest. But if the
+            // manifest is incomplete and its progress is unknown, it may be older than sled's.
+            let is_from_manifest = *source == ImageSource::InMemory;
+            let may_be_outdated = manifest.is_none() && progress == 0;
+            let wins_tie = is_from_manifest && !may_be_outdated;
+            (Reverse(progress), damaged_file_count, Reverse(wins_tie))
         });
         Ok(candidates)
     }
 
+    /// Reads sled's state, and adds the commits in `recent_records` that it has missed.
     fn read_sled(
         &self,
         has_intact_manifest: bool,
-        recent: &RecentRecords,
+        recent_records: &RecentRecords,
     ) -> Result<Option<IndexImage>, EngineError> {
         let image = if has_intact_manifest {
             self.index_dirs
@@ -260,19 +258,19 @@ impl ValueLogStorage {
         let Some(mut image) = image.transpose()? else {
             return Ok(None);
         };
-        image.catch_up(recent)?;
+        image.catch_up(recent_records)?;
         Ok(Some(image))
     }
 
-    fn build_candidate(
+    fn engine_from_image(
         &self,
         image: IndexImage,
         manifest: Option<Manifest>,
     ) -> Result<(ValueLog, ImageSource), EngineError> {
         let mut referenced = BTreeMap::<u32, FileReferences>::new();
-        let mut index_bytes = 0;
+        let mut index_entry_bytes = 0;
         for (key, location) in image.memory_index.locations.iter_from(Bound::Unbounded) {
-            index_bytes += location.entry_bytes(key);
+            index_entry_bytes += location.entry_bytes(key);
             if let Location::Extent(extent) = location {
                 let references = referenced.entry(extent.file).or_default();
                 references.live_bytes += u64::from(extent.bytes);
@@ -281,12 +279,12 @@ impl ValueLogStorage {
         }
         let (files, appender) = ValueFiles::open(self.values_dir.clone(), &referenced)?;
 
-        let mut writer = WriterState::new(appender, index_bytes, image.digest);
-        // A manifest that describes another state cannot be appended to, and is written anew.
+        let mut writer = WriterState::new(appender, index_entry_bytes, image.digest);
+        // A manifest that describes another state cannot be appended to, and must be replaced.
         writer.manifest = manifest.filter(|manifest| manifest.digest == Some(image.digest));
-        writer.is_confirmed = image.is_confirmed;
-        writer.sled_bytes = image.index.size()?.disk_bytes;
-        writer.needs_rebuild = image.source == ImageSource::Memory;
+        writer.copies_agreed_at_open = image.is_confirmed;
+        writer.sled_disk_bytes = image.index.size()?.disk_bytes;
+        writer.needs_rebuild = image.source == ImageSource::InMemory;
         if !image.memory_index.pending.is_empty() {
             // These are the commits that sled has missed. Recording a write makes the next commit
             // store them.
@@ -316,8 +314,8 @@ impl ValueLogStorage {
     }
 }
 
-/// Moves the error of reading one copy of the index to `errors`, unless it also affects the other
-/// copy.
+/// If one copy of the index could not be read, adds the error to `errors` and returns `None`. An
+/// error that also affects the other copy is returned instead.
 fn collect_recoverable_error<T>(
     result: Result<Option<T>, EngineError>,
     errors: &mut Vec<EngineError>,

@@ -6,25 +6,26 @@
 
 use crate::engine::Engine;
 
-/// Values up to this many bytes are stored in the index. These are mostly the applied index and
-/// leases.
+/// Values up to this many bytes are stored *inline*, in the index itself. These are mostly the
+/// applied log position and leases.
 pub(super) const INLINE_BYTES_MAX: usize = 256;
 /// The inline limit for critical values. Inline values are stored twice: in the index and in the
 /// manifest.
 const CRITICAL_INLINE_BYTES_MAX: usize = 8 << 10;
 
-/// What the owner of an engine knows about its contents.
+/// Functions with which the engine interprets its keys and values, which are otherwise opaque.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EngineSchema {
     /// Tells which of two states of the engine is newer, when the copies of its index differ. The
     /// number grows as batches are written, like the store's applied log index; 0 means unknown.
     pub(crate) progress: fn(&dyn Engine) -> u64,
-    /// Whether the loss of a key's value would cost more than that value, as with the store's
-    /// metadata. Such values are stored inline up to a larger size.
+    /// Whether losing a key's value would affect other data too, as with the store's metadata. Such
+    /// values are stored in the index up to a larger size.
     pub(crate) is_critical: fn(&[u8]) -> bool,
 }
 
 impl EngineSchema {
+    /// For an engine whose contents have no known meaning.
     pub(super) const NONE: EngineSchema = EngineSchema {
         progress: |_| 0,
         is_critical: |_| false,
@@ -34,7 +35,7 @@ impl EngineSchema {
 /// Limits, which tests reduce.
 #[derive(Debug, Clone)]
 pub(super) struct ValueLogOptions {
-    /// See [`ValueLogOptions::target_file_bytes`].
+    /// The upper limit of [`ValueLogOptions::target_file_bytes`].
     pub(super) file_bytes_max: u64,
     /// Garbage that is tolerated even if there is little live data.
     pub(super) garbage_allowance_bytes: u64,
@@ -46,7 +47,8 @@ pub(super) struct ValueLogOptions {
     /// Pending writes are also committed once they reach this many entries. Reads of the index wait
     /// while it applies them, and it keeps every page that they replace.
     pub(super) pending_entries_max: usize,
-    /// Index entries that a slice of background work examines. Writes wait meanwhile.
+    /// Background work is done in short slices, during which writes wait. Each examines this many
+    /// index entries.
     pub(super) entries_per_slice: usize,
     pub(super) schema: EngineSchema,
 }
@@ -77,8 +79,8 @@ impl ValueLogOptions {
         self.target_file_bytes(live_bytes).max(live_bytes / 8)
     }
 
-    /// Size from which on a value file accepts no further batch. Space is freed in whole files, so
-    /// a small store has smaller ones, of about a sixteenth of its live bytes.
+    /// The size at which a value file is full. Space is freed in whole files, so a small store has
+    /// smaller ones, of about a sixteenth of its live bytes.
     pub(super) fn target_file_bytes(&self, live_bytes: u64) -> u64 {
         (live_bytes / 16).clamp(self.file_bytes_max / 8, self.file_bytes_max)
     }

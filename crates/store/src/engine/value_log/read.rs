@@ -43,7 +43,7 @@ impl ValueLog {
         handle.read().map(Some)
     }
 
-    /// The pair that `choose` selects.
+    /// Reads the key and value of the entry that `choose` selects.
     pub(super) fn read_pair(
         &self,
         choose: impl Fn(&LocationMap) -> Option<(&[u8], Location)>,
@@ -83,8 +83,9 @@ impl ValueLog {
         }))
     }
 
-    /// While `memory_index` is locked, the file of an extent is not removed, and the index does not
-    /// change for a key that is not pending.
+    /// Resolves a location to a handle. The caller's lock on `memory_index` ensures that the file
+    /// of an extent is not removed, and that the index does not change for a key that is not
+    /// pending.
     fn value_handle(
         &self,
         memory_index: &MemoryIndex,
@@ -107,6 +108,7 @@ impl ValueLog {
         if let Location::Extent(extent) = location {
             return Ok(Slot::Extent(extent));
         }
+        // An inline value is in the pending writes until it is committed, and then in the index.
         if let Some(Some(slot)) = memory_index.pending.get(key) {
             return Ok(slot.clone());
         }

@@ -1,8 +1,7 @@
-//! Rebuilds an index that is in memory, or overgrown: sled reuses free space, but hardly ever
-//! returns it to the file system.
+//! Copies the index into a new sled database, if it is only in memory or its files have become too
+//! large. sled reuses free space, but hardly ever returns it to the file system.
 //!
-//! The index maps keys to values or their locations in the value files. `index_bytes` is the size
-//! of its entries, and `sled_bytes` its size on disk.
+//! The index maps keys to values or their locations in the value files.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -15,10 +14,11 @@ use super::{
 use crate::engine::{Batch, Engine, guard::to_sync_error};
 
 impl ValueLog {
-    /// Does a slice of the work; false if there is nothing to do.
+    /// Begins a rebuild if one is due, copies the next entries, or finishes it. Returns false if
+    /// there is nothing to do.
     pub(super) fn rebuild_step(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
         match writer.rebuild.take() {
-            None if !writer.needs_rebuild && !self.is_overgrown(writer) => return Ok(false),
+            None if !writer.needs_rebuild && !self.is_index_too_large(writer) => return Ok(false),
             None => self.begin_rebuild(writer)?,
             Some(RebuildProgress {
                 index,
@@ -46,13 +46,12 @@ impl ValueLog {
         // new index.
         let disk_bytes = index.size()?.disk_bytes;
 
-        // After an error, the next start may open either index, so neither may change any
-        // more.
+        // After an error, the next start may open either index, so neither may change any more.
         let switched = self.index_dirs.switch().map_err(to_sync_error);
         self.guard.stop_writes_on_error(switched)?;
 
-        writer.sled_bytes_after_rebuild = disk_bytes;
-        writer.sled_bytes = disk_bytes;
+        writer.sled_disk_bytes_after_rebuild = disk_bytes;
+        writer.sled_disk_bytes = disk_bytes;
         writer.needs_rebuild = false;
         self.update_index_size(writer);
 
@@ -64,8 +63,8 @@ impl ValueLog {
 
     pub(super) fn begin_rebuild(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         // Require space for the whole index, estimated at twice the size of its entries. Otherwise,
-        // on a nearly full disk, an index would be created and given up again with every attempt.
-        self.index_dirs.check_space(2 * writer.index_bytes)?;
+        // on a nearly full disk, an index would be created and abandoned with every attempt.
+        self.index_dirs.check_space(2 * writer.index_entry_bytes)?;
         writer.rebuild = Some(RebuildProgress {
             index: self.index_dirs.create()?,
             cursor: Some(Bound::Unbounded),
@@ -73,11 +72,11 @@ impl ValueLog {
         Ok(())
     }
 
-    /// sled tolerates up to five times the space that it needs. After a rebuild, the index must
-    /// double in size before the next one, which would otherwise free nothing.
-    fn is_overgrown(&self, writer: &WriterState) -> bool {
-        writer.sled_bytes > self.options.index_allowance_bytes + 5 * writer.index_bytes
-            && writer.sled_bytes / 2 > writer.sled_bytes_after_rebuild
+    /// Whether a rebuild would free space. Even a healthy sled takes up to five times the size of
+    /// its entries. The files must also have doubled since the last rebuild.
+    fn is_index_too_large(&self, writer: &WriterState) -> bool {
+        writer.sled_disk_bytes > self.options.index_allowance_bytes + 5 * writer.index_entry_bytes
+            && writer.sled_disk_bytes / 2 > writer.sled_disk_bytes_after_rebuild
     }
 
     /// Copies a slice of the live index. Returns where to continue; `None` at its end.

@@ -33,7 +33,7 @@ use crate::engine::{
 const MANIFEST: &str = "MANIFEST";
 /// Damage can make sled hang. Reading times out after this long, plus one second per MiB.
 const SLED_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes lost from a copied file for each unreadable sector.
+/// Files are copied in pages of this size, so an unreadable sector loses only one page.
 const PAGE_BYTES: usize = 4096;
 
 /// A source from which the index of an engine can be read.
@@ -80,7 +80,7 @@ impl IndexCopy {
     }
 }
 
-/// The values that one copy of the index leads to.
+/// A read-only engine with the values that one copy of the index refers to.
 pub(crate) struct ReadOnlyLog {
     values_dir: PathBuf,
     index: Arc<dyn Engine>,
@@ -90,8 +90,8 @@ pub(crate) struct ReadOnlyLog {
 }
 
 impl ReadOnlyLog {
-    /// Reads an index by way of `scratch`, an empty directory. The outer error is one that is not
-    /// caused by damage.
+    /// Copies an index to `scratch`, an empty directory, and reads it there. The inner error means
+    /// that the index is damaged. The outer one has another cause, such as a full disk.
     pub(crate) fn open(
         dir: &Path,
         copy: &IndexCopy,
@@ -112,20 +112,19 @@ impl ReadOnlyLog {
             })
         } else {
             let has_snapshot = !matches!(copy, IndexCopy::SledSegments(_));
-            let bytes = copy_sled(&original, scratch, has_snapshot)?;
+            let copied_mib = copy_sled(&original, scratch, has_snapshot)? >> 20;
             // Without the `COMPLETE` marker, the index may be an unfinished rebuild. Without its
             // snapshot, it may be a mixture of states. Either can lack entries.
-            let is_live = has_snapshot && original.join("COMPLETE").exists();
-            read_sled_with_timeout(
-                scratch,
-                *copy == IndexCopy::OnlySled,
-                SLED_TIMEOUT + Duration::from_secs(bytes >> 20),
-            )
-            .map(|(image, is_complete)| (image, is_complete && is_live))
+            let can_be_complete = has_snapshot && original.join("COMPLETE").exists();
+            let sled_stores_values = *copy == IndexCopy::OnlySled;
+            let timeout = SLED_TIMEOUT + Duration::from_secs(copied_mib);
+            read_sled_with_timeout(scratch, sled_stores_values, timeout)
+                .map(|(image, is_complete)| (image, is_complete && can_be_complete))
         };
 
-        if let Err(full @ (EngineError::NoSpace { .. } | EngineError::SpaceRanOut(_))) = result {
-            return Err(io::Error::new(ErrorKind::StorageFull, full));
+        if let Err(no_space @ (EngineError::NoSpace { .. } | EngineError::SpaceRanOut(_))) = result
+        {
+            return Err(io::Error::new(ErrorKind::StorageFull, no_space));
         }
         Ok(result.map(|(image, is_complete)| ReadOnlyLog {
             values_dir: dir.join("values"),
@@ -195,10 +194,7 @@ impl Engine for ReadOnlyLog {
     ) -> Result<(), EngineError> {
         for entry in self.index.scan(range) {
             let (key, slot) = entry?;
-            visit(
-                &key,
-                Slot::decode(&slot)?.location().to_packed().bytes.into(),
-            );
+            visit(&key, Slot::decode(&slot)?.location().value_bytes().into());
         }
         Ok(())
     }
@@ -228,27 +224,27 @@ impl Engine for ReadOnlyLog {
     }
 }
 
-/// Runs `read_sled` on another thread, which is left behind if sled hangs.
+/// Runs `read_sled` on another thread, which is abandoned if sled hangs.
 fn read_sled_with_timeout(
     dir: &Path,
-    has_values: bool,
+    sled_stores_values: bool,
     timeout: Duration,
 ) -> Result<(IndexImage, bool), EngineError> {
     let (sender, receiver) = mpsc::channel();
     let dir = dir.to_owned();
-    thread::Builder::new().spawn(move || drop(sender.send(read_sled(&dir, has_values))))?;
+    thread::Builder::new().spawn(move || drop(sender.send(read_sled(&dir, sled_stores_values))))?;
 
     let result = receiver.recv_timeout(timeout);
     result.map_err(|_| EngineError::Corrupt("sled does not finish reading it".into()))?
 }
 
-/// The entries that can be reached from either end, and whether those are all. With `has_values`,
-/// sled stores the values themselves, as in format 2.
-fn read_sled(dir: &Path, has_values: bool) -> Result<(IndexImage, bool), EngineError> {
+/// Reads the entries before the first damage and after the last, and returns whether those are all.
+/// `sled_stores_values` is set for format 2, in which sled has values instead of slots.
+fn read_sled(dir: &Path, sled_stores_values: bool) -> Result<(IndexImage, bool), EngineError> {
     let sled = SledEngine::open(dir, &SledOptions::default())?;
     let mut batch = Batch::default();
     let to_slot = |stored| {
-        if has_values {
+        if sled_stores_values {
             Slot::Inline(stored).encode()
         } else {
             stored
@@ -264,7 +260,7 @@ fn read_sled(dir: &Path, has_values: bool) -> Result<(IndexImage, bool), EngineE
         batch.put(key, to_slot(stored));
     }
 
-    // Read the entries behind the damage backwards, from the end.
+    // Read the entries after the damage backwards, from the end.
     let mut upper_bound: Option<Bytes> = None;
     while !is_complete
         && let Ok(Some((key, stored))) = sled.last((
@@ -279,13 +275,13 @@ fn read_sled(dir: &Path, has_values: bool) -> Result<(IndexImage, bool), EngineE
     let index = MemEngine::default();
     index.batch(&batch)?;
     Ok((
-        IndexImage::from_index(Arc::new(index), ImageSource::Memory)?,
+        IndexImage::from_index(Arc::new(index), ImageSource::InMemory)?,
         is_complete,
     ))
 }
 
-/// Returns the number of bytes copied. Skips `conf`, which sled recreates, so that damage there
-/// does not matter.
+/// Copies sled's directory, and returns the number of bytes copied. Skips `conf`, which sled
+/// recreates, so that damage there does not matter.
 fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
     let Some(entries) = none_if_damaged(fs::read_dir(from))? else {
         return Ok(0);
@@ -330,7 +326,7 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Treats every error as damage, except for a missing permission: such a file is not lost.
+/// Treats every error as damage, except for a missing permission: that file may be intact.
 fn none_if_damaged<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
     match opened {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error),

@@ -1,12 +1,12 @@
 //! Corrects single wrong bits in a copy of sled's file, to recover data from a damaged store that
 //! has no second copy of its index.
 //!
-//! sled gives up at the first wrong checksum. A false correction does no harm: the store verifies
-//! all that an index leads to.
+//! sled stops reading at the first wrong checksum. A false correction does no harm, because the
+//! store verifies every value that an index refers to.
 //!
 //! ```text
 //! segment = checksum u32, 16 bytes, message*
-//! message = checksum u32, kind u8, length varint, two more varints, body
+//! message = checksum u32, kind u8, length varint, segment varint, page varint, body
 //! ```
 //!
 //! The checksum of a message covers its body first, and then the rest of its header.
@@ -40,7 +40,9 @@ fn correct_segment(segment: &mut [u8]) {
     };
 
     correct_header(header, |mut header| {
-        (header.get_u32_le() == !crc32fast::hash(header)).then_some(())
+        // sled stores the bitwise complement of the CRC of the remaining bytes.
+        let stored_checksum = header.get_u32_le();
+        (stored_checksum == !crc32fast::hash(header)).then_some(())
     });
 
     while let Some(end) = correct_message(rest) {
@@ -54,14 +56,15 @@ fn correct_message(bytes: &mut [u8]) -> Option<usize> {
         return Some(end);
     }
 
-    // No bit of the header has helped, so the wrong bit can only be in the body, where the checksum
-    // locates it. The checksum covers the body first, so the position counts from there.
+    // No flip in the header made the message valid, so the wrong bit can only be in the body. The
+    // checksum difference identifies it. The checksum covers the body first, so the position is
+    // relative to the body.
     let SledMessage {
         body_start,
         end,
-        syndrome,
+        checksum_difference,
     } = SledMessage::parse(bytes)?;
-    let bit = bit_flip::find(CRC32, syndrome, end - CHECKSUM_BYTES)
+    let bit = bit_flip::find(CRC32, checksum_difference, end - CHECKSUM_BYTES)
         .filter(|bit| body_start + bit / 8 < end)?;
     flip(&mut bytes[body_start..], bit);
     Some(end)
@@ -70,11 +73,11 @@ fn correct_message(bytes: &mut [u8]) -> Option<usize> {
 /// The end offset of the first message, if its checksum matches.
 fn valid_message_end(bytes: &[u8]) -> Option<usize> {
     let message = SledMessage::parse(bytes)?;
-    (message.syndrome == 0).then_some(message.end)
+    (message.checksum_difference == 0).then_some(message.end)
 }
 
-/// Flips the first bits one by one until `verify` accepts them. The checksum cannot locate a wrong
-/// bit among those, because they decide what it covers.
+/// Tries flipping each bit of the header until `verify` accepts the bytes, and returns its result.
+/// The checksum cannot locate a wrong bit there, because the header determines what it covers.
 fn correct_header<T>(bytes: &mut [u8], verify: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
     if let Some(verified) = verify(bytes) {
         return Some(verified);
@@ -93,18 +96,18 @@ fn correct_header<T>(bytes: &mut [u8], verify: impl Fn(&[u8]) -> Option<T>) -> O
 struct SledMessage {
     body_start: usize,
     end: usize,
-    /// How the checksum differs from the stored one.
-    syndrome: u32,
+    /// The XOR of the stored and the computed checksum; 0 if the message is valid.
+    checksum_difference: u32,
 }
 
 impl SledMessage {
     fn parse(bytes: &[u8]) -> Option<SledMessage> {
         let mut rest = bytes;
         let stored_checksum = rest.try_get_u32_le().ok()?;
-        rest.try_get_u8().ok()?;
+        let _kind = rest.try_get_u8().ok()?;
         let length = usize::try_from(take_varint(&mut rest)?).ok()?;
-        take_varint(&mut rest)?;
-        take_varint(&mut rest)?;
+        let _segment_number = take_varint(&mut rest)?;
+        let _page_id = take_varint(&mut rest)?;
         let body_start = bytes.len() - rest.len();
 
         let mut checksum = crc32fast::Hasher::new();
@@ -113,18 +116,22 @@ impl SledMessage {
         Some(SledMessage {
             body_start,
             end: body_start + length,
-            syndrome: stored_checksum ^ !checksum.finalize(),
+            checksum_difference: stored_checksum ^ !checksum.finalize(),
         })
     }
 }
 
-/// SQLite 4's encoding, except that the long forms are little-endian.
+/// Decodes a varint of sled. The constants are those of SQLite 4's encoding, except that the long
+/// forms are little-endian: the first byte is either the number, or says how many bytes follow.
 fn take_varint(input: &mut &[u8]) -> Option<u64> {
     let first = u64::from(input.try_get_u8().ok()?);
     Some(match first {
         ..241 => first,
+        // One more byte, for 241 to 2287.
         241..249 => 240 + ((first - 241) << 8) + input.try_get_uint(1).ok()?,
+        // Two more bytes, for 2288 to 67823.
         249 => 2288 + input.try_get_uint(2).ok()?,
+        // Three to eight more bytes.
         250.. => input.try_get_uint_le(first as usize - 247).ok()?,
     })
 }

@@ -24,10 +24,11 @@ pub(super) enum Slot {
     Extent(Extent),
 }
 
-/// What memory keeps of a [`Slot`].
+/// The in-memory form of a [`Slot`]. It omits the bytes of an inline value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Location {
-    /// In the index, or pending. The checksum tells whether the index returns the right value.
+    /// In the index, or among the writes that have not reached it yet. The checksum tells whether
+    /// the index returns the right value.
     Inline { bytes: u32, checksum: u32 },
     /// In a value file.
     Extent(Extent),
@@ -69,6 +70,14 @@ impl Location {
                 checksum: extent.offset,
             },
             _ => Location::Extent(extent),
+        }
+    }
+
+    /// The length of the value.
+    pub(super) fn value_bytes(self) -> u32 {
+        match self {
+            Location::Inline { bytes, .. } => bytes,
+            Location::Extent(extent) => extent.bytes,
         }
     }
 
@@ -177,6 +186,7 @@ mod tests {
         );
         assert_eq!(Slot::Inline("v".into()).encode()[..], *b"\0v");
 
+        // File 0, an unknown tag, a truncated number, and a trailing byte.
         assert!(Slot::decode(&Bytes::from_static(&[1, 0, 1, 1])).is_err());
         assert!(Slot::decode(&Bytes::from_static(&[2])).is_err());
         assert!(Slot::decode(&Bytes::from_static(&[1, 3, 0xac])).is_err());

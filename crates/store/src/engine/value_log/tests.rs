@@ -31,7 +31,8 @@ const OPTIONS: ValueLogOptions = ValueLogOptions {
     },
 };
 
-/// Indexes as generations of a simulated directory.
+/// Stores the indexes in a simulated store directory. Each index is one of its numbered engines,
+/// which it calls generations.
 struct SimIndexDirs {
     dir: SimDir,
     next_generation: Mutex<Option<u64>>,
@@ -85,8 +86,11 @@ enum Step {
     DamageIndex(u8),
     /// The power fails at one of the next writes to a file, or right after the next step.
     PowerCut {
+        /// How many more disk operations succeed.
         after_operations: u64,
+        /// How many unsynced batches of the index survive.
         kept_batches: usize,
+        /// Selects which other unsynced data survive, see `crash_and_recover`.
         seed: u64,
     },
 }
@@ -124,7 +128,7 @@ struct Fixture {
     dir: SimDir,
     engine: Option<ValueLog>,
     /// The state at the last sync, and after each batch since.
-    states: Vec<Map>,
+    possible_states: Vec<Map>,
     write_count: u64,
     power_cut: Option<PendingPowerCut>,
 }
@@ -135,7 +139,7 @@ impl Fixture {
             disk: SimDisk::new(),
             dir: SimDir::new(),
             engine: None,
-            states: vec![Map::new()],
+            possible_states: vec![Map::new()],
             write_count: 0,
             power_cut: None,
         };
@@ -156,7 +160,8 @@ impl Fixture {
             index_dirs: Arc::new(index_dirs),
             options: OPTIONS,
         };
-        self.engine = Some(storage.open(|_| Ok(())).expect("opens").0);
+        let (engine, ()) = storage.open(|_| Ok(())).expect("opens");
+        self.engine = Some(engine);
     }
 
     fn engine(&self) -> &ValueLog {
@@ -164,7 +169,7 @@ impl Fixture {
     }
 
     fn expected_state(&self) -> &Map {
-        self.states.last().expect("never empty")
+        self.possible_states.last().expect("never empty")
     }
 
     fn write_batch(&mut self, writes: &[(u8, Option<usize>)]) -> Result<(), EngineError> {
@@ -191,7 +196,7 @@ impl Fixture {
         }
 
         // A failed batch may or may not survive a power cut.
-        self.states.push(state);
+        self.possible_states.push(state);
         self.engine().batch(&batch)
     }
 
@@ -200,7 +205,7 @@ impl Fixture {
             Step::Batch(writes) => self.write_batch(writes),
             Step::Sync => {
                 self.engine().sync()?;
-                self.states.drain(..self.states.len() - 1);
+                self.possible_states.drain(..self.possible_states.len() - 1);
                 Ok(())
             }
             Step::Upkeep => self.engine().upkeep().map(drop),
@@ -244,7 +249,8 @@ impl Fixture {
         }
     }
 
-    /// Power returns: the engine must contain one of the states since the last sync.
+    /// Drops unsynced data, and reopens the engine. It must then contain one of the states since
+    /// the last sync.
     fn crash_and_recover(&mut self, power_cut: PendingPowerCut) {
         let PendingPowerCut { kept_batches, seed } = power_cut;
         let crash = match seed % 4 {
@@ -255,18 +261,18 @@ impl Fixture {
         self.disk.crash(crash);
         self.dir.crash(kept_batches);
         if seed.is_multiple_of(5) {
-            // Now and then sled does not survive the power cut, and only the manifest is left.
+            // Sometimes sled does not survive the power cut, and only the manifest remains.
             self.dir = SimDir::new();
         }
 
         self.open();
         let actual = self.scan();
         assert!(
-            self.states.contains(&actual),
+            self.possible_states.contains(&actual),
             "it matches none of {} states",
-            self.states.len()
+            self.possible_states.len()
         );
-        self.states = vec![actual];
+        self.possible_states = vec![actual];
     }
 
     fn scan(&self) -> Map {
@@ -293,7 +299,7 @@ impl Fixture {
             let value = self.engine().get(&[key]).expect("reads");
             assert_eq!(value.as_ref(), state.get(&[key][..]));
 
-            // The lower bound leaves some keys out, and makes the range empty for those.
+            // Check `last` with the range from key 3 to this key, which is empty for lower keys.
             let range = (Bound::Included(&[3][..]), Bound::Included(&[key][..]));
             let last = self.engine().last(range).expect("reads");
             let expected = if key >= 3 {
@@ -334,8 +340,8 @@ fn run_steps(steps: &[Step]) {
     }
 }
 
-/// The index that a process leaves need not be durable. After a power cut it may refer again to a
-/// file that it no longer referred to.
+/// The index may not be durable when the engine reopens. A power cut can then bring back a
+/// reference to a file that seemed unused.
 #[test]
 fn an_unreferenced_file_is_deleted_only_once_the_index_is_durable() {
     let put = |key, bytes| Step::Batch(vec![(key, Some(bytes))]);
@@ -359,6 +365,7 @@ fn an_unreferenced_file_is_deleted_only_once_the_index_is_durable() {
 fn the_space_of_overwritten_values_is_freed() {
     let mut fixture = Fixture::new();
     for round in 0..400_usize {
+        // Overwrite four of 16 keys, with values of varying sizes that are too large to be inline.
         let writes = (0..4).map(|n| ((round * 7 + n) as u8 % 16, Some(300 + round % 900)));
         fixture
             .run_step(&Step::Batch(writes.collect()))

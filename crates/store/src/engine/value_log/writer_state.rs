@@ -21,26 +21,26 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State that only the writer needs.
 pub(super) struct WriterState {
-    /// False until the state read at the start has been verified, and files may be changed.
-    pub(super) is_active: bool,
-    /// Whether both copies of the index agreed at the start.
-    pub(super) is_confirmed: bool,
+    /// False until the state that was read at startup has been verified.
+    pub(super) may_change_files: bool,
+    /// Whether sled and the manifest described the same state when the engine opened.
+    pub(super) copies_agreed_at_open: bool,
     pub(super) appender: ValueAppender,
     /// `None` if the file does not describe the committed state.
     pub(super) manifest: Option<Manifest>,
-    /// The digest of the index after the next commit.
+    /// The hash of all index entries after the next commit.
     pub(super) digest: IndexDigest,
     /// Size on disk of the index.
-    pub(super) sled_bytes: u64,
+    pub(super) sled_disk_bytes: u64,
     /// Bytes of the keys and values that were written since the last commit.
     pub(super) pending_bytes: u64,
     /// When the oldest uncommitted write was made; `None` if there is none.
     pub(super) pending_since: Option<Instant>,
     /// Bytes of all index entries after the next commit, without garbage.
-    pub(super) index_bytes: u64,
+    pub(super) index_entry_bytes: u64,
     /// Size on disk of the index right after its last rebuild; 0 if it was not rebuilt since the
     /// engine opened.
-    pub(super) sled_bytes_after_rebuild: u64,
+    pub(super) sled_disk_bytes_after_rebuild: u64,
     /// The cleaning in progress, if any.
     pub(super) cleaning: Option<CleaningProgress>,
     /// The rebuild in progress, if any.
@@ -48,28 +48,29 @@ pub(super) struct WriterState {
     /// The checkpoint in progress, if any.
     pub(super) checkpoint: Option<CheckpointProgress>,
     pub(super) cleaning_mode: CleaningMode,
-    /// Whether the index, or the manifest, is to be replaced whatever its size.
+    /// Whether the index must be replaced regardless of its size.
     pub(super) needs_rebuild: bool,
+    /// Whether the manifest must be replaced regardless of its size.
     pub(super) needs_checkpoint: bool,
 }
 
 impl WriterState {
     pub(super) fn new(
         appender: ValueAppender,
-        index_bytes: u64,
+        index_entry_bytes: u64,
         digest: IndexDigest,
     ) -> WriterState {
         WriterState {
-            is_active: false,
-            is_confirmed: false,
+            may_change_files: false,
+            copies_agreed_at_open: false,
             appender,
             manifest: None,
             digest,
-            sled_bytes: 0,
+            sled_disk_bytes: 0,
             pending_bytes: 0,
             pending_since: None,
-            index_bytes,
-            sled_bytes_after_rebuild: 0,
+            index_entry_bytes,
+            sled_disk_bytes_after_rebuild: 0,
             cleaning: None,
             rebuild: None,
             checkpoint: None,
@@ -103,7 +104,7 @@ pub(super) enum CleaningMode {
 /// Files that are being cleaned.
 pub(super) struct CleaningProgress {
     pub(super) files: BTreeSet<u32>,
-    /// Where to continue the walk; `None` at its end.
+    /// The key at which the search for their live values continues; `None` once it is finished.
     pub(super) cursor: Option<Bound<Bytes>>,
 }
 
@@ -120,5 +121,6 @@ pub(super) struct CheckpointProgress {
     pub(super) manifest: Manifest,
     /// Where to continue copying; `None` once all entries are copied.
     pub(super) cursor: Option<Bound<Bytes>>,
+    /// The size of `manifest` at its last sync.
     pub(super) synced_bytes: u64,
 }
