@@ -1,4 +1,5 @@
-//! The end of `lose-cluster`: all nodes are destroyed under load, and restored from the archive.
+//! The last step of the `lose-cluster` scenario: all nodes are destroyed under load, and restored
+//! from the archive.
 
 use std::time::Duration;
 
@@ -13,10 +14,9 @@ use crate::{
     workload::{self, OPERATIONS_DURING_FAULT_MIN, Recorder, Workload},
 };
 
-/// Load on a healthy archive before the loss.
+/// How long the clients run before each check whether they have done enough operations.
 const LOAD_ROUND_DURATION: Duration = Duration::from_secs(2);
-/// How often that time is repeated on a slow machine. If the load is still too low, the run is
-/// inconclusive.
+/// The maximum number of such checks. If the load is still too low, the run is inconclusive.
 const LOAD_ROUNDS_MAX: usize = 15;
 
 /// The result of destroying and restoring the cluster.
@@ -24,8 +24,8 @@ const LOAD_ROUNDS_MAX: usize = 15;
 pub(crate) struct ClusterLoss {
     /// When the nodes were killed, in nanoseconds since the run began.
     pub(crate) at_ns: u64,
-    /// The restored revision.
-    revision: u64,
+    /// The latest revision that the archive had.
+    restored_revision: u64,
 }
 
 /// Destroys the cluster, ends the workload, and restores the cluster. The restored keys are added
@@ -50,8 +50,8 @@ pub(crate) async fn destroy_and_restore(
     let at_ns = recorder.now_ns();
     outln!("{:>7.1} s  {fault}", at_ns as f64 / 1e9);
     cluster.destroy().await?;
-    // The restored cluster uses the lost revisions again, which no client may see as part of the
-    // same history.
+    // The restored cluster reuses the revision numbers of the lost writes. Stop the clients first,
+    // so that the recorded history does not contain two writes with the same revision.
     workload.stop().await?;
 
     let revision = cluster.restore().await?;
@@ -67,11 +67,14 @@ pub(crate) async fn destroy_and_restore(
         // No findings of `quorate status` are collected during this fault.
         diagnosis: Vec::new(),
     });
-    Ok(ClusterLoss { at_ns, revision })
+    Ok(ClusterLoss {
+        at_ns,
+        restored_revision: revision,
+    })
 }
 
-/// Lets the clients run until they have done enough for a conclusive result, because they stop with
-/// the cluster.
+/// Lets the clients run until they have done enough operations for a conclusive result. This must
+/// happen before the fault, because the clients are stopped when the cluster is destroyed.
 async fn wait_for_load(recorder: &Recorder, start_ns: u64) {
     for _ in 0..LOAD_ROUNDS_MAX {
         tokio::time::sleep(LOAD_ROUND_DURATION).await;
@@ -82,38 +85,44 @@ async fn wait_for_load(recorder: &Recorder, start_ns: u64) {
 }
 
 impl ClusterLoss {
-    /// Checks that the oldest missing write was acknowledged at most `allowed` before the loss.
-    pub(crate) fn check(self, history: &[Record], allowed: Duration) -> Check {
-        let missing: Vec<u64> = history
+    /// Checks that the oldest lost write was acknowledged at most `lost_period_max` before the
+    /// nodes were killed.
+    pub(crate) fn check(self, history: &[Record], lost_period_max: Duration) -> Check {
+        let lost_write_times_ns: Vec<u64> = history
             .iter()
             .filter(|record| self.is_lost_write(record))
             .map(|record| record.end_ns)
             .collect();
         let lost_period = Duration::from_nanos(
-            missing
+            lost_write_times_ns
                 .iter()
                 .min()
-                .map_or(0, |first| self.at_ns.saturating_sub(*first)),
+                .map_or(0, |oldest_ns| self.at_ns.saturating_sub(*oldest_ns)),
         );
 
         let description = format!(
             "the restored cluster lacks at most {:.1} s of writes: {:.2} s",
-            allowed.as_secs_f64(),
+            lost_period_max.as_secs_f64(),
             lost_period.as_secs_f64()
         );
-        let result = if lost_period <= allowed {
+        let result = if lost_period <= lost_period_max {
             Ok(())
         } else {
             Err(anyhow!(
                 "{} acknowledged writes after revision {} are missing",
-                missing.len(),
-                self.revision
+                lost_write_times_ns.len(),
+                self.restored_revision
             ))
         };
-        check_from_result(&description, missing.len(), "missing writes", result)
+        check_from_result(
+            &description,
+            lost_write_times_ns.len(),
+            "missing writes",
+            result,
+        )
     }
 
-    /// Whether a record is a write that was acknowledged after the restored revision.
+    /// Whether a record is an acknowledged write with a revision above the restored one.
     fn is_lost_write(self, record: &Record) -> bool {
         let Some(response) = record.answer() else {
             return false;
@@ -128,6 +137,6 @@ impl ClusterLoss {
             }
             _ => false,
         };
-        is_write && response.revision > self.revision
+        is_write && response.revision > self.restored_revision
     }
 }

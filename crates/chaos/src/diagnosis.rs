@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures::future::join_all;
 use kv_client::internals::{ClusterReport, cluster_report};
-use kv_process::words::list;
+use kv_process::words;
 use quorate_checkers::Check;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -50,8 +50,8 @@ impl StatusPoller {
         StatusPoller { latest, task }
     }
 
-    /// Waits until no node has a finding, except for the warnings that the finished `faults` leave
-    /// behind.
+    /// Waits until no node has a finding, except for disk errors that remain after one of the
+    /// finished `faults` has damaged a node's files.
     pub(crate) async fn wait_until_cleared(&self, faults: &[InjectedFault]) -> anyhow::Result<()> {
         let first_remaining = |findings: &[StatusFinding]| {
             let remaining = findings
@@ -95,15 +95,22 @@ async fn poll_findings(
             .iter()
             .map(|endpoint| fetch_findings(endpoint.url.clone(), &recorder))
             .collect();
-        let round = async { tokio::join!(join_all(requests), tokio::time::sleep(POLL_INTERVAL)).0 };
-        let mut round: Vec<StatusFinding> = tokio::select! {
-            round = round => round.into_iter().flatten().flatten().collect(),
+        // A round lasts until all requests have ended, and at least for `POLL_INTERVAL`.
+        let round = async {
+            let (responses, ()) =
+                tokio::join!(join_all(requests), tokio::time::sleep(POLL_INTERVAL));
+            responses
+        };
+        let responses: Vec<Option<Vec<StatusFinding>>> = tokio::select! {
+            responses = round => responses,
+            // `StatusPoller::stop` drops the receiver.
             () = latest.closed() => return all_findings,
         };
 
-        round.sort_by_key(|finding| finding.at_ns);
-        all_findings.extend(round.iter().cloned());
-        latest.send_replace(round);
+        let mut findings: Vec<StatusFinding> = responses.into_iter().flatten().flatten().collect();
+        findings.sort_by_key(|finding| finding.at_ns);
+        all_findings.extend(findings.iter().cloned());
+        latest.send_replace(findings);
     }
 }
 
@@ -144,10 +151,10 @@ async fn fetch_findings(url: String, recorder: &Recorder) -> Option<Vec<StatusFi
 pub(crate) fn attach_findings(faults: &mut [InjectedFault], findings: &[StatusFinding]) {
     for fault in faults {
         let mut seen = BTreeSet::new();
-        let during = findings
+        let findings_during_fault = findings
             .iter()
             .filter(|finding| (fault.start_ns..=fault.end_ns).contains(&finding.at_ns));
-        fault.diagnosis = during
+        fault.diagnosis = findings_during_fault
             .filter(|finding| seen.insert((&finding.code, &finding.culprits, &finding.suspects)))
             .cloned()
             .collect();
@@ -184,23 +191,29 @@ fn expected_diagnosis(kind: &FaultKind) -> Option<(&'static [&'static str], Vec<
     })
 }
 
-/// Whether there is something that the status must say about this fault, if it lasts.
-pub(crate) fn has_diagnosis(kind: &FaultKind) -> bool {
+/// Whether the status must report this fault, provided that it lasts long enough.
+pub(crate) fn status_must_report(kind: &FaultKind) -> bool {
     expected_diagnosis(kind).is_some()
 }
 
-/// Whether the status must not blame this node. In a partition, that holds only for nodes that
-/// still reach a majority.
-fn is_healthy(name: &String, kind: &FaultKind, nodes: usize, affected: &[&String]) -> bool {
+/// Whether a fault leaves this node healthy. In a partition, a node is healthy if it still reaches
+/// a majority. `affected` comes from [`expected_diagnosis`].
+fn must_not_be_blamed(
+    name: &String,
+    kind: &FaultKind,
+    node_count: usize,
+    affected: &[&String],
+) -> bool {
     match kind {
         FaultKind::Partition { cut_links, .. } => {
-            let cut_peers = cut_links
+            let links_of_node = cut_links
                 .iter()
                 .filter(|(from, to)| from == name || to == name);
-            let cut_peers: BTreeSet<_> = cut_peers
+            let unreachable_peers: BTreeSet<_> = links_of_node
                 .map(|(from, to)| if from == name { to } else { from })
                 .collect();
-            nodes - cut_peers.len() > nodes / 2
+            let reachable_count = node_count - unreachable_peers.len();
+            reachable_count > node_count / 2
         }
         // An empty list means that all nodes are affected.
         _ => !affected.is_empty() && !affected.contains(&name),
@@ -222,11 +235,11 @@ fn is_about_injected_damage(finding: &StatusFinding, faults: &[InjectedFault]) -
     })
 }
 
-/// Checks the findings during `fault`, which is one of `all` faults of the run.
+/// Checks the findings during `fault`, which is one of `all_faults`.
 fn check_fault_findings(
     fault: &InjectedFault,
-    all: &[InjectedFault],
-    nodes: usize,
+    all_faults: &[InjectedFault],
+    node_count: usize,
 ) -> anyhow::Result<()> {
     let Some((codes, affected)) = expected_diagnosis(&fault.fault.kind) else {
         return Ok(());
@@ -234,16 +247,16 @@ fn check_fault_findings(
 
     // The status must report the fault in time.
     let first_match = fault.diagnosis.iter().find(|finding| {
-        let mut named = finding.culprits.iter().chain(&finding.suspects);
+        let mut named_nodes = finding.culprits.iter().chain(&finding.suspects);
         // For a partition or packet loss, a finding may name any of the affected nodes. For other
         // faults, it must blame exactly the victim.
         let names_affected_nodes = match fault.fault.kind {
             FaultKind::Partition { .. } | FaultKind::Loss { .. } => {
-                named.all(|name| affected.is_empty() || affected.contains(&name))
+                named_nodes.all(|name| affected.is_empty() || affected.contains(&name))
             }
             _ => finding.culprits.iter().eq(affected.iter().copied()),
         };
-        codes.contains(&&*finding.code) && names_affected_nodes
+        codes.contains(&finding.code.as_str()) && names_affected_nodes
     });
     let first_match = first_match.with_context(|| format!("it finds no {}", codes.join(" or ")))?;
     let delay = Duration::from_nanos(first_match.at_ns - fault.start_ns);
@@ -257,38 +270,42 @@ fn check_fault_findings(
     for finding in fault
         .diagnosis
         .iter()
-        .filter(|finding| !is_about_injected_damage(finding, all))
+        .filter(|finding| !is_about_injected_damage(finding, all_faults))
     {
         let healthy = finding
             .culprits
             .iter()
-            .filter(|name| is_healthy(name, &fault.fault.kind, nodes, &affected));
+            .filter(|name| must_not_be_blamed(name, &fault.fault.kind, node_count, &affected));
         let healthy: Vec<&String> = healthy.collect();
         ensure!(
             healthy.is_empty(),
             "it blames {}: {}",
-            list(&healthy),
+            words::list(&healthy),
             finding.text
         );
     }
     Ok(())
 }
 
-/// Checks the findings against the injected faults. `cleared` says whether the findings were
-/// cleared after each fault.
-pub(crate) fn check(faults: &[InjectedFault], nodes: usize, cleared: anyhow::Result<()>) -> Check {
+/// Checks the findings against the injected faults. `clearing_result` is an error if a finding
+/// remained after its fault had ended.
+pub(crate) fn check(
+    faults: &[InjectedFault],
+    node_count: usize,
+    clearing_result: anyhow::Result<()>,
+) -> Check {
     let diagnosed = faults.iter().try_for_each(|fault| {
-        check_fault_findings(fault, faults, nodes).with_context(|| fault.description.clone())
+        check_fault_findings(fault, faults, node_count).with_context(|| fault.description.clone())
     });
 
     check_from_result(
         "the status names each fault in time, blames no healthy node, and has no finding without a fault",
         faults
             .iter()
-            .filter(|fault| has_diagnosis(&fault.fault.kind))
+            .filter(|fault| status_must_report(&fault.fault.kind))
             .count(),
         "faults",
-        diagnosed.and(cleared),
+        diagnosed.and(clearing_result),
     )
 }
 
@@ -307,22 +324,22 @@ mod tests {
         }
     }
 
-    fn injected(kind: FaultKind, second: u64) -> InjectedFault {
+    fn injected(kind: FaultKind, start_second: u64) -> InjectedFault {
         InjectedFault {
             fault: Fault {
                 kind,
                 hold_ms: 20_000,
             },
             description: String::new(),
-            start_ns: second * SECOND_NS,
+            start_ns: start_second * SECOND_NS,
             end_ns: u64::MAX,
             elections: None,
             diagnosis: Vec::new(),
         }
     }
 
-    /// The violation in a pause of n1, if any. Each finding has its second, its code and its
-    /// culprit.
+    /// Checks `findings` against a pause of n1 that starts at second 0. Returns the violation, or
+    /// an empty string. A finding is a tuple of its time in seconds, its code and its culprit.
     fn pause_violation(other_faults: &[InjectedFault], findings: &[(u64, &str, &str)]) -> String {
         let diagnosis = findings
             .iter()
@@ -336,13 +353,14 @@ mod tests {
         let mut pause = injected(FaultKind::Pause(victim("n1")), 0);
         pause.diagnosis = diagnosis.collect();
 
-        let violation = check_fault_findings(&pause, other_faults, 3).err();
+        let node_count = 3;
+        let violation = check_fault_findings(&pause, other_faults, node_count).err();
         violation.map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]
     fn disk_error_is_tolerated_only_for_a_previously_corrupted_node() {
-        let verdict = |damaged_at, code, culprit| {
+        let verdict = |damage_second, code, culprit| {
             let damage = FaultKind::Corrupt {
                 victim: victim("n2"),
                 part: DataPart::Log,
@@ -350,7 +368,7 @@ mod tests {
                 seed: 0,
             };
             let findings = [(9, "member-hangs", "n1"), (9, code, culprit)];
-            pause_violation(&[injected(damage, damaged_at)], &findings)
+            pause_violation(&[injected(damage, damage_second)], &findings)
         };
 
         assert_eq!(verdict(0, "disk-error", "n2"), "");

@@ -20,14 +20,14 @@ use crate::restore::RestorePlan;
 use crate::upgrade::{self, FeatureChecks};
 
 /// Interval between the jumps of a wall clock that goes back and forth.
-const STROBE_INTERVAL: Duration = Duration::from_secs(2);
+const CLOCK_JUMP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Interval between checks for an interruption by the user.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between progress messages during long faults.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// In a smaller cluster, a guest is not made a voter: killing the run, and with it the guest, could
-/// cost the quorum.
+/// break the quorum.
 const NODES_FOR_VOTING_GUEST_MIN: usize = 3;
 /// The `loss_percent` with which only cut links drop packets.
 const NO_RANDOM_LOSS: u8 = 0;
@@ -41,7 +41,7 @@ pub(crate) struct Victim {
     pub(crate) leads: bool,
 }
 
-/// What the choice of a fault depends on.
+/// The names of the servers, from which a scenario chooses the victims of its next fault.
 pub(crate) struct ClusterView {
     /// All nodes.
     pub(crate) nodes: Vec<String>,
@@ -127,7 +127,7 @@ pub(crate) enum FaultKind {
         /// The seed that determines which bits are flipped.
         seed: u64,
     },
-    /// A majority of the nodes returns with earlier copies of their disks.
+    /// A majority of the nodes restarts with earlier copies of their data directories.
     RestoreDisks(RestorePlan),
     /// Other programs keep the processors and the nodes' disk busy.
     Busy {
@@ -139,8 +139,8 @@ pub(crate) enum FaultKind {
     /// The server of the archive is stopped with SIGSTOP, and continued. Then the leader is killed
     /// and restarted.
     PauseArchive {
-        /// If set, this leader is instead killed while its upload is blocked, so that the upload
-        /// arrives late.
+        /// If set, this node, the leader, is killed while the server is still stopped. Its blocked
+        /// upload then reaches the archive after the kill.
         leader: Option<Victim>,
     },
     /// All nodes are killed, and restored from the archive, see `cluster_loss`.
@@ -185,18 +185,21 @@ pub(crate) struct InjectedFault {
     /// The elections during a fault that should not cause any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) elections: Option<ElectionCounts>,
-    /// What `quorate status` said meanwhile.
+    /// The problems that `quorate status` reported during the fault.
     pub(crate) diagnosis: Vec<StatusFinding>,
 }
 
-/// A finding of the status, with names in place of IDs.
+/// A problem that `quorate status` has reported, with member names in place of IDs.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct StatusFinding {
-    /// When, in nanoseconds since the run began.
+    /// When it was reported, in nanoseconds since the run began.
     pub(crate) at_ns: u64,
+    /// The kind of problem, such as `disk-full`.
     pub(crate) code: String,
     pub(crate) text: String,
+    /// The members that cause the problem.
     pub(crate) culprits: Vec<String>,
+    /// The members that may cause it, if the evidence allows several explanations.
     pub(crate) suspects: Vec<String>,
 }
 
@@ -241,11 +244,13 @@ impl Fault {
         }
     }
 
-    /// Adapts this fault to a user's cluster of `nodes` nodes, none of which may be removed. A
-    /// guest is removed instead, and is the leader in every second round.
-    pub(crate) fn adapt_to_user_cluster(self, nodes: usize, round: usize) -> Fault {
+    /// Adapts this fault to a user's cluster, whose own nodes must not be removed. A guest is
+    /// removed instead. In every second round of faults, it is made the leader first.
+    pub(crate) fn adapt_to_user_cluster(self, node_count: usize, round: usize) -> Fault {
         let kind = match self.kind {
-            FaultKind::AddNode | FaultKind::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => {
+            FaultKind::AddNode | FaultKind::RemoveNode(_)
+                if node_count < NODES_FOR_VOTING_GUEST_MIN =>
+            {
                 FaultKind::AddLearner
             }
             FaultKind::RemoveNode(_) => FaultKind::RemoveGuest(Victim {
@@ -258,13 +263,13 @@ impl Fault {
     }
 
     /// Injects the fault, undoes it, and waits until every server is ready again. The fault `Busy`
-    /// ends early if the run is interrupted. An upgrade checks `features` at each stage.
+    /// ends early if the run is interrupted. An upgrade runs `feature_checks` at each stage.
     pub(crate) async fn run(
         &self,
         cluster: &mut Cluster,
         timer: &FaultTimer,
         interrupted: &Cell<bool>,
-        features: Option<&mut FeatureChecks>,
+        feature_checks: Option<&mut FeatureChecks>,
     ) -> anyhow::Result<FaultEffects> {
         let mut effects = FaultEffects::default();
 
@@ -286,7 +291,7 @@ impl Fault {
                 let is_voter = false;
                 cluster.add_guest(is_voter).await?;
                 timer.wait_for_duration_and_load().await;
-                cluster.remove_guests().await?;
+                cluster.remove_added_servers().await?;
             }
             FaultKind::RemoveGuest(victim) => {
                 add_and_remove_voting_guest(cluster, victim.leads, timer).await?
@@ -295,6 +300,7 @@ impl Fault {
             FaultKind::RemoveNode(victim) => {
                 cluster.remove_node(&victim.node).await?;
                 timer.wait_for_duration_and_load().await;
+                // The replacement runs the same binary as the initial nodes.
                 cluster.add_node(Build::Initial).await?;
             }
             FaultKind::Partition { cut_links, .. } => {
@@ -344,7 +350,7 @@ impl Fault {
                 let flipped = cluster.corrupt_files(&victim.node, *part, *bits, &mut rng)?;
                 timer.wait_for_duration_and_load().await;
 
-                let outcome = cluster.start_corrupted(&victim.node).await?;
+                let outcome = cluster.start_corrupted_node(&victim.node).await?;
                 effects.note = Some(format!("{outcome} (flipped: {flipped})"));
             }
             FaultKind::RestoreDisks(restore) => restore.run(cluster, timer).await?,
@@ -366,19 +372,35 @@ impl Fault {
             }
             FaultKind::LoseCluster => unreachable!("no schedule has it, because it ends the run"),
             FaultKind::RollingRestart => restart_each_node(cluster, timer).await?,
-            FaultKind::Upgrade { order } => upgrade::run(cluster, order, timer, features).await?,
+            FaultKind::Upgrade { order } => {
+                upgrade::run(cluster, order, timer, feature_checks).await?
+            }
             FaultKind::KillWebApp { web_app } => {
-                cluster.servers()?.kill_web_app(web_app, timer).await?
+                cluster
+                    .frontend_servers_mut()?
+                    .kill_web_app(web_app, timer)
+                    .await?
             }
             FaultKind::PauseWebApp { web_app } => {
-                cluster.servers()?.pause_web_app(web_app, timer).await?
+                cluster
+                    .frontend_servers_mut()?
+                    .pause_web_app(web_app, timer)
+                    .await?
             }
-            FaultKind::AddWebApp => cluster.servers()?.add_web_app(timer).await?,
+            FaultKind::AddWebApp => cluster.frontend_servers_mut()?.add_web_app(timer).await?,
             FaultKind::RemoveWebApp { web_app } => {
-                cluster.servers()?.remove_web_app(web_app, timer).await?
+                cluster
+                    .frontend_servers_mut()?
+                    .stop_and_restart_web_app(web_app, timer)
+                    .await?
             }
-            FaultKind::KillBalancer => cluster.servers()?.kill_balancer(timer).await?,
-            FaultKind::RestartBalancer => cluster.servers()?.restart_balancer(timer).await?,
+            FaultKind::KillBalancer => cluster.frontend_servers_mut()?.kill_balancer(timer).await?,
+            FaultKind::RestartBalancer => {
+                cluster
+                    .frontend_servers_mut()?
+                    .restart_balancer(timer)
+                    .await?
+            }
         }
 
         cluster.wait_until_healthy().await?;
@@ -387,7 +409,7 @@ impl Fault {
     }
 }
 
-/// Returns the time from the kill until all nodes were seen to serve requests.
+/// Kills and restarts a node. Returns the time from the kill until all nodes serve requests.
 async fn kill_and_restart(
     cluster: &mut Cluster,
     node: &str,
@@ -395,7 +417,7 @@ async fn kill_and_restart(
 ) -> anyhow::Result<Duration> {
     let killed_at = Instant::now();
     cluster.kill(node).await?;
-    // A demo chooses the time of the restart itself, so waiting here would falsify the measurement.
+    // A demo chooses the time of the restart itself, so waiting here would distort the measurement.
     if !cluster.is_demo() {
         timer.wait_for_duration_and_load().await;
     }
@@ -460,10 +482,10 @@ async fn add_and_remove_voters(
             cluster.remove_node(name).await?;
         }
     } else {
-        cluster.remove_guests().await?;
+        cluster.remove_added_servers().await?;
     }
-    // There can be more voters than before, because autopilot may have promoted a learner of the
-    // user's cluster.
+    // There can be more voters than before, because the leader may have promoted a learner of the
+    // user's cluster automatically.
     let after = cluster.voters().await?;
     ensure!(
         after.is_superset(&before) && !added.iter().any(|name| after.contains(name)),
@@ -499,22 +521,22 @@ async fn add_and_remove_voting_guest(
         cluster.transfer_leadership(&name).await?;
     }
     timer.wait_for_duration_and_load().await;
-    cluster.remove_guests().await
+    cluster.remove_added_servers().await
 }
 
-/// Freezes the archive's server, and kills and restarts the leader. A given `leader` is killed
-/// while the server is still frozen. With `None`, the server continues first, and whichever node
-/// leads then is killed.
+/// Pauses the archive's server, and kills and restarts the leader. `leader_to_kill_while_paused` is
+/// killed while the server is still paused. If it is `None`, the server continues first, and then
+/// the current leader is killed.
 async fn pause_archive(
     cluster: &mut Cluster,
-    leader: Option<&Victim>,
+    leader_to_kill_while_paused: Option<&Victim>,
     timer: &FaultTimer,
 ) -> anyhow::Result<()> {
     cluster.archive()?.set_paused(true)?;
     tokio::time::sleep(timer.duration() / 2).await;
     timer.wait_for_load().await;
 
-    let victim = match leader {
+    let victim = match leader_to_kill_while_paused {
         Some(leader) => leader.node.clone(),
         None => {
             cluster.archive()?.set_paused(false)?;
@@ -534,7 +556,7 @@ async fn count_elections(
     timer: &FaultTimer,
     interrupted: &Cell<bool>,
 ) -> anyhow::Result<ElectionCounts> {
-    let before = cluster.elections().await?;
+    let before = cluster.election_counts().await?;
     let started = Instant::now();
     let mut last_report = started;
 
@@ -546,7 +568,7 @@ async fn count_elections(
         cluster.check_alive()?;
         if last_report.elapsed() >= PROGRESS_INTERVAL {
             last_report = Instant::now();
-            let elections = cluster.elections().await?.since(before);
+            let elections = cluster.election_counts().await?.since(before);
             outln!(
                 "           {elections} after {:.0} s",
                 started.elapsed().as_secs_f64()
@@ -557,25 +579,25 @@ async fn count_elections(
         tokio::time::sleep(INTERRUPT_POLL_INTERVAL).await;
     }
 
-    Ok(cluster.elections().await?.since(before))
+    Ok(cluster.election_counts().await?.since(before))
 }
 
-/// Shifts a node's wall clock by `offset_s` during the fault. With `strobe`, the clock alternates
-/// between that offset and the correct time.
+/// Shifts a node's wall clock by `offset_s` during the fault. With `jumps_back_and_forth`, the
+/// clock alternates between that offset and the correct time.
 async fn move_clock(
     cluster: &mut Cluster,
     node: &str,
     offset_s: i64,
-    strobe: bool,
+    jumps_back_and_forth: bool,
     timer: &FaultTimer,
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + timer.duration();
     let mut is_shifted = true;
     while Instant::now() < deadline {
-        cluster.set_clock(node, if is_shifted { offset_s } else { 0 })?;
+        cluster.set_clock_offset(node, if is_shifted { offset_s } else { 0 })?;
         let remaining = deadline.saturating_duration_since(Instant::now());
-        tokio::time::sleep(if strobe {
-            STROBE_INTERVAL.min(remaining)
+        tokio::time::sleep(if jumps_back_and_forth {
+            CLOCK_JUMP_INTERVAL.min(remaining)
         } else {
             remaining
         })
@@ -583,11 +605,12 @@ async fn move_clock(
         is_shifted = !is_shifted;
     }
 
+    // If the fault must be extended, the clock stays shifted for the rest of it.
     if timer.needs_more_load() {
-        cluster.set_clock(node, offset_s)?;
+        cluster.set_clock_offset(node, offset_s)?;
         timer.wait_for_load().await;
     }
-    cluster.set_clock(node, 0)
+    cluster.set_clock_offset(node, 0)
 }
 
 impl fmt::Display for Victim {

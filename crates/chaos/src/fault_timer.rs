@@ -1,5 +1,5 @@
-//! Extends faults and runs until the clients have done enough for a conclusive result. On a busy
-//! machine, no fixed duration guarantees that.
+//! Prolongs a fault, or the whole chaos run, until the clients have performed enough operations for
+//! a conclusive result. On a busy machine, no fixed duration guarantees that.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -46,6 +46,7 @@ impl FaultTimer {
         self.wait_for_load().await;
     }
 
+    /// Waits until enough operations have started, or the extension has reached its limit.
     pub(crate) async fn wait_for_load(&self) {
         while self.needs_more_load() {
             sleep(POLL_INTERVAL).await;
@@ -53,7 +54,7 @@ impl FaultTimer {
     }
 
     /// Whether too few operations have started during the fault, and it may still be extended. The
-    /// extension begins with the first call.
+    /// first call starts the time limit of `EXTENSION_MAX`.
     pub(crate) fn needs_more_load(&self) -> bool {
         let now = Instant::now();
         let deadline = *self.extension_deadline.get_or_init(|| now + EXTENSION_MAX);

@@ -14,6 +14,8 @@ use crate::harness_check::check_from_result;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// In a request, revision 0 stands for the latest revision.
+const LATEST_REVISION: i64 = 0;
 
 /// The members of the cluster.
 pub(crate) async fn list_members(cluster: &Cluster) -> anyhow::Result<Vec<Member>> {
@@ -31,18 +33,20 @@ fn member_names(members: &[Member]) -> Vec<String> {
     names
 }
 
-/// Whether a cluster is as large as before, and survives as many failures. This is all that is
-/// required of a user's own cluster, unlike a temporary one that the run has started: containers
-/// can swap their data, and autopilot promotes a spare learner when another node comes or goes.
+/// Whether a cluster is as large as before, and tolerates at least as many failures.
+///
+/// This weaker check applies to a cluster that the run has not started itself. There, member names
+/// and roles can change legitimately: a restarted container can take over another one's data
+/// directory, and the leader promotes a spare learner when a node joins or leaves.
 fn keeps_size_and_fault_tolerance(before: &[Member], now: &[Member]) -> bool {
-    let tolerance = |members: &[Member]| {
+    let tolerated_failures = |members: &[Member]| {
         let voters = members.iter().filter(|member| !member.is_learner).count();
         voters.saturating_sub(1) / 2
     };
-    now.len() == before.len() && tolerance(now) >= tolerance(before)
+    now.len() == before.len() && tolerated_failures(now) >= tolerated_failures(before)
 }
 
-/// Checks the members and the hashes.
+/// Checks that the members are the same as `before` the run, and that all nodes have the same data.
 pub(crate) async fn check(cluster: &Cluster, before: &[Member]) -> [Check; 2] {
     let members = check_members_unchanged(cluster, before).await;
     let hashes = check_hashes_match(cluster).await;
@@ -88,7 +92,7 @@ async fn check_members_unchanged(cluster: &Cluster, before: &[Member]) -> anyhow
 async fn check_hashes_match(cluster: &Cluster) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        match fetch_hashes(cluster, 0).await {
+        match fetch_hashes(cluster, LATEST_REVISION).await {
             Ok(hashes) if are_all_equal(&hashes, |node| node.revision) => {
                 if are_all_equal(&hashes, |node| node.hash) {
                     return Ok(());
@@ -129,15 +133,15 @@ fn are_all_equal<T: PartialEq>(hashes: &[NodeHash], field: impl Fn(&NodeHash) ->
         .all(|pair| field(&pair[0]) == field(&pair[1]))
 }
 
-/// The hashes of all nodes up to a revision, or of all data if `revision` is 0. The revision in the
-/// result is the hashed one. The one in the response header can be newer, because leases still
-/// expire.
+/// The hashes of all nodes up to a revision.
 async fn fetch_hashes(cluster: &Cluster, revision: i64) -> anyhow::Result<Vec<NodeHash>> {
     let mut hashes = Vec::new();
     for node in cluster.nodes() {
         let response = node.hash_kv(revision).await?;
         hashes.push(NodeHash {
             name: node.name.clone(),
+            // The revision in the response header can be newer than the hashed one, because leases
+            // still expire.
             revision: response.hash_revision,
             hash: response.hash,
         });
@@ -145,11 +149,14 @@ async fn fetch_hashes(cluster: &Cluster, revision: i64) -> anyhow::Result<Vec<No
     Ok(hashes)
 }
 
-/// Finds the first revision at which the nodes differ, and describes the keys that each node has
-/// there. They must differ at `last`.
-async fn describe_first_difference(cluster: &Cluster, last: i64) -> anyhow::Result<String> {
+/// Finds the first revision at which the nodes differ by binary search, and describes the keys that
+/// each node has written in it. The nodes must differ at `differing_revision`.
+async fn describe_first_difference(
+    cluster: &Cluster,
+    differing_revision: i64,
+) -> anyhow::Result<String> {
     let mut last_equal = 0;
-    let mut first_different = last;
+    let mut first_different = differing_revision;
     while first_different - last_equal > 1 {
         let middle = last_equal + (first_different - last_equal) / 2;
         // A compacted revision returns an error. It counts as equal, so that the search continues
@@ -162,6 +169,7 @@ async fn describe_first_difference(cluster: &Cluster, last: i64) -> anyhow::Resu
 
     let mut description = format!("the first difference is at revision {first_different}");
     for node in cluster.nodes() {
+        // All keys (from `\0` to `\0`) that were modified in that revision.
         let range = RangeRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),

@@ -1,5 +1,5 @@
-//! Times without an acknowledged write: the longest one for each fault of a run, and the latest one
-//! while the load runs.
+//! Measures gaps between acknowledged writes. A report shows the longest gap of each fault. The
+//! demo's console shows the latest pause, which is a gap of at least `PAUSE_MIN`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -11,11 +11,11 @@ use serde::Serialize;
 /// The shortest gap that counts as a pause. The demo's lock holders write about every 100 ms, and
 /// replacing a killed leader takes about 200 ms.
 const PAUSE_MIN: Duration = Duration::from_millis(150);
-/// A pause that still lasts is reported from this length on, so that a busy machine causes no
-/// flicker.
+/// The minimum length at which a pause is reported before it has ended. It is above `PAUSE_MIN`, so
+/// that the console does not flicker on a busy machine.
 const ONGOING_PAUSE_MIN: Duration = Duration::from_millis(300);
-/// For this time, a shorter pause does not replace the latest one, which the console may not have
-/// seen yet.
+/// How long after its end a pause is not replaced by a shorter one, so that the console has time to
+/// show it.
 const PAUSE_RETENTION: Duration = Duration::from_millis(1500);
 
 /// A time without an acknowledged write.
@@ -52,7 +52,7 @@ pub(crate) struct PauseDetector(Arc<Mutex<PauseState>>);
 struct PauseState {
     last_write: Option<Instant>,
     /// The latest pause that has ended.
-    pause: Option<Pause>,
+    last_pause: Option<Pause>,
     pause_ended_at: Option<Instant>,
 }
 
@@ -70,12 +70,15 @@ impl PauseState {
         let is_recent = self
             .pause_ended_at
             .is_some_and(|ended| now < ended + PAUSE_RETENTION);
-        is_recent && self.pause.is_some_and(|pause| pause.ms > whole_ms(length))
+        is_recent
+            && self
+                .last_pause
+                .is_some_and(|pause| pause.ms > whole_ms(length))
     }
 }
 
 impl PauseDetector {
-    /// Observes a record that ended at this time.
+    /// Takes note of an operation that ended at `ended`, if it is an acknowledged write.
     pub(crate) fn observe(&self, record: &Record, ended: Instant) {
         if is_acknowledged_write(record) {
             self.record_write(ended);
@@ -92,7 +95,7 @@ impl PauseDetector {
             let ended_at = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default();
-            state.pause = Some(Pause {
+            state.last_pause = Some(Pause {
                 ms: whole_ms(elapsed),
                 ended_at_unix_ms: Some(whole_ms(ended_at)),
             });
@@ -101,7 +104,7 @@ impl PauseDetector {
         state.last_write = state.last_write.max(Some(now));
     }
 
-    /// The pause that lasts at this time, or else the latest one.
+    /// The pause that is ongoing at `now`, or else the latest one that has ended.
     pub(crate) fn latest_pause(&self, now: Instant) -> Option<Pause> {
         let state = self.0.lock();
         let ongoing = state
@@ -110,7 +113,7 @@ impl PauseDetector {
                 ms: whole_ms(elapsed),
                 ended_at_unix_ms: None,
             });
-        ongoing.or(state.pause)
+        ongoing.or(state.last_pause)
     }
 }
 
@@ -161,34 +164,34 @@ pub(crate) fn acknowledgement_times(history: &[Record]) -> Vec<u64> {
 /// write then.
 pub(crate) fn longest_per_fault(
     fault_starts_ns: &[u64],
-    acknowledged: &[u64],
+    ack_times_ns: &[u64],
     load_ended_ns: u64,
 ) -> Vec<Option<WriteGap>> {
-    let ends = fault_starts_ns
+    let period_ends_ns = fault_starts_ns
         .iter()
         .skip(1)
         .copied()
         .chain([load_ended_ns]);
     fault_starts_ns
         .iter()
-        .zip(ends)
-        .map(|(from_ns, to_ns)| longest_in_period(acknowledged, *from_ns, to_ns))
+        .zip(period_ends_ns)
+        .map(|(from_ns, to_ns)| longest_in_period(ack_times_ns, *from_ns, to_ns))
         .collect()
 }
 
-/// The longest gap that ends in a period; `None` if no write was acknowledged in it. `acknowledged`
-/// has the sorted times of the acknowledgements.
+/// The longest gap that ends in a period; `None` if no write was acknowledged in it. `ack_times_ns`
+/// must be sorted.
 pub(crate) fn longest_in_period(
-    acknowledged: &[u64],
+    ack_times_ns: &[u64],
     from_ns: u64,
     to_ns: u64,
 ) -> Option<WriteGap> {
     // The first gap begins with the last acknowledgement before the period.
-    let first = acknowledged
+    let first_index = ack_times_ns
         .partition_point(|time| *time <= from_ns)
         .saturating_sub(1);
 
-    acknowledged[first..]
+    ack_times_ns[first_index..]
         .windows(2)
         .take_while(|pair| pair[1] <= to_ns)
         .map(|pair| WriteGap {
@@ -212,9 +215,9 @@ mod tests {
 
     #[test]
     fn a_gap_counts_from_the_last_write_before_the_fault() {
-        let acknowledged = [10, 20, 30, 90, 100, 300];
+        let ack_times_ns = [10, 20, 30, 90, 100, 300];
         let gap = |from, to| {
-            longest_in_period(&acknowledged, from, to).map(|gap| (gap.from_ns, gap.to_ns))
+            longest_in_period(&ack_times_ns, from, to).map(|gap| (gap.from_ns, gap.to_ns))
         };
 
         assert_eq!(gap(35, 100), Some((30, 90)));
@@ -234,9 +237,10 @@ mod tests {
 
     #[test]
     fn writes_after_the_load_ended_are_ignored() {
-        let acknowledged = [10, 20, 30, 90, 100, 9_000];
+        let ack_times_ns = [10, 20, 30, 90, 100, 9_000];
+        let load_ended_ns = 120;
         let gap_lengths = |fault_starts_ns: &[u64]| {
-            let gaps = longest_per_fault(fault_starts_ns, &acknowledged, 120);
+            let gaps = longest_per_fault(fault_starts_ns, &ack_times_ns, load_ended_ns);
             gaps.iter()
                 .map(|gap| gap.map(|gap| gap.to_ns - gap.from_ns))
                 .collect::<Vec<_>>()
@@ -252,7 +256,7 @@ mod tests {
         let pauses = PauseDetector::default();
         let started = Instant::now();
         let at = |at_ms| started + Duration::from_millis(at_ms);
-        let pause_after = |at_ms| {
+        let write_and_get_pause_ms = |at_ms| {
             pauses.record_write(at(at_ms));
             pauses.latest_pause(at(at_ms)).map(|pause| pause.ms)
         };
@@ -262,19 +266,23 @@ mod tests {
             None,
             "nothing was written yet"
         );
-        assert_eq!(pause_after(1_100), None, "the first write");
-        assert_eq!(pause_after(1_200), None);
-        assert_eq!(pause_after(1_700), Some(500));
+        assert_eq!(write_and_get_pause_ms(1_100), None, "the first write");
+        assert_eq!(write_and_get_pause_ms(1_200), None);
+        assert_eq!(write_and_get_pause_ms(1_700), Some(500));
         assert_eq!(
-            pause_after(1_600),
+            write_and_get_pause_ms(1_600),
             Some(500),
             "an earlier write that is noted later"
         );
-        assert_eq!(pause_after(1_800), Some(500), "the latest pause stays");
+        assert_eq!(
+            write_and_get_pause_ms(1_800),
+            Some(500),
+            "the latest pause stays"
+        );
 
         let ongoing = pauses.latest_pause(at(13_800)).unwrap();
         assert_eq!((ongoing.ms, ongoing.ended_at_unix_ms), (12_000, None));
-        assert_eq!(pause_after(14_800), Some(13_000));
+        assert_eq!(write_and_get_pause_ms(14_800), Some(13_000));
         assert!(
             pauses
                 .latest_pause(at(14_900))

@@ -4,8 +4,8 @@ use std::fmt;
 
 use quorate_checkers::{Check, Verdict};
 
-/// An error that says nothing about the guarantees of the cluster: a tool has failed, or somebody
-/// else has stopped a node.
+/// An error that says nothing about the guarantees of the cluster: for example, a tool has failed,
+/// or a node was stopped from outside the run. It makes a check undecided instead of violated.
 #[derive(Debug)]
 pub(crate) struct HarnessError(pub(crate) String);
 
@@ -17,16 +17,17 @@ impl fmt::Display for HarnessError {
 
 impl std::error::Error for HarnessError {}
 
-/// The result of a check that is done by the harness instead of the checkers.
+/// Converts the result of a check on the cluster into the form that the history checkers return.
+/// `checked_count` and `unit` say how much was checked, such as 3 "nodes".
 pub(crate) fn check_from_result(
     description: &str,
-    checked: usize,
+    checked_count: usize,
     unit: &str,
     result: anyhow::Result<()>,
 ) -> Check {
     Check {
         checker: description.to_owned(),
-        checked: checked as u64,
+        checked: checked_count as u64,
         of: unit.to_owned(),
         verdict: match result {
             Ok(()) => Verdict::Ok,

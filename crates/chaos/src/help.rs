@@ -44,14 +44,17 @@ pub fn with_fault_help(command: Command, arguments: &[OsString]) -> Command {
         })
 }
 
-/// Whether the argument with this ID has any effect on a fault.
+/// Whether the argument with this clap ID has any effect on a fault.
 fn applies_to_fault(id: &str, fault: Scenario) -> bool {
     match id {
-        // The fault has already been chosen, and `--again` checks an old run instead of injecting
-        // one.
+        // The fault has already been chosen, and `--again` checks the history of an earlier run
+        // instead of injecting a fault.
         "fault" | "again" => false,
+        // The shape of a network partition. A soak run mixes many faults, including partitions.
         "shape" => matches!(fault, Scenario::Partition | Scenario::Soak),
+        // The number of busy threads, and an etcd binary to run in place of Quorate.
         "spinning" | "etcd" => fault == Scenario::Busy,
+        // The object store of the archive, and the period of writes that a restore may lose.
         "minio" | "lack" => fault == Scenario::LoseCluster,
         // `--nodes-only` leaves out the balancer, which some faults need.
         "nodes_only" => !fault.required_capabilities().balancer,

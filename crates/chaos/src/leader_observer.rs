@@ -77,10 +77,11 @@ async fn observe(
 
         let from_ns = recorder.now_ns();
         let (term, leader) = poll_leader(&clients).await;
-        let last = periods.last();
         // A time without a leader is one period, even if failed elections raise the term.
-        if last.is_none_or(|last| last.leader != leader || (leader.is_some() && last.term != term))
-        {
+        let starts_new_period = periods
+            .last()
+            .is_none_or(|last| last.leader != leader || (leader.is_some() && last.term != term));
+        if starts_new_period {
             periods.push(LeaderPeriod {
                 from_ns,
                 leader,
@@ -105,6 +106,7 @@ async fn poll_leader(clients: &[(Endpoint, Client)]) -> (u64, Option<String>) {
 
     let mut highest_term = 0;
     let mut leader_name = None;
+    // Collecting spawns all requests before the first one is awaited.
     for request in requests.collect::<Vec<_>>() {
         let Ok(Some((name, status))) = request.await else {
             continue;

@@ -46,17 +46,18 @@ pub mod internals {
     pub use crate::proof::disturbance::Disturbance;
     use crate::proof::{Proof, run_rounds};
 
-    /// Like [`crate::proof::prove`]: puts load on a cluster in rounds, and checks what its clients
-    /// observe. `nodes` are names with client URLs, and `proof` gets the results so far.
-    /// `disturbed` gets the reason whenever a round is skipped because another client interfered.
+    /// Runs the demo's continuous consistency check: puts load on a cluster in rounds, and checks
+    /// what its clients observe. `nodes` has the name and client URL of each node, and `results`
+    /// receives the totals so far. Unlike [`crate::proof::prove`], it also sends the reason to
+    /// `interference` whenever a round is skipped because another client interfered.
     ///
     /// # Errors
     /// If a client cannot be created.
     pub async fn prove(
         nodes: watch::Receiver<Vec<(String, String)>>,
-        proof: &watch::Sender<Proof>,
-        disturbed: &watch::Sender<Option<Disturbance>>,
+        results: &watch::Sender<Proof>,
+        interference: &watch::Sender<Option<Disturbance>>,
     ) -> anyhow::Result<()> {
-        run_rounds(nodes, proof, disturbed).await
+        run_rounds(nodes, results, interference).await
     }
 }

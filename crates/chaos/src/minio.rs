@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use kv_process::child::{ENDS_WITH_US, Program, Restartable, Signal};
+use kv_process::child::{ENDS_WITH_US as KILL_WITH_PARENT_PREFIX, Program, Restartable, Signal};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -27,7 +27,8 @@ impl Minio {
     /// # Errors
     /// If it does not start.
     pub async fn start(binary: &Path, dir: &Path, log: &Path) -> anyhow::Result<Minio> {
-        let address = format!("127.0.0.1:{}", kv_process::ports::reserve(1)?);
+        let port_count = 1;
+        let address = format!("127.0.0.1:{}", kv_process::ports::reserve(port_count)?);
         let password = format!("{:032x}", rand::random::<u128>());
 
         let subdir = |name: &str| dir.join(name).display().to_string();
@@ -50,7 +51,7 @@ impl Minio {
 
         let program = Program {
             // A wrapper command with which the kernel kills MinIO when the starting thread ends.
-            prefix: ENDS_WITH_US.map(str::to_owned).into(),
+            prefix: KILL_WITH_PARENT_PREFIX.map(str::to_owned).into(),
             binary: binary.to_owned(),
             arguments: arguments.map(str::to_owned).into(),
             environment: to_owned_pairs(environment),
@@ -85,17 +86,17 @@ impl Minio {
         })
     }
 
-    /// The URL of a name in its bucket.
+    /// The `s3://` URL of the path `name` in the bucket.
     pub fn url(&self, name: &str) -> String {
         format!("s3://{BUCKET}/{name}")
     }
 
-    /// The variables with which a program reaches this server, and looks for no other.
+    /// The environment variables that point an S3 client at this server, overriding the user's own.
     pub fn variables(&self) -> Vec<(String, String)> {
         let endpoint = format!("http://{}", self.address);
         to_owned_pairs([
             ("AWS_ENDPOINT_URL", &endpoint),
-            // This variable takes precedence, if the user has set it.
+            // Set as well, because the user's value would take precedence over the previous one.
             ("AWS_ENDPOINT_URL_S3", &endpoint),
             ("AWS_REGION", "us-east-1"),
             ("AWS_ACCESS_KEY_ID", USER),
@@ -104,8 +105,8 @@ impl Minio {
         ])
     }
 
-    /// Freezes it with SIGSTOP, or lets it continue. Requests that wait meanwhile are executed
-    /// late.
+    /// Pauses the server with SIGSTOP, or continues it with SIGCONT. Requests that arrive during
+    /// the pause are executed afterwards.
     ///
     /// # Errors
     /// If it is not running.

@@ -1,5 +1,6 @@
-//! Finds the revisions that the web apps create in a temporary cluster. The checkers can then
-//! require that an operation in the recorded history explains each of the other revisions.
+//! Records the writes from outside the workload, which are those of the web apps, in a cluster that
+//! the run has started. The checkers can then require that every other revision was created by an
+//! operation in the recorded history.
 
 use std::convert::Infallible;
 
@@ -12,17 +13,18 @@ use tokio::sync::watch;
 use crate::cluster::{Endpoint, retry};
 use crate::workload::workload_client;
 
-/// Records the writes to keys without this prefix, until the future is dropped.
+/// Records the writes to keys outside `workload_prefix`, until the future is dropped. The watch is
+/// restarted whenever the endpoints change.
 pub(crate) async fn record(
     mut endpoints: watch::Receiver<Vec<Endpoint>>,
-    prefix: &str,
+    workload_prefix: &str,
     writes: &mut OutsideWrites,
 ) -> Infallible {
     loop {
         let nodes = endpoints.borrow_and_update().clone();
         tokio::select! {
             Ok(()) = endpoints.changed() => {}
-            result = watch_writes(&nodes, prefix, writes) => {
+            result = watch_writes(&nodes, workload_prefix, writes) => {
                 if let Err(error) = result {
                     errln!("The watch on the web apps' writes ended at revision {}: {error:#}", writes.through);
                 }
@@ -34,14 +36,17 @@ pub(crate) async fn record(
     }
 }
 
-/// Watches all keys, and adds the revisions that change a key without this prefix to `writes`.
-/// `writes.through` is the last revision that was covered, after which a later call continues.
+/// Watches all keys, and records the revisions that change a key outside `workload_prefix`.
+///
+/// `writes` covers the revisions above `writes.after`, up to and including `writes.through`. A
+/// later call continues from there.
 async fn watch_writes(
     nodes: &[Endpoint],
-    prefix: &str,
+    workload_prefix: &str,
     writes: &mut OutsideWrites,
 ) -> anyhow::Result<()> {
     let is_first_watch = writes.through == 0;
+    // In etcd's API, `\0` to `\0` selects all keys, and start revision 0 means "from now on".
     let all_keys = WatchCreateRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
@@ -66,7 +71,7 @@ async fn watch_writes(
         };
         for kv in events.into_iter().filter_map(|event| event.kv) {
             writes.through = kv.mod_revision.cast_unsigned();
-            if !kv.key.starts_with(prefix.as_bytes()) {
+            if !kv.key.starts_with(workload_prefix.as_bytes()) {
                 writes.revisions.insert(writes.through);
             }
         }

@@ -1,6 +1,6 @@
 //! Network partitions.
 
-use kv_process::words::list;
+use kv_process::words;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -25,7 +25,7 @@ pub(crate) enum PartitionShape {
 
 impl PartitionShape {
     /// A random shape that is possible with this number of nodes.
-    pub(crate) fn choose(nodes: usize, rng: &mut StdRng) -> PartitionShape {
+    pub(crate) fn choose(node_count: usize, rng: &mut StdRng) -> PartitionShape {
         let shapes = [
             PartitionShape::Symmetric,
             PartitionShape::OneWay,
@@ -33,7 +33,7 @@ impl PartitionShape {
             PartitionShape::Ring,
         ];
         // A small cluster gets any shape except the last one, the ring.
-        let possible = if nodes < RING_NODES_MIN {
+        let possible = if node_count < RING_NODES_MIN {
             &shapes[..3]
         } else {
             &shapes[..]
@@ -55,19 +55,20 @@ impl PartitionShape {
         others.shuffle(rng);
         let leader = view.leader.clone();
         // The size of the largest group that has fewer than half of the nodes.
-        let minority = (view.nodes.len() - 1) / 2;
+        let minority_size = (view.nodes.len() - 1) / 2;
 
         let (description, cut_links) = match self {
             PartitionShape::Symmetric => {
                 // The isolated group has a random size, and one of its nodes is the leader.
-                let isolated_followers = rng.random_range(1..=minority.max(1)) - 1;
+                let isolated_followers = rng.random_range(1..=minority_size.max(1)) - 1;
                 let isolated: Vec<String> =
                     others.drain(..isolated_followers).chain([leader]).collect();
                 (
-                    format!("{} isolated from the others", list(&isolated)),
+                    format!("{} isolated from the others", words::list(&isolated)),
                     two_way_links(&isolated, &others),
                 )
             }
+            // A coin toss decides the direction.
             PartitionShape::OneWay if rng.random() => {
                 let description = format!("packets from {leader} (leader) to the others lost");
                 (description, one_way_links(&[leader], &others))
@@ -78,12 +79,13 @@ impl PartitionShape {
             }
             PartitionShape::Bridge => {
                 let bridge = others.pop().unwrap_or_default();
-                // The leader's side has `minority` nodes, including the leader.
-                let isolated: Vec<String> = others.drain(..minority - 1).chain([leader]).collect();
+                // The leader's side has `minority_size` nodes, including the leader.
+                let isolated: Vec<String> =
+                    others.drain(..minority_size - 1).chain([leader]).collect();
                 let description = format!(
                     "{} isolated from {}, with {bridge} connected to both,",
-                    list(&isolated),
-                    list(&others)
+                    words::list(&isolated),
+                    words::list(&others)
                 );
                 (description, two_way_links(&isolated, &others))
             }
@@ -114,14 +116,15 @@ fn two_way_links(group: &[String], others: &[String]) -> Vec<(String, String)> {
     [one_way_links(group, others), one_way_links(others, group)].concat()
 }
 
-/// All pairs of nodes that are not neighbours.
+/// All pairs of nodes that are not neighbours in the ring.
 fn non_adjacent_links(ring: &[String]) -> Vec<(String, String)> {
     let count = ring.len();
     let mut pairs = Vec::new();
-    for (a, from) in ring.iter().enumerate() {
-        for (b, to) in ring.iter().enumerate() {
-            let is_adjacent = (a + 1) % count == b || (b + 1) % count == a;
-            if a != b && !is_adjacent {
+    for (from_index, from) in ring.iter().enumerate() {
+        for (to_index, to) in ring.iter().enumerate() {
+            let is_adjacent =
+                (from_index + 1) % count == to_index || (to_index + 1) % count == from_index;
+            if from_index != to_index && !is_adjacent {
                 pairs.push((from.clone(), to.clone()));
             }
         }
@@ -173,6 +176,8 @@ mod tests {
         for seed in 0..50 {
             for nodes in 3..=7 {
                 let cut_links = choose_cut_links(PartitionShape::Symmetric, nodes, seed);
+                // `side` is the number of nodes on the side of the leader, n1. Each of them is cut
+                // off from each node of the majority in both directions.
                 let side = connected_peer_count(&cut_links, nodes, "n1") + 1;
                 assert!(side * 2 < nodes, "{side} of {nodes}");
                 assert_eq!(cut_links.len(), 2 * side * (nodes - side));
@@ -196,7 +201,8 @@ mod tests {
     #[test]
     fn ring_partition_leaves_each_node_two_neighbours() {
         for nodes in RING_NODES_MIN..=7 {
-            let cut_links = choose_cut_links(PartitionShape::Ring, nodes, 1);
+            let seed = 1;
+            let cut_links = choose_cut_links(PartitionShape::Ring, nodes, seed);
             for i in 1..=nodes {
                 assert_eq!(connected_peer_count(&cut_links, nodes, &format!("n{i}")), 2);
             }
@@ -206,7 +212,8 @@ mod tests {
     #[test]
     fn one_way_partition_keeps_the_reverse_links() {
         for seed in 0..10 {
-            let cut_links = choose_cut_links(PartitionShape::OneWay, 3, seed);
+            let nodes = 3;
+            let cut_links = choose_cut_links(PartitionShape::OneWay, nodes, seed);
             assert_eq!(cut_links.len(), 2);
             assert!(
                 cut_links

@@ -1,8 +1,9 @@
-//! The fault `restore-disks`: all nodes but one follower return with earlier copies of their disks.
+//! The fault `restore-disks`: all nodes restart with earlier copies of their disks, except for one
+//! intact follower.
 //!
-//! Nothing may be lost if a member with every acknowledged write is reachable when the others
-//! start. So as many followers as the cluster can spare are killed first, and the intact one is
-//! part of every quorum until the rest is killed too.
+//! The cluster must lose nothing if a member with every acknowledged write is reachable when the
+//! others start. To make the intact follower such a member, as many other followers as the cluster
+//! can spare are killed first. It is then part of every quorum until the others are killed.
 
 use std::fmt;
 
@@ -22,7 +23,7 @@ pub(crate) const NODES_MIN: u16 = 3;
 pub(crate) struct RestorePlan {
     /// The follower that keeps its disk.
     intact: String,
-    /// Whether the intact follower is restarted before the others return, even if that is not
+    /// Whether the intact follower is restarted before the others start, even if that is not
     /// necessary.
     restarts: bool,
     /// The followers that are killed first.
@@ -44,7 +45,8 @@ impl RestorePlan {
             .collect();
         followers.shuffle(rng);
         let intact = followers.pop().unwrap_or_default();
-        followers.truncate((nodes.len() - 1) / 2);
+        let tolerated_failures = (nodes.len() - 1) / 2;
+        followers.truncate(tolerated_failures);
 
         let mut order: Vec<String> = nodes
             .iter()
@@ -56,6 +58,7 @@ impl RestorePlan {
         RestorePlan {
             intact,
             restarts: rng.random(),
+            // In one of three plans, a follower loses its disk.
             emptied: followers
                 .first()
                 .filter(|_| rng.random_ratio(1, 3))
@@ -71,9 +74,9 @@ impl RestorePlan {
         cluster: &mut Cluster,
         step_timer: &FaultTimer,
     ) -> anyhow::Result<()> {
-        let term = cluster.term_as_follower(&self.intact).await?;
+        let initial_term = cluster.term_unless_leader(&self.intact).await?;
         for node in &self.order {
-            cluster.copy_disk(node).await?;
+            cluster.copy_data_dir(node).await?;
         }
         tokio::time::sleep(step_timer.duration()).await;
         self.kill_all_but_intact(cluster, step_timer).await?;
@@ -81,18 +84,18 @@ impl RestorePlan {
         // A running member remembers the entries and votes that the other members have confirmed to
         // it while it was the leader, or in an election. If the intact node remembered any, the
         // others would learn from it that their disks were rolled back, exit, and leave no quorum.
-        // So it is restarted if it was the leader (`term` is `None`), or if its term has changed.
-        let may_detect_rollback =
-            term.is_none() || cluster.term_as_follower(&self.intact).await? != term;
+        // It is therefore restarted if it was the leader (`initial_term` is `None`), or if its term
+        // has changed.
+        let may_detect_rollback = initial_term.is_none()
+            || cluster.term_unless_leader(&self.intact).await? != initial_term;
         if self.restarts || may_detect_rollback {
             cluster.terminate(&self.intact).await?;
             cluster.start_node(&self.intact)?;
-            // Only waits until the node responds again.
-            cluster.term_as_follower(&self.intact).await?;
+            cluster.wait_until_node_responds(&self.intact).await?;
         }
 
         for node in &self.order {
-            cluster.restore_disk(node)?;
+            cluster.restore_data_dir(node)?;
         }
         for node in &self.order {
             if self.emptied.as_ref() == Some(node) {
@@ -118,8 +121,8 @@ impl RestorePlan {
             cluster.kill(node).await?;
         }
 
-        // The intact follower may lack writes that were acknowledged while it was not needed for a
-        // quorum.
+        // Let the intact follower catch up: it may lack writes that were acknowledged while it was
+        // not needed for a quorum.
         cluster.wait_until_node_serves(&self.intact).await?;
         step_timer.wait_for_duration_and_load().await;
 
@@ -165,6 +168,7 @@ mod tests {
         for size in usize::from(NODES_MIN)..=7 {
             let nodes: Vec<String> = (1..=size).map(|number| format!("n{number}")).collect();
             for seed in 0..20 {
+                // The leader is n2, which is `nodes[1]`. Exactly a quorum survives the first kills.
                 let restore = RestorePlan::choose(&nodes, "n2", &mut StdRng::seed_from_u64(seed));
                 assert_eq!(size - restore.killed_first.len(), size / 2 + 1);
                 assert_eq!(restore.order.len(), size - 1);

@@ -1,9 +1,8 @@
 //! Runs the load and the faults on a cluster, and checks the cluster at the end.
 //!
 //! The `Workload` consists of clients of the store, and `Visitors` use the web app through the
-//! balancer. The diagnosis is the list of problems, or findings, in the cluster's status. Guests
-//! are nodes that the run has added to a user's cluster. A `HarnessError` is a failure of this tool
-//! rather than of the cluster.
+//! balancer. The diagnosis is the list of problems, or findings, in the cluster's status. A
+//! `HarnessError` is a failure of this tool rather than of the cluster.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -62,7 +61,7 @@ pub(crate) struct Schedule {
     pub(crate) pause: Duration,
     /// The seed of all random choices.
     pub(crate) seed: u64,
-    /// Whether faults last until the status must have named them, which is then checked.
+    /// Whether to check that the status reports each fault. Faults then last long enough for that.
     pub(crate) checks_diagnosis: bool,
 }
 
@@ -82,7 +81,7 @@ pub(crate) struct RunResults {
     pub(crate) leader_periods: Vec<LeaderPeriod>,
     /// The results of checks on the cluster itself.
     pub(crate) checks: Vec<Check>,
-    /// What was left after the loss of the cluster, if the run ended with one.
+    /// When the cluster was destroyed and which revision was restored, in a `lose-cluster` run.
     pub(crate) loss: Option<ClusterLoss>,
     /// Whether the user ended the run early.
     pub(crate) interrupted: bool,
@@ -113,11 +112,12 @@ pub(crate) async fn run(
         .map(|url| Visitors::start(&url, load.ops_per_s, &recorder))
         .transpose()?;
 
-    let mut outside = OutsideWrites::default();
+    let mut web_app_writes = OutsideWrites::default();
     // Visitors make the web apps write, outside the history. Those revisions are recorded only in a
     // temporary cluster, which has no other writers.
-    let records_outside = visitors.is_some() && cluster.is_temporary();
-    let recording = outside_writes::record(cluster.endpoints(), recorder.prefix(), &mut outside);
+    let records_web_app_writes = visitors.is_some() && cluster.is_temporary();
+    let recording =
+        outside_writes::record(cluster.endpoints(), recorder.prefix(), &mut web_app_writes);
     let injecting = inject_under_load(
         cluster,
         schedule,
@@ -129,17 +129,18 @@ pub(crate) async fn run(
     );
     let outcome = tokio::select! {
         outcome = injecting => outcome,
-        never = recording, if records_outside => match never {},
+        never = recording, if records_web_app_writes => match never {},
     };
 
-    // Comes before any error is returned, because it removes the visitors' names.
+    // Finish the visitors before returning any error, because that deletes the names that they have
+    // registered.
     let site = match visitors {
         Some(visitors) => Some(visitors.finish(cluster).await?),
         None => None,
     };
     let mut run = RunResults {
         site,
-        outside_writes: outside,
+        outside_writes: web_app_writes,
         ..outcome?
     };
 
@@ -164,14 +165,19 @@ async fn inject_under_load(
     visitors: Option<&Visitors>,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<RunResults> {
-    let balancer = cluster.frontend().client_url;
-    let observer = LeaderObserver::start(cluster.endpoints(), &recorder);
-    let workload = Workload::start(load, &cluster.endpoints(), balancer.as_deref(), &recorder);
-    // Polling the status makes the nodes measure their requests, which would distort the figures of
-    // a busy machine.
+    let balancer_url = cluster.frontend().client_url;
+    let leader_observer = LeaderObserver::start(cluster.endpoints(), &recorder);
+    let workload = Workload::start(
+        load,
+        &cluster.endpoints(),
+        balancer_url.as_deref(),
+        &recorder,
+    );
+    // Polling the status makes the nodes measure their requests, which would distort the
+    // measurements of the `busy` scenario.
     let status_poller = (schedule.scenario != Scenario::Busy)
         .then(|| StatusPoller::start(cluster.endpoints(), &recorder));
-    let mut no_findings = NoFindingsCheck {
+    let mut no_findings_check = NoFindingsCheck {
         status_poller: status_poller.as_ref().filter(|_| schedule.checks_diagnosis),
         verdict: Ok(()),
     };
@@ -186,7 +192,7 @@ async fn inject_under_load(
         std::future::pending::<()>().await;
     };
     let recovery = tokio::select! {
-        outcome = inject_faults(cluster, schedule, &recorder, &interrupted, feature_checks, &mut faults, &mut no_findings) => outcome,
+        outcome = inject_faults(cluster, schedule, &recorder, &interrupted, feature_checks, &mut faults, &mut no_findings_check) => outcome,
         () = shutdown_requested => Ok(()),
     };
 
@@ -200,7 +206,7 @@ async fn inject_under_load(
         recovery,
     )];
 
-    let findings_cleared = no_findings.verdict;
+    let findings_cleared = no_findings_check.verdict;
     if let Some(status_poller) = status_poller {
         diagnosis::attach_findings(&mut faults, &status_poller.stop().await?);
     }
@@ -212,6 +218,7 @@ async fn inject_under_load(
         ));
     }
 
+    // Stop the workload, in a way that depends on how the run ends.
     let checked_clusters = 1;
     let (load_ended_ns, loss) = if has_harness_error {
         (abort_run(cluster, workload, &recorder).await?, None)
@@ -232,7 +239,7 @@ async fn inject_under_load(
             None,
         )
     };
-    let leader_periods = observer.stop().await?;
+    let leader_periods = leader_observer.stop().await?;
 
     Ok(RunResults {
         recorder,
@@ -248,14 +255,17 @@ async fn inject_under_load(
     })
 }
 
-/// Ends a run whose fault has met a [`HarnessError`]. The history still counts, but the cluster is
-/// not to blame for the state that it is left in. Returns when the clients were stopped.
+/// Ends a run after a [`HarnessError`]. The history is still checked, but the final state of the
+/// cluster is not. Returns the time at which the clients were stopped.
 async fn abort_run(
     cluster: &mut Cluster,
     workload: Workload,
     recorder: &Recorder,
 ) -> anyhow::Result<u64> {
-    if let Err(error) = cluster.undo_all_faults().and(cluster.remove_guests().await) {
+    if let Err(error) = cluster
+        .undo_all_faults()
+        .and(cluster.remove_added_servers().await)
+    {
         errln!("Could not undo the fault: {error:#}");
     }
     let load_ended_ns = recorder.now_ns();
@@ -263,8 +273,8 @@ async fn abort_run(
     Ok(load_ended_ns)
 }
 
-/// Undoes all faults, and ends the workload with a read of what must not be lost. Returns when the
-/// clients were stopped.
+/// Undoes all faults, and ends the workload with a final read that reveals lost writes. Returns the
+/// time at which the clients were stopped.
 async fn heal_and_stop_workload(
     cluster: &mut Cluster,
     mut workload: Workload,
@@ -274,7 +284,7 @@ async fn heal_and_stop_workload(
 ) -> anyhow::Result<u64> {
     let healed = async {
         cluster.undo_all_faults()?;
-        cluster.remove_guests().await?;
+        cluster.remove_added_servers().await?;
         cluster.wait_until_serving().await
     };
     let healed = healed.await;
@@ -283,14 +293,14 @@ async fn heal_and_stop_workload(
         && healed.is_ok()
     {
         let frontend_ready = cluster.wait_for_frontend().await;
-        // Visitors are asked for a last registration only if the site has recovered.
+        // If the site has recovered, each visitor makes one last registration and then stops.
         if frontend_ready.is_ok() {
             visitors.begin_shutdown();
         }
-        let web_apps = cluster.web_app_names().len();
+        let web_app_count = cluster.web_app_names().len();
         checks.push(check_from_result(
             "the balancer uses every web app at the end",
-            web_apps,
+            web_app_count,
             "web apps",
             frontend_ready,
         ));
@@ -330,7 +340,7 @@ struct NoFindingsCheck<'a> {
 impl NoFindingsCheck<'_> {
     /// Waits until the findings of the finished `faults` have cleared. After the first timeout,
     /// which becomes the verdict, it no longer waits.
-    async fn wait(&mut self, faults: &[InjectedFault]) {
+    async fn wait_until_cleared(&mut self, faults: &[InjectedFault]) {
         if let Some(status_poller) = self.status_poller
             && self.verdict.is_ok()
         {
@@ -348,14 +358,14 @@ async fn inject_faults(
     interrupted: &Cell<bool>,
     mut feature_checks: Option<&mut FeatureChecks>,
     faults: &mut Vec<InjectedFault>,
-    no_findings: &mut NoFindingsCheck<'_>,
+    no_findings_check: &mut NoFindingsCheck<'_>,
 ) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(schedule.seed);
     let started = Instant::now();
     tokio::time::sleep(WARM_UP).await;
 
     loop {
-        no_findings.wait(faults).await;
+        no_findings_check.wait_until_cleared(faults).await;
         match schedule.length {
             RunLength::Rounds(rounds) if faults.len() >= rounds as usize => break,
             RunLength::Time(time) if started.elapsed() >= time => break,
@@ -375,9 +385,10 @@ async fn inject_faults(
             &mut rng,
         );
         if !cluster.is_temporary() {
-            fault = fault.adapt_to_user_cluster(view.nodes.len(), faults.len());
+            let round = faults.len();
+            fault = fault.adapt_to_user_cluster(view.nodes.len(), round);
         }
-        if schedule.checks_diagnosis && diagnosis::has_diagnosis(&fault.kind) {
+        if schedule.checks_diagnosis && diagnosis::status_must_report(&fault.kind) {
             fault.hold_ms = (diagnosis::DETECTION_TIMEOUT + DIAGNOSIS_MARGIN).as_millis() as u64;
         }
 
@@ -397,6 +408,7 @@ async fn inject_faults(
     Ok(())
 }
 
+/// Injects and undoes one fault, and records it in `faults`.
 async fn inject_fault(
     cluster: &mut Cluster,
     fault: Fault,

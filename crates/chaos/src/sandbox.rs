@@ -1,7 +1,7 @@
 //! Private network and mount namespaces for a run. Its networks and mounts are invisible outside,
 //! and disappear with its last process, even if that is killed.
 //!
-//! A process with threads cannot enter them, so this program restarts itself with `unshare`. Root
+//! A multithreaded process cannot enter them, so this program restarts itself with `unshare`. Root
 //! is only needed to mount disks, or if the system does not allow user namespaces.
 
 use std::os::unix::process::CommandExt;
@@ -32,6 +32,7 @@ pub(crate) fn detect_capabilities() -> (Capabilities, Vec<String>) {
         },
         disks: disk_support.is_ok(),
         clocks: clock_support.is_ok(),
+        // Damaging files and changing the membership need no special support.
         files: true,
         members: true,
         ..Capabilities::default()
@@ -67,7 +68,7 @@ fn check_network_support() -> anyhow::Result<()> {
 }
 
 fn check_disk_support() -> anyhow::Result<()> {
-    ensure!(is_root(), "disk faults require root");
+    ensure!(was_started_by_root(), "disk faults require root");
     for tool in ["ip -V", "mkfs.ext4 -V", "fsfreeze --version"] {
         run_command_line(tool).context(
             "disk faults require the Debian packages e2fsprogs, iproute2 and util-linux",
@@ -76,8 +77,8 @@ fn check_disk_support() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Enters the sandbox. Outside it, this does not return, because the program restarts itself
-/// inside.
+/// Enters the sandbox in two steps. Outside it, this restarts the program inside, and does not
+/// return. The restarted program calls this again, which sets up the sandbox.
 ///
 /// # Errors
 /// If a command fails, for example because `unshare` is not installed.
@@ -92,7 +93,14 @@ pub(crate) fn enter() -> anyhow::Result<()> {
     let error = unshare_command()
         .arg(std::env::current_exe().context("cannot find the path of this binary")?)
         .args(std::env::args_os().skip(1))
-        .env(SANDBOX_VARIABLE, if is_root() { "root" } else { "user" })
+        .env(
+            SANDBOX_VARIABLE,
+            if was_started_by_root() {
+                "root"
+            } else {
+                "user"
+            },
+        )
         .exec();
     Err(error).context("cannot run unshare")
 }
@@ -100,7 +108,7 @@ pub(crate) fn enter() -> anyhow::Result<()> {
 fn unshare_command() -> Command {
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--propagation", "private"]);
-    if !is_root() {
+    if !was_started_by_root() {
         command.args(["--user", "--map-root-user"]);
     }
     command.arg("--");
@@ -113,7 +121,7 @@ fn is_in_sandbox() -> bool {
 
 /// Whether the run was started by root. In a user namespace, the effective user ID is not enough to
 /// tell.
-fn is_root() -> bool {
+fn was_started_by_root() -> bool {
     match std::env::var(SANDBOX_VARIABLE) {
         Ok(started_by) => started_by == "root",
         Err(_) => rustix::process::geteuid().is_root(),

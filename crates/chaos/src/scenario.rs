@@ -12,10 +12,10 @@ use crate::fault::{ClusterView, Fault, FaultKind, Victim};
 use crate::partition::PartitionShape;
 use crate::restore::RestorePlan;
 
-/// Time until a killed process is restarted.
-const DOWNTIME_MS: std::ops::RangeInclusive<u64> = 500..=1_500;
+/// Time until a killed process is restarted, or between the steps of a fault that has several.
+const SHORT_DURATION_MS: std::ops::RangeInclusive<u64> = 500..=1_500;
 /// Duration of most other faults: longer than an election and than the request timeout of a client.
-const FAULT_DURATION_MS: std::ops::RangeInclusive<u64> = 2_000..=6_000;
+const LONG_DURATION_MS: std::ops::RangeInclusive<u64> = 2_000..=6_000;
 /// Time for which a web app is frozen: longer than a visitor should have to wait, and sometimes
 /// longer than the lease under which the web app announces itself to the balancer.
 const FROZEN_WEB_APP_MS: std::ops::RangeInclusive<u64> = 4_000..=8_000;
@@ -97,9 +97,9 @@ pub(crate) struct FaultOptions {
 }
 
 impl Scenario {
-    /// All scenarios that a soak uses. Upgrades need another build, and a busy machine is judged by
-    /// its elections, which other faults cause as well. Adding a scenario would change the faults
-    /// that every seed produces.
+    /// All scenarios that a soak uses. `Upgrade` is left out because it needs another build, and
+    /// `Busy` because it fails on any election, which other faults cause. Adding a scenario would
+    /// change the faults that every seed produces.
     const SOAK_SCENARIOS: [Scenario; 18] = [
         Scenario::KillLeader,
         Scenario::KillRandom,
@@ -123,57 +123,57 @@ impl Scenario {
 
     /// The capabilities that a cluster needs for this scenario.
     pub(crate) fn required_capabilities(self) -> Capabilities {
-        let none = Capabilities::default();
+        let no_capabilities = Capabilities::default();
         match self {
             Scenario::Partition => Capabilities {
                 partitioning: PartitionSupport::Nodes,
-                ..none
+                ..no_capabilities
             },
             Scenario::Loss => Capabilities {
                 partitioning: PartitionSupport::Packets,
-                ..none
+                ..no_capabilities
             },
             Scenario::SlowDisk | Scenario::FullDisk => Capabilities {
                 disks: true,
-                ..none
+                ..no_capabilities
             },
             Scenario::Clock => Capabilities {
                 clocks: true,
-                ..none
+                ..no_capabilities
             },
             Scenario::Corrupt | Scenario::Busy | Scenario::LoseCluster => Capabilities {
                 files: true,
-                ..none
+                ..no_capabilities
             },
             Scenario::Upgrade | Scenario::RestoreDisks => Capabilities {
                 files: true,
                 members: true,
-                ..none
+                ..no_capabilities
             },
             Scenario::AddNode | Scenario::RemoveNode => Capabilities {
                 members: true,
-                ..none
+                ..no_capabilities
             },
             // Another web app must be left to serve the visitors.
             Scenario::KillWebapp | Scenario::PauseWebapp | Scenario::RemoveWebapp => Capabilities {
                 balancer: true,
                 web_apps: 2,
-                ..none
+                ..no_capabilities
             },
             Scenario::AddWebapp => Capabilities {
                 balancer: true,
                 web_apps: 1,
-                ..none
+                ..no_capabilities
             },
             Scenario::KillBalancer | Scenario::RestartBalancer => Capabilities {
                 balancer: true,
-                ..none
+                ..no_capabilities
             },
             Scenario::KillLeader
             | Scenario::KillRandom
             | Scenario::Pause
             | Scenario::RollingRestart
-            | Scenario::Soak => none,
+            | Scenario::Soak => no_capabilities,
         }
     }
 
@@ -203,47 +203,47 @@ impl Scenario {
             node: view.leader.clone(),
             leads: true,
         };
-        let victim = random_victim(view, rng);
+        let random_node = random_victim(view, rng);
 
         let (kind, duration_range_ms) = match self {
-            Scenario::KillLeader => (FaultKind::Kill(leader), DOWNTIME_MS),
-            Scenario::KillRandom => (FaultKind::Kill(victim), DOWNTIME_MS),
+            Scenario::KillLeader => (FaultKind::Kill(leader), SHORT_DURATION_MS),
+            Scenario::KillRandom => (FaultKind::Kill(random_node), SHORT_DURATION_MS),
             Scenario::LoseCluster => {
                 // The cluster is destroyed only at the end of the run. Until then, each fault
-                // freezes the archive's server and kills the leader. With `None`, the server
-                // continues before the kill.
-                let leader = rng.random_bool(0.5).then_some(leader);
-                (FaultKind::PauseArchive { leader }, FAULT_DURATION_MS)
+                // freezes the archive's server and kills the leader.
+                let kills_while_frozen = rng.random_bool(0.5);
+                let leader = kills_while_frozen.then_some(leader);
+                (FaultKind::PauseArchive { leader }, LONG_DURATION_MS)
             }
-            Scenario::AddNode => (FaultKind::AddNode, DOWNTIME_MS),
-            Scenario::RemoveNode => (FaultKind::RemoveNode(victim), DOWNTIME_MS),
-            Scenario::Pause => (FaultKind::Pause(leader), FAULT_DURATION_MS),
+            Scenario::AddNode => (FaultKind::AddNode, SHORT_DURATION_MS),
+            Scenario::RemoveNode => (FaultKind::RemoveNode(random_node), SHORT_DURATION_MS),
+            Scenario::Pause => (FaultKind::Pause(leader), LONG_DURATION_MS),
             // This cluster can only disconnect a whole node, so no shape can be built.
             Scenario::Partition if capabilities.partitioning == PartitionSupport::Nodes => {
-                (FaultKind::Disconnect(leader), FAULT_DURATION_MS)
+                (FaultKind::Disconnect(leader), LONG_DURATION_MS)
             }
             Scenario::Partition => {
                 let shape = options
                     .shape
                     .unwrap_or_else(|| PartitionShape::choose(view.nodes.len(), rng));
-                (shape.build_fault(view, rng), FAULT_DURATION_MS)
+                (shape.build_fault(view, rng), LONG_DURATION_MS)
             }
             Scenario::Loss => {
                 let percent = LOSS_PERCENT;
-                (FaultKind::Loss { percent }, FAULT_DURATION_MS)
+                (FaultKind::Loss { percent }, LONG_DURATION_MS)
             }
-            Scenario::Clock => (random_clock_fault(victim, rng), CLOCK_FAULT_MS),
-            Scenario::SlowDisk => (random_slow_disk_fault(victim, rng), FAULT_DURATION_MS),
-            Scenario::FullDisk => (FaultKind::FullDisk(victim), FAULT_DURATION_MS),
-            Scenario::Corrupt => (random_corruption_fault(victim, rng), DOWNTIME_MS),
+            Scenario::Clock => (random_clock_fault(random_node, rng), CLOCK_FAULT_MS),
+            Scenario::SlowDisk => (random_slow_disk_fault(random_node, rng), LONG_DURATION_MS),
+            Scenario::FullDisk => (FaultKind::FullDisk(random_node), LONG_DURATION_MS),
+            Scenario::Corrupt => (random_corruption_fault(random_node, rng), SHORT_DURATION_MS),
             Scenario::RestoreDisks => (
                 FaultKind::RestoreDisks(RestorePlan::choose(&view.nodes, &view.leader, rng)),
-                DOWNTIME_MS,
+                SHORT_DURATION_MS,
             ),
-            Scenario::RollingRestart => (FaultKind::RollingRestart, DOWNTIME_MS),
+            Scenario::RollingRestart => (FaultKind::RollingRestart, SHORT_DURATION_MS),
             Scenario::KillWebapp => {
                 let web_app = random_web_app(view, rng);
-                (FaultKind::KillWebApp { web_app }, FAULT_DURATION_MS)
+                (FaultKind::KillWebApp { web_app }, LONG_DURATION_MS)
             }
             Scenario::PauseWebapp => {
                 let web_app = random_web_app(view, rng);
@@ -251,15 +251,15 @@ impl Scenario {
             }
             Scenario::RemoveWebapp => {
                 let web_app = random_web_app(view, rng);
-                (FaultKind::RemoveWebApp { web_app }, FAULT_DURATION_MS)
+                (FaultKind::RemoveWebApp { web_app }, LONG_DURATION_MS)
             }
-            Scenario::AddWebapp => (FaultKind::AddWebApp, FAULT_DURATION_MS),
-            Scenario::KillBalancer => (FaultKind::KillBalancer, DOWNTIME_MS),
-            Scenario::RestartBalancer => (FaultKind::RestartBalancer, FAULT_DURATION_MS),
+            Scenario::AddWebapp => (FaultKind::AddWebApp, LONG_DURATION_MS),
+            Scenario::KillBalancer => (FaultKind::KillBalancer, SHORT_DURATION_MS),
+            Scenario::RestartBalancer => (FaultKind::RestartBalancer, LONG_DURATION_MS),
             Scenario::Upgrade => {
                 let mut order = view.nodes.clone();
                 order.shuffle(rng);
-                (FaultKind::Upgrade { order }, DOWNTIME_MS)
+                (FaultKind::Upgrade { order }, SHORT_DURATION_MS)
             }
             Scenario::Busy => {
                 let kind = FaultKind::Busy {
@@ -309,7 +309,8 @@ fn random_clock_fault(victim: Victim, rng: &mut StdRng) -> FaultKind {
     }
 }
 
-/// Usually a slow disk, sometimes one that blocks for seconds.
+/// A disk that alternately blocks writes for `frozen_ms` and allows them for `thawed_ms`. In one of
+/// three cases, it blocks for seconds.
 fn random_slow_disk_fault(victim: Victim, rng: &mut StdRng) -> FaultKind {
     let (frozen_ms, thawed_ms) = match rng.random_range(0..3) {
         0 => (3_000, 500),

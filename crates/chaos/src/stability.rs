@@ -1,5 +1,5 @@
-//! Measures the performance and stability of a cluster on a busy machine, for comparison with
-//! another one.
+//! Measures the performance and stability of a cluster on a busy machine, so that Quorate can be
+//! compared with etcd.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub(crate) struct StabilityStats {
     pub(crate) software: String,
     /// How long the machine was busy, in seconds.
     pub(crate) seconds: f64,
-    /// Elections, although no node failed.
+    /// The elections in that time. Ideally there are none, because no node has failed.
     #[serde(flatten)]
     pub(crate) elections: ElectionCounts,
     /// The longest time without an acknowledged write, in milliseconds; `None` if no write was
@@ -70,7 +70,7 @@ impl StabilityStats {
     }
 }
 
-/// A percentile of sorted values; 0 if there are none.
+/// A percentile of sorted values, by the nearest-rank method; 0 if there are none.
 fn percentile(sorted: &[f64], percent: usize) -> f64 {
     let index = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
     sorted.get(index).copied().unwrap_or(0.0)
@@ -143,6 +143,8 @@ mod tests {
             elections: Some(elections),
             diagnosis: Vec::new(),
         };
+        // Only the three writes in the middle end during the fault. The longest gap is between the
+        // acknowledgements at 1,220 ms and 1,630 ms.
         let history = [
             put_record(900, 50),
             put_record(1_100, 10),
@@ -162,6 +164,7 @@ mod tests {
             (3.0, 20.0, 30.0)
         );
 
+        // Without election counts, the fault is not one that kept the machine busy.
         fault.elections = None;
         assert_eq!(measure(&fault), None);
     }

@@ -19,20 +19,22 @@ use super::temporary::current_binary;
 /// Pause between two checks whether the demo still runs.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The number of nodes that a fault adds at most.
+/// The maximum number of nodes that a fault adds.
 const GUESTS_MAX: u16 = 2;
+/// A guest has a client port, followed by a peer port.
+const PORTS_PER_GUEST: u16 = 2;
 
 /// A running demo.
 pub(crate) struct Demo {
     /// The demo's data directory.
     pub(crate) dir: PathBuf,
-    /// The directory of the run, for the data and logs of guests.
+    /// The output directory of the chaos run, for the data and logs of guests.
     run_dir: PathBuf,
-    /// The first of the ports for guests, each of which has two.
+    /// The start of the range of ports that is reserved for guests.
     first_guest_port: u16,
     pid: sysinfo::Pid,
-    /// The flags of the demo's nodes that guests need as well.
-    shared_flags: Vec<String>,
+    /// The flags that guests copy from the demo's nodes.
+    guest_flags: Vec<String>,
 }
 
 fn no_demo_message(dir: &Path) -> String {
@@ -42,8 +44,8 @@ fn no_demo_message(dir: &Path) -> String {
     )
 }
 
-/// The demo whose data is in `dir`, and its nodes, all of which must run. `run_dir` is the
-/// directory of the run.
+/// Finds the demo whose data is in `dir`, and its nodes, all of which must be running. `run_dir` is
+/// the output directory of the chaos run.
 pub(crate) fn find(dir: &Path, run_dir: &Path) -> anyhow::Result<(Demo, Vec<Node>)> {
     let dir = dir.canonicalize().with_context(|| no_demo_message(dir))?;
     let mut demo_nodes = running_nodes();
@@ -72,13 +74,14 @@ pub(crate) fn find(dir: &Path, run_dir: &Path) -> anyhow::Result<(Demo, Vec<Node
         );
     }
 
-    let first_pid = sysinfo::Pid::from_u32(demo_nodes[0].pid.as_raw_pid().cast_unsigned());
+    // The demo process is the parent of its nodes.
+    let first_node_pid = sysinfo::Pid::from_u32(demo_nodes[0].pid.as_raw_pid().cast_unsigned());
     let demo = Demo {
-        pid: process_property(first_pid, sysinfo::Process::parent)
+        pid: process_property(first_node_pid, sysinfo::Process::parent)
             .flatten()
             .with_context(|| no_demo_message(&dir))?,
-        shared_flags: demo_nodes[0].shared_flags.clone(),
-        first_guest_port: kv_process::ports::reserve(2 * GUESTS_MAX)?,
+        guest_flags: demo_nodes[0].guest_flags.clone(),
+        first_guest_port: kv_process::ports::reserve(PORTS_PER_GUEST * GUESTS_MAX)?,
         run_dir: run_dir.to_owned(),
         dir,
     };
@@ -96,7 +99,7 @@ pub(crate) fn find(dir: &Path, run_dir: &Path) -> anyhow::Result<(Demo, Vec<Node
     Ok((demo, nodes))
 }
 
-/// A property of a process, if that exists.
+/// Reads a property of a process. Returns `None` if the process does not exist.
 fn process_property<T>(pid: sysinfo::Pid, property: fn(&sysinfo::Process) -> T) -> Option<T> {
     let mut system = System::new();
     let refresh_kind = ProcessRefreshKind::nothing().without_tasks();
@@ -134,7 +137,7 @@ impl Demo {
             "no ports are reserved for another guest"
         );
 
-        let port = self.first_guest_port + 2 * guest_count;
+        let port = self.first_guest_port + PORTS_PER_GUEST * guest_count;
         let name = guest_list::register(&self.dir)?;
         let [client_url, peer_url] =
             [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
@@ -149,12 +152,12 @@ impl Demo {
             format!("--listen-peer-urls={peer_url}"),
             format!("--initial-advertise-peer-urls={peer_url}"),
             format!("--join={}", peers.join(",")),
-            // If the guest becomes the leader, it must remove nobody.
+            // If the guest becomes the leader, it must not remove unreachable members.
             "--reap-after=0".to_owned(),
-            // If this process is killed, the node stops, and gives up its membership by itself.
+            // If this process is killed, the node stops and leaves the cluster.
             "--leave-on-terminate".to_owned(),
         ];
-        arguments.extend_from_slice(&self.shared_flags);
+        arguments.extend_from_slice(&self.guest_flags);
 
         let mut process = Restartable {
             program: Program {

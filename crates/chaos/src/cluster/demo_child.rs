@@ -14,7 +14,7 @@ use crate::harness_check::HarnessError;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The name of the demo's balancer.
-pub(super) const BALANCER: &str = "balancer";
+pub(super) const BALANCER_NAME: &str = "balancer";
 
 /// A child of the demo. Its process changes with every restart.
 pub(crate) enum DemoChild {
@@ -40,9 +40,9 @@ pub(super) struct DemoNode {
     pub(super) name: String,
     pub(super) client_url: String,
     pub(super) data_dir: PathBuf,
-    /// The flags that a node added by the chaos run needs as well, to serve the console and to
-    /// continue the archive if it leads.
-    pub(super) shared_flags: Vec<String>,
+    /// The flags that a guest (a node that the chaos run adds) must copy, so that it serves the
+    /// console, and continues the archive if it becomes the leader.
+    pub(super) guest_flags: Vec<String>,
 }
 
 impl DemoChild {
@@ -68,6 +68,7 @@ impl DemoChild {
         kill_process(pid, signal).context("cannot signal a process of the demo")?;
 
         let exit = async {
+            // This sends no signal: it only checks that the process exists.
             while test_kill_process(pid).is_ok() {
                 tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
@@ -81,7 +82,7 @@ impl DemoChild {
         Ok(())
     }
 
-    /// The command line of the current process.
+    /// The command line of the process that currently runs this child.
     pub(super) fn arguments(&self) -> anyhow::Result<Vec<String>> {
         Ok(self.find_process()?.arguments)
     }
@@ -156,23 +157,25 @@ pub(super) fn flag_value(arguments: &[String], flag: &str) -> Option<String> {
 
 /// The name of the balancer or web app with this command line; `None` for other processes.
 fn server_name(arguments: &[String]) -> Option<String> {
-    match arguments.get(1)?.as_str() {
-        "balancer" => Some(BALANCER.to_owned()),
+    let subcommand = arguments.get(1)?;
+    match subcommand.as_str() {
+        "balancer" => Some(BALANCER_NAME.to_owned()),
         "web" => flag_value(arguments, "--host-name"),
         _ => None,
     }
 }
 
 fn parse_node_arguments(pid: Pid, arguments: &[String]) -> Option<DemoNode> {
-    if arguments.get(1)? != "node" {
+    let subcommand = arguments.get(1)?;
+    if subcommand != "node" {
         return None;
     }
 
-    let shared_flags = arguments
+    let guest_flags = arguments
         .iter()
         .filter(|word| *word == "--demo" || word.starts_with("--archive"));
     Some(DemoNode {
-        shared_flags: shared_flags.cloned().collect(),
+        guest_flags: guest_flags.cloned().collect(),
         pid,
         name: flag_value(arguments, "--name")?,
         client_url: flag_value(arguments, "--advertise-client-urls")?,
@@ -209,7 +212,8 @@ mod tests {
         );
         assert_eq!(node.data_dir, Path::new("/data/n1"));
 
-        assert!(parse_node_arguments(pid, &to_arguments(&words[..5])).is_none());
+        let truncated = &words[..5];
+        assert!(parse_node_arguments(pid, &to_arguments(truncated)).is_none());
         assert!(parse_node_arguments(pid, &to_arguments(&["quorate", "web"])).is_none());
         assert!(parse_node_arguments(pid, &[]).is_none());
     }

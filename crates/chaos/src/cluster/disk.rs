@@ -18,7 +18,6 @@ const DISK_SIZE: &str = "2G";
 /// A mounted disk.
 #[derive(Debug)]
 pub(crate) struct Disk {
-    /// The mount point.
     mount_point: PathBuf,
 }
 
@@ -65,29 +64,30 @@ impl Disk {
 
         let file = std::fs::File::create(&filler_path)
             .context("cannot create the file that fills the disk")?;
-        let mut length = 0;
+        let mut allocated_bytes = 0;
         // Allocates smaller and smaller pieces until no block is free.
         for chunk_bytes in [64 << 20, 1 << 20, 64 << 10, 4 << 10] {
             while rustix::fs::fallocate(
                 &file,
                 rustix::fs::FallocateFlags::empty(),
-                length,
+                allocated_bytes,
                 chunk_bytes,
             )
             .is_ok()
             {
-                length += chunk_bytes;
+                allocated_bytes += chunk_bytes;
             }
         }
         Ok(())
     }
 
-    /// Blocks all writes for `duration`. A separate process ends this, so that the disk does not
-    /// stay frozen if this process is killed.
+    /// Blocks all writes for `duration`. A separate shell process unfreezes the disk, so that it
+    /// does not stay frozen if this process is killed.
     pub(crate) async fn freeze(&self, duration: Duration) -> anyhow::Result<()> {
         let script = "fsfreeze --freeze \"$1\" && sleep \"$2\"; fsfreeze --unfreeze \"$1\"";
+        let script_name = "freeze";
         let status = tokio::process::Command::new("sh")
-            .args(["-c", script, "freeze"])
+            .args(["-c", script, script_name])
             .arg(&self.mount_point)
             .arg(duration.as_secs_f64().to_string())
             .status()

@@ -10,25 +10,26 @@ use super::{Build, Cluster, RETRY_INTERVAL, RunState, SERVING_TIMEOUT};
 
 impl Cluster {
     /// Copies the data directory of a running node, as a snapshot of its disk would.
-    pub(crate) async fn copy_disk(&mut self, name: &str) -> anyhow::Result<()> {
+    pub(crate) async fn copy_data_dir(&mut self, name: &str) -> anyhow::Result<()> {
         let dir = self.node_mut(name)?.as_local_mut()?.data_dir.clone();
         self.set_paused(name, true)?;
         // The signal takes a moment to stop all threads.
         tokio::time::sleep(RETRY_INTERVAL).await;
-        let result = tokio::task::spawn_blocking(move || copy_dir(&dir, &copy_path(&dir))).await;
+        let result = tokio::task::spawn_blocking(move || copy_dir(&dir, &path_of_copy(&dir))).await;
         self.set_paused(name, false)?;
         result?.with_context(|| format!("cannot copy the data of {name}"))
     }
 
     /// Replaces the data directory of a stopped node with its copy.
-    pub(crate) fn restore_disk(&mut self, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn restore_data_dir(&mut self, name: &str) -> anyhow::Result<()> {
         let dir = &self.node_mut(name)?.as_local_mut()?.data_dir;
-        let result = fs::remove_dir_all(dir).and_then(|()| fs::rename(copy_path(dir), dir));
+        let result = fs::remove_dir_all(dir).and_then(|()| fs::rename(path_of_copy(dir), dir));
         result.with_context(|| format!("cannot restore the data of {name}"))
     }
 
-    /// Starts a stopped initial member without its data, and waits until it has exited, as it must
-    /// while another member remembers it. Does nothing for a member that was added later.
+    /// Deletes the data of a stopped initial member, and checks that it refuses to start. It must
+    /// refuse because the other members know that its ID was used before. Does nothing for a member
+    /// that was added later.
     pub(crate) async fn check_start_fails_without_data(
         &mut self,
         name: &str,
@@ -36,13 +37,9 @@ impl Cluster {
         let local = self.node_mut(name)?.as_local_mut()?;
         // Only an initial member would get its old ID again. A node that was added later has
         // `--initial-cluster-state existing`, and would wait for a leader to admit it.
-        if local
-            .process
-            .program
-            .arguments
-            .iter()
-            .any(|argument| argument == "existing")
-        {
+        let arguments = &local.process.program.arguments;
+        let was_added_later = arguments.iter().any(|argument| argument == "existing");
+        if was_added_later {
             return Ok(());
         }
 
@@ -94,8 +91,13 @@ impl Cluster {
         }
     }
 
+    /// Waits until a node reports its status, which needs no quorum.
+    pub(crate) async fn wait_until_node_responds(&mut self, name: &str) -> anyhow::Result<()> {
+        self.term_unless_leader(name).await.map(drop)
+    }
+
     /// Waits until a node reports its status. Returns its term, unless it is the leader.
-    pub(crate) async fn term_as_follower(&mut self, name: &str) -> anyhow::Result<Option<u64>> {
+    pub(crate) async fn term_unless_leader(&mut self, name: &str) -> anyhow::Result<Option<u64>> {
         let started = Instant::now();
         loop {
             self.check_alive()?;
@@ -115,7 +117,7 @@ impl Cluster {
     }
 }
 
-fn copy_path(dir: &Path) -> PathBuf {
+fn path_of_copy(dir: &Path) -> PathBuf {
     dir.with_extension("copy")
 }
 

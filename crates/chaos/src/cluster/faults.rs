@@ -7,6 +7,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kv_process::child::Signal;
 use rand::rngs::StdRng;
 
+use super::network::CutLink;
 use super::{
     Build, Cluster, DataPart, Deployment, FrontendServers, NodeRuntime, RETRY_INTERVAL, RunState,
     SERVING_TIMEOUT, STOP_TIMEOUT, corruption, status_client, temporary,
@@ -95,15 +96,18 @@ impl Cluster {
 
     /// Reconnects a container to its networks.
     pub(crate) fn reconnect(&mut self, name: &str) -> anyhow::Result<()> {
-        if let NodeRuntime::Container(container) = &mut self.node_mut(name)?.runtime
-            && container.reconnect()?
-        {
+        let NodeRuntime::Container(container) = &mut self.node_mut(name)?.runtime else {
+            return Ok(());
+        };
+        let was_disconnected = container.reconnect()?;
+        if was_disconnected {
             self.refresh_address(name)?;
         }
         Ok(())
     }
 
-    /// Updates the address of a container, which can change.
+    /// Looks up a container's address, which can change when it starts or reconnects, and passes it
+    /// on to the workload's clients.
     fn refresh_address(&mut self, name: &str) -> anyhow::Result<()> {
         let node = self.node_mut(name)?;
         if let NodeRuntime::Container(container) = &node.runtime {
@@ -141,13 +145,13 @@ impl Cluster {
             }
         }
 
-        self.servers
+        self.frontend_servers
             .as_mut()
-            .map_or(Ok(()), FrontendServers::resume)
+            .map_or(Ok(()), FrontendServers::ensure_all_running)
     }
 
-    /// From now on drops these packets, each from the first node to the second, and `loss_percent`
-    /// of all others.
+    /// Replaces the packet filter. It drops all packets on `cut_links`, which are pairs of sender
+    /// and receiver names, and `loss_percent` of the packets on other links.
     pub(crate) fn drop_packets(
         &self,
         cut_links: &[(String, String)],
@@ -157,19 +161,23 @@ impl Cluster {
             bail!("dropping packets is only supported for a new cluster");
         };
 
+        // The packet filter identifies nodes by the number that determines their address.
         let number_by_name = |name: &str| {
             let node = self.nodes.iter().find(|node| node.name == name);
             node.and_then(temporary::node_number)
                 .with_context(|| format!("there is no node {name}"))
         };
-        let cut_links = cut_links
-            .iter()
-            .map(|(from, to)| Ok((number_by_name(from)?, number_by_name(to)?)));
+        let cut_links = cut_links.iter().map(|(sender, receiver)| {
+            Ok(CutLink {
+                sender: number_by_name(sender)?,
+                receiver: number_by_name(receiver)?,
+            })
+        });
         launcher.set_drop_rules(&cut_links.collect::<anyhow::Result<_>>()?, loss_percent)
     }
 
     /// Sets the offset of a node's wall clock in seconds.
-    pub(crate) fn set_clock(&mut self, name: &str, offset_s: i64) -> anyhow::Result<()> {
+    pub(crate) fn set_clock_offset(&mut self, name: &str, offset_s: i64) -> anyhow::Result<()> {
         let clock = self.node_mut(name)?.as_local_mut()?.clock.as_ref();
         clock
             .context("the node has no clock of its own")?
@@ -195,12 +203,13 @@ impl Cluster {
             .set_full(full)
     }
 
-    /// Flips bits in the files of a stopped node. Returns their positions as text.
+    /// Flips random bits in the log or the store of a stopped node, as `part` selects. Returns
+    /// their positions as text.
     pub(crate) fn corrupt_files(
         &mut self,
         name: &str,
         part: DataPart,
-        bits: u32,
+        bit_count: u32,
         rng: &mut StdRng,
     ) -> anyhow::Result<String> {
         let node = self.node_mut(name)?;
@@ -210,14 +219,15 @@ impl Cluster {
         );
 
         let local = node.as_local_mut()?;
-        let flipped = (0..bits).map(|_| corruption::flip_random_bit(&local.data_dir, part, rng));
+        let flipped =
+            (0..bit_count).map(|_| corruption::flip_random_bit(&local.data_dir, part, rng));
         Ok(flipped.collect::<anyhow::Result<Vec<_>>>()?.join(", "))
     }
 
     /// Starts a node with damaged files. If it rejects them, it is replaced by an empty node.
     /// Otherwise it must serve requests and have the same data as the others. Returns what happened
     /// as text.
-    pub(crate) async fn start_corrupted(&mut self, name: &str) -> anyhow::Result<String> {
+    pub(crate) async fn start_corrupted_node(&mut self, name: &str) -> anyhow::Result<String> {
         self.start_node(name)?;
 
         let started = Instant::now();
@@ -230,6 +240,7 @@ impl Cluster {
                 );
                 node.state = RunState::Down;
                 self.remove_node(name).await?;
+                // The new node runs the same binary as the initial members.
                 self.add_node(Build::Initial).await?;
                 return Ok("it rejected its files and was replaced by an empty node".to_owned());
             }
@@ -248,14 +259,16 @@ impl Cluster {
         Ok("it serves requests and has the same data as the others".to_owned())
     }
 
-    /// Checks that all nodes have the same data at a revision of this node, with retries if a node
-    /// does not respond.
+    /// Checks that all nodes have the same data at the latest revision of the node `name`. Retries
+    /// if a node does not respond.
     async fn check_same_data(&self, name: &str) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
             match self.hashes_at_node_revision(name).await {
                 Ok((revision, hashes)) => {
-                    let all_equal = hashes.windows(2).all(|pair| pair[0].1 == pair[1].1);
+                    let distinct_hashes: BTreeSet<u32> =
+                        hashes.iter().map(|&(_node, hash)| hash).collect();
+                    let all_equal = distinct_hashes.len() <= 1;
                     ensure!(
                         all_equal,
                         "after the files of {name} were damaged, the nodes differ at revision {revision}: {hashes:x?}"
@@ -268,7 +281,7 @@ impl Cluster {
         }
     }
 
-    /// The latest revision of a node, and the hashes of all nodes at that revision.
+    /// The latest revision of the node `name`, and each node's name and hash at that revision.
     async fn hashes_at_node_revision(&self, name: &str) -> anyhow::Result<(i64, Vec<(&str, u32)>)> {
         let node = self.nodes.iter().find(|node| node.name == name);
         let status = node.context("no such node")?.status().await;

@@ -1,8 +1,9 @@
 //! Membership changes in a cluster that belongs to the user: that of Docker Compose or a demo.
 //!
-//! A run removes only the nodes that it has added, called guests. A new container is not
-//! necessarily a guest: it resumes an earlier member if it finds that member's data unlocked. So
-//! the IDs of earlier members are never removed, whatever their names.
+//! A run removes only the nodes that it has added, called guests. A new container does not always
+//! join as a new member: if it finds the unlocked data directory of an existing member, it takes
+//! over that member's identity. Members that existed before a guest started are therefore never
+//! removed, even if they have the guest's name.
 
 use anyhow::{Context, bail, ensure};
 
@@ -11,8 +12,8 @@ use super::{Cluster, Deployment, GuestNode, NodeRuntime, RunState, guest_list};
 use crate::harness_check::HarnessError;
 
 impl Cluster {
-    /// Checks that each member is one of the nodes. With a member that is down, a fault could cost
-    /// the quorum.
+    /// Checks that each member is one of the running nodes. If a member were already down, a fault
+    /// could break the quorum.
     pub(crate) async fn check_all_members_running(&self) -> anyhow::Result<()> {
         let client = self.client()?;
         let mut running_ids = Vec::new();
@@ -34,7 +35,7 @@ impl Cluster {
     }
 
     /// Starts a guest, and waits until it serves requests. Returns its name. With `is_voter`, it is
-    /// also promoted; otherwise that is left to autopilot.
+    /// also promoted; otherwise the leader's automatic promotion (autopilot) decides.
     pub(crate) async fn add_guest(&mut self, is_voter: bool) -> anyhow::Result<String> {
         let members = self.members().await?;
         let prior_member_ids: Vec<u64> = members.iter().map(|member| member.id).collect();
@@ -57,8 +58,8 @@ impl Cluster {
         self.nodes.push(node);
 
         if let Err(error) = self.wait_until_serving().await {
-            // A guest that has exited is a failure of the cluster. A slow one only leaves the run
-            // undecided, which `HarnessError` expresses.
+            // A guest that has exited is a failure of the cluster. A slow one is reported as a
+            // `HarnessError`, which only makes the run inconclusive.
             if self.node_mut(&name)?.state == RunState::Down {
                 return Err(error);
             }
@@ -85,8 +86,8 @@ impl Cluster {
     }
 
     /// Makes a member a voter, because autopilot leaves it a learner if the number of voters would
-    /// become even. The leader rightly refuses while the member is behind, which can last on an
-    /// overloaded machine, so a failure only leaves the run undecided.
+    /// become even. The leader must refuse while the member is behind, which can take long on an
+    /// overloaded machine, so a failure only makes the run inconclusive.
     async fn promote(&self, id: u64) -> anyhow::Result<()> {
         let client = self.client()?;
         retry_member_change(|| async {
@@ -107,20 +108,20 @@ impl Cluster {
     }
 
     /// Removes the guests and the web app that the run has added, if there are any.
-    pub(crate) async fn remove_guests(&mut self) -> anyhow::Result<()> {
-        // A guest that cannot be removed must not keep the other one in the user's cluster.
+    pub(crate) async fn remove_added_servers(&mut self) -> anyhow::Result<()> {
+        // Continue after an error, so that as little as possible remains in the user's cluster.
         let mut outcome = Ok(());
         for guest in self.guests.clone().into_iter().rev() {
-            outcome = outcome.and(self.remove_one_guest(guest).await);
+            outcome = outcome.and(self.remove_guest(guest).await);
         }
 
-        if let Some(servers) = &mut self.servers {
+        if let Some(servers) = &mut self.frontend_servers {
             outcome = outcome.and(servers.remove_added_web_app().await);
         }
         outcome
     }
 
-    async fn remove_one_guest(&mut self, guest: GuestNode) -> anyhow::Result<()> {
+    async fn remove_guest(&mut self, guest: GuestNode) -> anyhow::Result<()> {
         let GuestNode {
             name,
             prior_member_ids,

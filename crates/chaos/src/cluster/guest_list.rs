@@ -1,8 +1,8 @@
 //! Records the nodes that a run has added to a demo (guests), each as an empty file in the demo's
 //! data directory.
 //!
-//! If the demo stops during a run, nobody can remove the guest from the cluster. The demo does that
-//! at its next start.
+//! If the demo stops during a run, the run cannot remove its guests from the cluster. The demo then
+//! uses these files to remove them at its next start.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use kv_client::{Client, Config, Credentials};
 
 use super::member_change::remove_member;
 
-/// The demo regards files with this prefix as its own.
+/// The prefix of the demo's own files in its data directory. A marker file is named
+/// `demo.guest-XXXX`.
 const FILE_PREFIX: &str = "demo.";
 const NAME_PREFIX: &str = "guest-";
 
@@ -29,7 +30,7 @@ pub(super) fn register(dir: &Path) -> anyhow::Result<String> {
     Ok(name)
 }
 
-/// Forgets a guest that is no member any more.
+/// Deletes the marker file of a guest that is no longer a member.
 pub(super) fn unregister(dir: &Path, name: &str) -> anyhow::Result<()> {
     let file = marker_path(dir, name);
     fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))
@@ -39,7 +40,7 @@ pub(super) fn unregister(dir: &Path, name: &str) -> anyhow::Result<()> {
 /// client URLs.
 ///
 /// # Errors
-/// If the directory cannot be read, or the cluster refuses.
+/// If the directory cannot be read, or the cluster rejects the removal.
 pub async fn remove_leftover_guests(
     dir: &Path,
     urls: &[String],

@@ -10,7 +10,7 @@ pub(super) const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Removes the member with this name, if there is one and its ID is not protected.
+/// Removes the member with this name, unless there is none or its ID is in `protected_ids`.
 pub(super) async fn remove_member(
     client: &Client,
     name: &str,
@@ -31,8 +31,7 @@ pub(super) async fn remove_member(
     .with_context(|| format!("cannot remove the member {name}"))
 }
 
-/// Retries a membership change until it succeeds, because it can be rejected while another one is
-/// in progress.
+/// [`retry`] for a membership change, which can be rejected while another one is in progress.
 pub(super) async fn retry_member_change<F>(attempt: impl Fn() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<()>>,
@@ -40,7 +39,7 @@ where
     retry(attempt).await
 }
 
-/// Repeats an attempt until it succeeds, for as long as a membership change may take.
+/// Repeats any operation until it succeeds. Returns the last error after [`MEMBER_CHANGE_TIMEOUT`].
 pub(crate) async fn retry<T, F>(attempt: impl Fn() -> F) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,

@@ -12,8 +12,8 @@ use super::member_change::{remove_member, retry, retry_member_change};
 use super::{Build, Cluster, Deployment, NodeRuntime, STOP_TIMEOUT};
 
 impl Cluster {
-    /// Adds a member to a temporary cluster, and starts its node. The member may still be a
-    /// learner afterwards. Returns its name.
+    /// Adds a member to a temporary cluster, and starts its node with the binary that `build`
+    /// selects. The member may still be a learner afterwards. Returns its name.
     pub(crate) async fn add_node(&mut self, build: Build) -> anyhow::Result<String> {
         let Deployment::Temporary(launcher) = &mut self.deployment else {
             bail!("only temporary nodes can be added to the user's cluster");
@@ -37,12 +37,12 @@ impl Cluster {
         let client = self.client()?;
         retry_member_change(|| async {
             // An earlier attempt may have succeeded although it returned an error.
-            if self
+            let is_already_member = self
                 .members()
                 .await?
                 .iter()
-                .any(|member| member.peer_ur_ls.iter().any(|url| url == peer_url))
-            {
+                .any(|member| member.peer_ur_ls.iter().any(|url| url == peer_url));
+            if is_already_member {
                 return Ok(());
             }
 
@@ -67,7 +67,7 @@ impl Cluster {
         self.clean_up_removed_node(name).await
     }
 
-    /// Waits until the node of a removed member has stopped, and deletes what is left of it.
+    /// Waits until the node of a removed member has stopped, and deletes its data or container.
     pub(super) async fn clean_up_removed_node(&mut self, name: &str) -> anyhow::Result<()> {
         let index = self.nodes.iter().position(|node| node.name == name);
         let mut node = self
@@ -102,31 +102,34 @@ impl Cluster {
 
     /// Transfers the leadership to a node.
     pub(crate) async fn transfer_leadership(&self, name: &str) -> anyhow::Result<()> {
-        retry_member_change(|| async {
+        retry(|| async {
             let leader = self.leader().await?;
             if leader == name {
                 return Ok(());
             }
 
             let find_node = |name: &str| self.nodes.iter().find(|node| node.name == name);
-            let from = find_node(&leader).context("no such node")?;
-            let to = find_node(name).context("no such node")?;
-            let status = to.status().await.context("it does not respond")?;
-            let id = status
+            let leader_node = find_node(&leader).context("no such node")?;
+            let target_node = find_node(name).context("no such node")?;
+            let status = target_node.status().await.context("it does not respond")?;
+            let target_id = status
                 .header
                 .context("a response without a header")?
                 .member_id;
 
-            from.client.move_leader(&from.client_url, id).await?;
-            // Only the next attempt can confirm the transfer.
+            leader_node
+                .client
+                .move_leader(&leader_node.client_url, target_id)
+                .await?;
+            // Fail this attempt, so that the next one checks that the leader has changed.
             bail!("{leader} is still the leader")
         })
         .await
         .with_context(|| format!("cannot transfer the leadership to {name}"))
     }
 
-    /// Waits until every node serves requests and, in a temporary cluster, is a voter. So each
-    /// fault hits a healthy cluster.
+    /// Waits until every node serves requests and, in a temporary cluster, is a voter, so that the
+    /// next fault hits a healthy cluster.
     pub(crate) async fn wait_until_healthy(&mut self) -> anyhow::Result<()> {
         self.wait_until_serving().await?;
         // The user's cluster may have learners that are meant to stay learners.
@@ -134,7 +137,7 @@ impl Cluster {
             return Ok(());
         }
 
-        retry_member_change(|| async {
+        retry(|| async {
             let members = self.members().await?;
             let learners = members.iter().filter(|member| member.is_learner).count();
             ensure!(

@@ -1,4 +1,4 @@
-//! Metrics of nodes. etcd has the same ones under the same names.
+//! Counts elections, using metrics and status fields that Quorate and etcd have in common.
 
 use std::fmt;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use super::{Cluster, Node, RETRY_INTERVAL, SERVING_TIMEOUT};
 
 /// Number of leader changes seen by a node.
-const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
+const LEADER_CHANGES_METRIC: &str = "etcd_server_leader_changes_seen_total";
 
 /// Elections and leader changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -48,7 +48,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If a node does not respond, even after retries.
-    pub(crate) async fn elections(&self) -> anyhow::Result<ElectionCounts> {
+    pub(crate) async fn election_counts(&self) -> anyhow::Result<ElectionCounts> {
         let mut highest = ElectionCounts {
             leader_changes: 0,
             terms: 0,
@@ -80,7 +80,7 @@ impl Cluster {
 
 async fn fetch_election_counts(node: &Node) -> anyhow::Result<ElectionCounts> {
     Ok(ElectionCounts {
-        leader_changes: fetch_counter(&node.client_url, LEADER_CHANGES).await?,
+        leader_changes: fetch_counter(&node.client_url, LEADER_CHANGES_METRIC).await?,
         terms: node.status().await.context("no response")?.raft_term,
     })
 }

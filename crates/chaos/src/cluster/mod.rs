@@ -41,9 +41,8 @@ pub(crate) use clock::find_libfaketime;
 pub(crate) use command::run_command_line;
 use compose::ComposeProject;
 pub(crate) use corruption::DataPart;
-// The URLs at which clients reach the balancer.
-pub(crate) use frontend::Frontend;
 use frontend::FrontendServers;
+pub(crate) use frontend::FrontendUrls;
 pub(crate) use member_change::retry;
 use node::NodeRuntime;
 pub(crate) use node::{Node, RunState, client_config, set_credentials, status_client};
@@ -51,8 +50,8 @@ use temporary::NodeLauncher;
 // `Software` is Quorate or etcd, and `Build` selects the binary that a node runs.
 pub(crate) use temporary::{Build, ClusterConfig, Software, current_binary};
 
-/// The prefix of all keys written by the load.
-pub(crate) const LOAD_PREFIX: &str = "chaos/";
+/// The prefix of all keys written by the workload.
+pub(crate) const WORKLOAD_KEY_PREFIX: &str = "chaos/";
 /// Timeout until every node serves requests. After a fault, a node may need a snapshot first.
 const SERVING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a node to stop after SIGTERM or its removal.
@@ -66,15 +65,15 @@ pub(crate) struct Cluster {
     deployment: Deployment,
     guests: Vec<GuestNode>,
     /// The balancer and the web apps, if the run includes them.
-    servers: Option<FrontendServers>,
+    frontend_servers: Option<FrontendServers>,
     /// The URLs at which clients reach the balancer.
-    frontend: Frontend,
+    frontend_urls: FrontendUrls,
     endpoints: watch::Sender<Vec<Endpoint>>,
 }
 
-/// Who runs the nodes.
+/// What starts and supervises the nodes.
 enum Deployment {
-    /// This process.
+    /// This process, for the duration of one run.
     Temporary(Box<NodeLauncher>),
     /// Docker Compose.
     Compose(ComposeProject),
@@ -120,8 +119,8 @@ impl Cluster {
         Cluster::from_nodes(nodes, Deployment::Compose(project)).await
     }
 
-    /// Uses the cluster that `quorate demo` runs with this data directory. `run_dir` is the
-    /// directory of the run.
+    /// Uses the cluster that `quorate demo` runs with this data directory. `run_dir` is the output
+    /// directory of the chaos run.
     pub(crate) async fn attach_to_demo(dir: &Path, run_dir: &Path) -> anyhow::Result<Cluster> {
         let (demo, nodes) = demo::find(dir, run_dir)?;
         Cluster::from_nodes(nodes, Deployment::Demo(demo)).await
@@ -142,8 +141,8 @@ impl Cluster {
             nodes,
             deployment,
             guests: Vec::new(),
-            servers: None,
-            frontend: Frontend::absent("the cluster has no balancer"),
+            frontend_servers: None,
+            frontend_urls: FrontendUrls::absent("the cluster has no balancer"),
             endpoints: watch::Sender::new(Vec::new()),
         };
         cluster.publish_endpoints();
@@ -155,8 +154,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Whether this is a temporary cluster, which contains no other keys and whose nodes keep
-    /// their names.
+    /// Whether this run has started the cluster. It then contains only the run's keys, and its
+    /// nodes keep their names.
     pub(crate) fn is_temporary(&self) -> bool {
         matches!(self.deployment, Deployment::Temporary(_))
     }
@@ -168,7 +167,7 @@ impl Cluster {
 
     /// Kills the processes that the run has started.
     pub(crate) async fn shut_down(mut self) -> anyhow::Result<()> {
-        if let Some(servers) = &mut self.servers {
+        if let Some(servers) = &mut self.frontend_servers {
             servers.shut_down().await?;
         }
 
@@ -198,8 +197,8 @@ impl Cluster {
         Ok(Client::new(config)?)
     }
 
-    /// Deletes the keys of one run. Others below [`LOAD_PREFIX`] may belong to the user, or to the
-    /// checker of the console.
+    /// Deletes the keys of one run. Other keys below [`WORKLOAD_KEY_PREFIX`] may belong to the
+    /// user, or to the consistency check that the console runs.
     pub(crate) async fn delete_workload_keys(&self, prefix: &str) -> anyhow::Result<()> {
         let request = DeleteRangeRequest {
             key: prefix.to_owned().into(),
@@ -219,16 +218,18 @@ impl Cluster {
     pub(crate) async fn leader(&self) -> anyhow::Result<String> {
         let started = Instant::now();
         loop {
-            let mut leader = None;
+            let mut leader: Option<(u64, String)> = None;
             for node in self.nodes.iter().filter(|node| node.state == RunState::Up) {
-                if let Some(status) = node.status().await
-                    && status
-                        .header
-                        .is_some_and(|header| header.member_id == status.leader)
-                    && leader
-                        .as_ref()
-                        .is_none_or(|(term, _)| *term < status.raft_term)
-                {
+                let Some(status) = node.status().await else {
+                    continue;
+                };
+                let claims_to_lead = status
+                    .header
+                    .is_some_and(|header| header.member_id == status.leader);
+                let has_highest_term = leader
+                    .as_ref()
+                    .is_none_or(|(term, _name)| *term < status.raft_term);
+                if claims_to_lead && has_highest_term {
                     leader = Some((status.raft_term, node.name.clone()));
                 }
             }
@@ -249,12 +250,13 @@ impl Cluster {
         let started = Instant::now();
         let is_standby =
             matches!(&self.deployment, Deployment::Temporary(launcher) if launcher.is_standby());
+        let serializable = is_standby;
 
         for index in 0..self.nodes.len() {
             loop {
                 self.check_alive()?;
                 match self.nodes[index]
-                    .check_serving(started.elapsed(), is_standby)
+                    .check_serving(started.elapsed(), serializable)
                     .await
                 {
                     Ok(()) => break,
@@ -293,7 +295,7 @@ impl Cluster {
         node.with_context(|| format!("there is no node {name}"))
     }
 
-    /// Sends the current client URLs of the nodes to all receivers from `endpoints`.
+    /// Sends the current client URLs of the nodes to the subscribers of [`Cluster::endpoints`].
     fn publish_endpoints(&self) {
         let endpoints = self.nodes.iter().map(|node| Endpoint {
             name: node.name.clone(),
@@ -314,7 +316,7 @@ pub(crate) fn is_in_memory(path: &Path) -> anyhow::Result<bool> {
     Ok([TMPFS_MAGIC, RAMFS_MAGIC].contains(&file_system.f_type.cast_unsigned()))
 }
 
-/// Only Linux commonly keeps temporary files in memory.
+/// Always `false`: only Linux commonly keeps temporary files in memory.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn is_in_memory(_: &Path) -> anyhow::Result<bool> {
     Ok(false)

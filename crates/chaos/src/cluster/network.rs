@@ -12,18 +12,23 @@ use anyhow::{Context, ensure};
 
 use super::command::run_command_line;
 
-/// The address number of the bridge, which the clients in this process use.
+/// The last byte of the bridge's IP address, from which the clients in this process connect. For a
+/// node, that byte is the node's number.
 const BRIDGE_HOST_NUMBER: u16 = 254;
 
-/// Packets from the first node to the second one are dropped.
-pub(crate) type CutLink = (u16, u16);
+/// One direction between two nodes, given by their numbers, in which all packets are dropped.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CutLink {
+    pub(crate) sender: u16,
+    pub(crate) receiver: u16,
+}
 
 /// The bridge and the nodes connected to it.
 pub(crate) struct Network {
-    nodes: BTreeSet<u16>,
+    node_numbers: BTreeSet<u16>,
 }
 
-/// The address of a node.
+/// The IP address of the node with this number.
 pub(crate) fn address(node: u16) -> String {
     format!("10.77.0.{node}")
 }
@@ -51,13 +56,13 @@ impl Network {
         ))?;
         run_command_line("ip link set quorate up")?;
         Ok(Network {
-            nodes: BTreeSet::new(),
+            node_numbers: BTreeSet::new(),
         })
     }
 
     /// Creates a node's namespace if it does not exist.
     pub(crate) fn attach_node(&mut self, node: u16) -> anyhow::Result<()> {
-        if !self.nodes.insert(node) {
+        if !self.node_numbers.insert(node) {
             return Ok(());
         }
 
@@ -76,23 +81,23 @@ impl Network {
         Ok(())
     }
 
-    /// From now on drops these packets, and `loss_percent` of all others between nodes. This
-    /// replaces the previous rules.
+    /// Replaces the packet filter. It drops all packets on `cut_links`, and `loss_percent` of the
+    /// other packets between nodes.
     pub(crate) fn set_drop_rules(
         &self,
         cut_links: &BTreeSet<CutLink>,
         loss_percent: u8,
     ) -> anyhow::Result<()> {
-        for node in &self.nodes {
+        for node in &self.node_numbers {
             let blocked_senders = cut_links
                 .iter()
-                .filter(|(_, to)| to == node)
-                .map(|(from, _)| *from);
+                .filter(|link| link.receiver == *node)
+                .map(|link| link.sender);
             let mut rules: Vec<String> = blocked_senders
-                .map(|from| format!("ip saddr {} drop", address(from)))
+                .map(|sender| format!("ip saddr {} drop", address(sender)))
                 .collect();
             if loss_percent > 0 {
-                // Packets from the bridge are those of the clients, which lose none.
+                // Packets from the bridge come from the clients, and are never dropped.
                 let from_nodes = format!("ip saddr != {}", address(BRIDGE_HOST_NUMBER));
                 rules.push(format!(
                     "{from_nodes} numgen random mod 100 < {loss_percent} drop"

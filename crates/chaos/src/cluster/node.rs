@@ -18,7 +18,7 @@ use super::disk::Disk;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Request timeout once a node has failed to answer quickly. On an overloaded machine, it may be
 /// slow without having failed.
-const SLOW_TIMEOUT: Duration = Duration::from_secs(10);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a hash, for which a node reads its whole store.
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -43,7 +43,7 @@ pub(crate) enum NodeRuntime {
     Demo(DemoChild),
 }
 
-/// A child process and its resources.
+/// A node that runs as a child of this process, and its resources.
 pub(crate) struct LocalNode {
     /// The number of the node, starting at 1. It determines the addresses. A node that the run has
     /// added to a demo has 0.
@@ -74,18 +74,18 @@ pub(crate) struct Node {
     pub(crate) client: Client,
 }
 
-/// The user of all clients in this process, for clusters with authentication.
+/// The credentials of all clients in this process, for clusters with authentication.
 static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
 
-/// Sets the user of all clients that are created from now on. Only the first user counts, and
-/// `None` changes nothing.
+/// Sets the credentials of all clients that are created from now on. Does nothing for `None`, or if
+/// they are already set.
 pub(crate) fn set_credentials(user: Option<Credentials>) {
     if let Some(user) = user {
         CREDENTIALS.get_or_init(|| user);
     }
 }
 
-/// The user of the run, if it has one.
+/// The credentials from [`set_credentials`], if any.
 pub(super) fn credentials() -> Option<Credentials> {
     CREDENTIALS.get().cloned()
 }
@@ -98,7 +98,7 @@ pub(crate) fn client_config<'a>(endpoints: impl IntoIterator<Item = &'a String>)
     }
 }
 
-/// A client that queries the state of one endpoint.
+/// A client for one endpoint, with the short timeout for status requests.
 pub(crate) fn status_client(endpoint: &str) -> anyhow::Result<Client> {
     client_with_timeout(STATUS_TIMEOUT, endpoint)
 }
@@ -106,7 +106,7 @@ pub(crate) fn status_client(endpoint: &str) -> anyhow::Result<Client> {
 fn client_with_timeout(timeout: Duration, endpoint: &str) -> anyhow::Result<Client> {
     let mut config = client_config([&endpoint.to_owned()]);
     config.request_timeout = timeout;
-    config.dial_timeout = timeout.min(SLOW_TIMEOUT);
+    config.dial_timeout = timeout.min(LONG_TIMEOUT);
     Ok(Client::new(config)?)
 }
 
@@ -133,10 +133,10 @@ impl Node {
 
     /// A client that only connects to this node, and allows for an overloaded machine.
     pub(crate) fn long_timeout_client(&self) -> anyhow::Result<Client> {
-        client_with_timeout(SLOW_TIMEOUT, &self.client_url)
+        client_with_timeout(LONG_TIMEOUT, &self.client_url)
     }
 
-    /// The status of the node, if it responds.
+    /// The status of the node, if it responds. A failed request is repeated with the long timeout.
     pub(crate) async fn status(&self) -> Option<StatusResponse> {
         if let Ok(status) = self.client.status(&self.client_url).await {
             return Some(status);
@@ -145,15 +145,15 @@ impl Node {
         client.status(&self.client_url).await.ok()
     }
 
-    /// Checks that the node serves reads. Unless they are serializable, it is then connected to the
-    /// quorum and up to date. `waited` is how long the caller has been trying.
+    /// Checks that the node serves reads. A linearizable read also proves that it is connected to a
+    /// quorum and up to date. `time_waited` is how long the caller has been trying.
     pub(crate) async fn check_serving(
         &self,
-        waited: Duration,
+        time_waited: Duration,
         serializable: bool,
     ) -> Result<(), String> {
         // Short timeouts notice a recovery quickly, but an overloaded node may never meet them.
-        let client = if waited < SLOW_TIMEOUT {
+        let client = if time_waited < LONG_TIMEOUT {
             self.client.clone()
         } else {
             self.long_timeout_client()

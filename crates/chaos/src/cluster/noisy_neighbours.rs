@@ -21,7 +21,7 @@ use super::{Cluster, Deployment};
 const FILE_BYTES: u64 = 512 << 20;
 /// Bytes per write.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Steps between two checks of the stop flag.
+/// Iterations of the busy loop between two checks of the stop flag.
 const SPINS_PER_STOP_CHECK: u64 = 1 << 20;
 
 /// Busy threads, which stop when this is dropped.
@@ -35,7 +35,7 @@ impl Cluster {
     /// nodes' disk. Only works for a temporary cluster.
     pub(crate) fn start_noisy_neighbours(
         &self,
-        spinning_per_processor: usize,
+        spinning_threads_per_processor: usize,
         writer_threads: usize,
     ) -> anyhow::Result<NoisyNeighbours> {
         let Deployment::Temporary(launcher) = &self.deployment else {
@@ -48,7 +48,7 @@ impl Cluster {
             threads: Vec::new(),
         };
 
-        for _ in 0..spinning_per_processor * processors {
+        for _ in 0..spinning_threads_per_processor * processors {
             neighbours.spawn_thread(|stop| {
                 spin(stop);
                 Ok(())
@@ -119,10 +119,11 @@ fn spin(stop: &AtomicBool) {
     }
 }
 
-/// Truncates the file each time so that new blocks are allocated, because these delay the syncs of
-/// other processes.
+/// Repeatedly fills and syncs the file until `stop` is set. Each pass truncates the file first,
+/// because allocating new blocks delays the syncs of other processes.
 fn write_and_sync(file: &File, stop: &AtomicBool) -> io::Result<()> {
-    let chunk = vec![0xa5; CHUNK_BYTES];
+    let arbitrary_byte = 0xa5;
+    let chunk = vec![arbitrary_byte; CHUNK_BYTES];
     loop {
         file.set_len(0)?;
         for offset in (0..FILE_BYTES).step_by(CHUNK_BYTES) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use kv_process::child::{ENDS_WITH_US, NodeFlags, Program, Restartable};
+use kv_process::child::{ENDS_WITH_US as KILL_WITH_PARENT_PREFIX, NodeFlags, Program, Restartable};
 
 use super::{
     clock::FakeClock,
@@ -38,7 +38,7 @@ pub(crate) struct ClusterConfig {
     pub(crate) dir: PathBuf,
     /// The program of the initial nodes.
     pub(crate) binary: PathBuf,
-    /// The software that this program is.
+    /// Whether `binary` is Quorate or etcd.
     pub(crate) software: Software,
     /// The nice value of the nodes.
     pub(crate) nice: u8,
@@ -46,7 +46,7 @@ pub(crate) struct ClusterConfig {
     pub(crate) snapshot_count: Option<u64>,
     /// The faults that the cluster must support.
     pub(crate) capabilities: Capabilities,
-    /// The server of its archive, if it has one.
+    /// The object store for the cluster's archive, if it has one.
     pub(crate) archive: Option<Minio>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct ClusterConfig {
 pub(crate) enum Build {
     /// The build that the initial nodes run.
     Initial,
-    /// This program.
+    /// The build that runs this process. An upgrade moves the nodes to it.
     Current,
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn current_binary() -> anyhow::Result<PathBuf> {
     std::env::current_exe().context("cannot find the path of this binary")
 }
 
-/// What all nodes of a temporary cluster share.
+/// Creates and starts the nodes of a temporary cluster.
 pub(crate) struct NodeLauncher {
     config: ClusterConfig,
     layout: NetworkLayout,
@@ -78,6 +78,7 @@ type Members = Vec<(String, String)>;
 impl NodeLauncher {
     /// Prepares the network of a cluster.
     pub(crate) fn new(config: ClusterConfig) -> anyhow::Result<NodeLauncher> {
+        // Dropping packets between two nodes requires a network namespace for each node.
         let layout = match config.capabilities.partitioning {
             PartitionSupport::Packets => NetworkLayout::namespaces()?,
             PartitionSupport::Unsupported | PartitionSupport::Nodes => NetworkLayout::loopback()?,
@@ -90,7 +91,7 @@ impl NodeLauncher {
     }
 
     /// Prepares a cluster like this one, which follows the primary at these URLs.
-    pub(crate) fn for_standby(&self, primary: String) -> anyhow::Result<NodeLauncher> {
+    pub(crate) fn for_standby(&self, primary_urls: String) -> anyhow::Result<NodeLauncher> {
         let config = ClusterConfig {
             dir: self.config.dir.clone(),
             binary: self.config.binary.clone(),
@@ -98,7 +99,7 @@ impl NodeLauncher {
             ..self.config
         };
         Ok(NodeLauncher {
-            standby_of: Some(primary),
+            standby_of: Some(primary_urls),
             ..NodeLauncher::new(config)?
         })
     }
@@ -113,7 +114,7 @@ impl NodeLauncher {
         self.config.dir.join("data")
     }
 
-    /// The server of the archive.
+    /// The object store for the cluster's archive, if it has one.
     pub(crate) fn archive(&self) -> Option<&Minio> {
         self.config.archive.as_ref()
     }
@@ -135,8 +136,8 @@ impl NodeLauncher {
         (1..=self.config.nodes)
             .map(|number| {
                 let mut node = self.new_node(number, Build::Initial)?;
-                let is_added = false;
-                self.start(&mut node, &members, is_added)?;
+                let joins_existing_cluster = false;
+                self.start(&mut node, &members, joins_existing_cluster)?;
                 Ok(node)
             })
             .collect()
@@ -148,8 +149,8 @@ impl NodeLauncher {
         nodes: &[Node],
         build: Build,
     ) -> anyhow::Result<Node> {
-        let used: BTreeSet<u16> = nodes.iter().filter_map(node_number).collect();
-        let number = (1..=NetworkLayout::NODES_MAX).find(|number| !used.contains(number));
+        let used_numbers: BTreeSet<u16> = nodes.iter().filter_map(node_number).collect();
+        let number = (1..=NetworkLayout::NODES_MAX).find(|number| !used_numbers.contains(number));
         let number = number.with_context(|| format!("there are already {} nodes", nodes.len()))?;
         self.new_node(number, build)
     }
@@ -161,12 +162,12 @@ impl NodeLauncher {
             .chain([&*node])
             .filter_map(name_and_peer_url)
             .collect();
-        let is_added = true;
-        self.start(node, &members, is_added)
+        let joins_existing_cluster = true;
+        self.start(node, &members, joins_existing_cluster)
     }
 
-    /// From now on drops these packets, each from the first node to the second, and `loss_percent`
-    /// of all others.
+    /// Replaces the packet filter. It drops all packets on `cut_links`, and `loss_percent` of the
+    /// other packets between nodes.
     pub(crate) fn set_drop_rules(
         &self,
         cut_links: &BTreeSet<CutLink>,
@@ -175,9 +176,13 @@ impl NodeLauncher {
         self.layout.set_drop_rules(cut_links, loss_percent)
     }
 
-    /// Starts a node's process. With `is_added`, it joins an existing cluster instead of
-    /// bootstrapping one.
-    fn start(&self, node: &mut Node, members: &Members, is_added: bool) -> anyhow::Result<()> {
+    /// Starts a node's process, which either joins a cluster of `members` or bootstraps it.
+    fn start(
+        &self,
+        node: &mut Node,
+        members: &Members,
+        joins_existing_cluster: bool,
+    ) -> anyhow::Result<()> {
         let name = node.name.clone();
         let client_url = node.client_url.clone();
         let local = node.as_local_mut()?;
@@ -192,7 +197,7 @@ impl NodeLauncher {
             client_url: &client_url,
             peer_url: &local.peer_url,
             members,
-            is_added,
+            is_added: joins_existing_cluster,
         };
         arguments.extend(flags.arguments());
 
@@ -216,9 +221,11 @@ impl NodeLauncher {
         let name = node_name(number);
         self.layout.attach_node(number)?;
 
-        // A standby shares the directory of the run.
-        let role = if self.is_standby() { "standby-" } else { "" };
-        let node_dir = self.data_dir().join(format!("{role}{name}"));
+        // The prefix keeps a standby's files apart from the primary's in the same directory.
+        let file_prefix = if self.is_standby() { "standby-" } else { "" };
+        let node_dir = self.data_dir().join(format!("{file_prefix}{name}"));
+
+        // A node gets its own disk and clock only if faults must be able to change them.
         let capabilities = self.config.capabilities;
         let disk = capabilities
             .disks
@@ -230,22 +237,22 @@ impl NodeLauncher {
             .transpose()?;
         let environment = clock.as_ref().map(FakeClock::environment).transpose()?;
 
-        let mut prefix = self.layout.command_prefix(number);
+        let mut command_prefix = self.layout.command_prefix(number);
         if self.config.nice > 0 {
-            prefix.extend(["nice".to_owned(), format!("-n{}", self.config.nice)]);
+            command_prefix.extend(["nice".to_owned(), format!("-n{}", self.config.nice)]);
         }
         if self.config.software == Software::Etcd {
             // Makes the kernel kill etcd when this process ends.
-            prefix.extend(ENDS_WITH_US.map(str::to_owned));
+            command_prefix.extend(KILL_WITH_PARENT_PREFIX.map(str::to_owned));
         }
         let program = Program {
-            prefix,
+            prefix: command_prefix,
             binary: self.binary(build)?,
             arguments: Vec::new(),
             environment: environment.unwrap_or_default(),
         };
 
-        let log = self.config.dir.join(format!("{role}{name}.log"));
+        let log = self.config.dir.join(format!("{file_prefix}{name}.log"));
         let client_url = self.layout.client_url(number);
         Ok(Node {
             client: status_client(&client_url)?,

@@ -1,11 +1,11 @@
-//! Finds out whether another client has interfered with a round, whose history then proves nothing.
+//! Detects interference with the demo's continuous consistency check. That check runs its workload
+//! in rounds of a few seconds, each with its own keys. If another client changes those keys, the
+//! round's history cannot be checked.
 //!
-//! The evidence is the author that the store replicates with each revision. A put, a deletion, an
-//! undo and the revocation of a lease all have one, whichever API they came through. A write that
-//! the store loses, repeats or corrupts has no foreign author, and neither has a lease that expires
-//! early, so these remain violations.
-//!
-//! A round is a few seconds of the demo's checked workload, on keys of its own.
+//! The store records the author of each revision, including puts, deletions, undos and lease
+//! revocations through any API. Only a revision whose author is another client counts as
+//! interference. A write that the store loses, repeats or corrupts, or a lease that expires early,
+//! is therefore still reported as a violation.
 
 use std::fmt;
 
@@ -40,29 +40,30 @@ impl fmt::Display for Disturbance {
     }
 }
 
-/// Examines a round that has ended, and whose keys begin with `prefix`.
+/// Looks for interference with a finished round, whose keys begin with `prefix`.
 pub(super) async fn find(
     client: &Client,
     prefix: &str,
-    round: &[Record],
+    round_history: &[Record],
 ) -> Result<Option<Disturbance>, Error> {
-    if let Some(revision) = find_foreign_change(client, prefix).await? {
+    if let Some(revision) = find_change_by_other_client(client, prefix).await? {
         return Ok(Some(Disturbance::Change(revision)));
     }
 
     // Compactions are checked second, because one may have erased a change during the search above.
     // Any history response has the compacted revision.
     let request = HistoryRequest::key(prefix.to_owned());
-    let compacted = client.history(&request).await?.compacted;
-    let is_affected = first_revision(round).is_some_and(|first| first < compacted.cast_unsigned());
-    Ok(is_affected.then_some(Disturbance::Compaction(compacted)))
+    let compacted_revision = client.history(&request).await?.compacted;
+    let is_round_compacted = first_revision(round_history)
+        .is_some_and(|first| first < compacted_revision.cast_unsigned());
+    Ok(is_round_compacted.then_some(Disturbance::Compaction(compacted_revision)))
 }
 
 /// The latest revision at which another client changed a key with this prefix.
-async fn find_foreign_change(client: &Client, prefix: &str) -> Result<Option<i64>, Error> {
+async fn find_change_by_other_client(client: &Client, prefix: &str) -> Result<Option<i64>, Error> {
     let mut request = HistoryRequest::prefix(prefix.to_owned());
     request.limit = PAGE_REVISIONS;
-    // Only the authors are needed, not the keys that each revision changed.
+    // List no changed keys for each revision: only the authors are needed.
     request.keys = 0;
 
     loop {
@@ -70,11 +71,12 @@ async fn find_foreign_change(client: &Client, prefix: &str) -> Result<Option<i64
         if let Some(change) = page
             .revisions
             .iter()
-            .find(|change| is_foreign(&change.author))
+            .find(|change| is_other_client(&change.author))
         {
             return Ok(Some(change.revision));
         }
 
+        // Pages go from the newest revision to the oldest.
         let Some(next) = page.next else {
             return Ok(None);
         };
@@ -84,15 +86,15 @@ async fn find_foreign_change(client: &Client, prefix: &str) -> Result<Option<i64
 
 /// Whether the author is a client other than the checked workload, whose writes are recorded as
 /// coming from `CHECKER_ADDRESS`.
-fn is_foreign(author: &Author) -> bool {
+fn is_other_client(author: &Author) -> bool {
     author.kind == "client" && author.address.as_deref() != Some(CHECKER_ADDRESS)
 }
 
 /// The revision at which a round began; `None` if no response shows it. Reads do not count: a stale
 /// read could return a revision from before an old compaction, and the round would be skipped
 /// instead of reported.
-fn first_revision(round: &[Record]) -> Option<u64> {
-    round
+fn first_revision(round_history: &[Record]) -> Option<u64> {
+    round_history
         .iter()
         .filter(|record| {
             matches!(
@@ -122,7 +124,11 @@ mod tests {
             let mut author = Author::default();
             author.kind = kind.to_owned();
             author.address = address.map(str::to_owned);
-            assert_eq!(is_foreign(&author), expected, "{kind} from {address:?}");
+            assert_eq!(
+                is_other_client(&author),
+                expected,
+                "{kind} from {address:?}"
+            );
         }
     }
 }

@@ -1,8 +1,8 @@
 //! A continuous workload, checked in rounds: `quorate demo` runs it while its console is open.
 //!
-//! Each round has keys of its own, so it can be checked without the earlier ones. The next round
-//! begins before the previous one is checked, so that there is always load. A round with which the
-//! demo's user has interfered is skipped.
+//! Each round has its own keys, so it can be checked without the earlier ones. The next round
+//! begins before the previous one is checked, so that there is always load. A round is skipped if
+//! the demo's user has interfered with it. [`Proof`] holds the results, which the console shows.
 
 pub(crate) mod disturbance;
 
@@ -25,14 +25,14 @@ use crate::workload::{
 
 /// Duration of a round.
 const ROUND_DURATION: Duration = Duration::from_secs(8);
-/// Maximum number of rounds that wait for their checks. Without a quorum, none can finish, and no
-/// further one begins.
+/// Maximum number of rounds that wait for their checks. Without a quorum, rounds cannot finish, so
+/// no new round begins once this limit is reached.
 const FINISHING_ROUNDS_MAX: usize = 2;
-/// Interval at which the number of operations is updated.
-const COUNT_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause between two writes while no round can begin.
+/// Interval at which the number of operations and the latest write pause are published.
+const PROGRESS_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between two probing writes while no round can begin.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// Pause before another attempt to read who changed the keys of a round.
+/// Delay before another attempt to read who changed the keys of a round.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of clients, without those for watches, locks and leases.
 const CLIENTS: u32 = 3;
@@ -40,7 +40,7 @@ const CLIENTS: u32 = 3;
 const OPERATIONS_PER_S: u32 = 40;
 /// The prefix of the keys of all rounds, as in kv-node/console/checker.js. `quorate chaos` uses
 /// others.
-const PREFIX: &str = "chaos/demo/";
+const KEY_PREFIX: &str = "chaos/demo/";
 
 /// What the checks have found so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -49,8 +49,8 @@ pub struct Proof {
     pub operations: u64,
     /// The operations of finished rounds, which have been checked.
     pub checked: u64,
-    /// The operations of finished rounds with a check that could not decide. These may have gone
-    /// wrong.
+    /// The operations of finished rounds with a check that could not decide, so a violation among
+    /// them is not ruled out.
     pub undecided: u64,
     /// The first violation of a guarantee.
     pub violation: Option<String>,
@@ -73,7 +73,8 @@ pub async fn prove(
     nodes: watch::Receiver<Vec<(String, String)>>,
     proof: &watch::Sender<Proof>,
 ) -> anyhow::Result<()> {
-    run_rounds(nodes, proof, &watch::Sender::new(None)).await
+    let ignored_skip_reason = watch::Sender::new(None);
+    run_rounds(nodes, proof, &ignored_skip_reason).await
 }
 
 /// Like [`prove`]. `skip_reason` gets the reason whenever a round is skipped.
@@ -87,7 +88,7 @@ pub(crate) async fn run_rounds(
         RoundOutcome::Skipped(cause) => skip_reason.send_modify(|latest| *latest = Some(cause)),
     };
 
-    // If a pause still lasted when the load was last stopped, its end is unknown.
+    // Discard a write pause that was ongoing when the previous call ended: its end is unknown.
     proof.send_modify(|proof| {
         proof.pause = proof.pause.filter(|pause| pause.ended_at_unix_ms.is_some())
     });
@@ -95,18 +96,20 @@ pub(crate) async fn run_rounds(
     let initial_nodes = nodes.borrow().clone();
     clean_up(&initial_nodes).await;
     let endpoints = watch::Sender::new(to_endpoints(&initial_nodes));
-    let mut finishing = JoinSet::new();
-    let pauses = PauseDetector::default();
+    let mut finishing_rounds = JoinSet::new();
+    let pause_detector = PauseDetector::default();
 
     loop {
-        while finishing.len() >= FINISHING_ROUNDS_MAX {
+        // Wait until there is room for another round.
+        while finishing_rounds.len() >= FINISHING_ROUNDS_MAX {
             let client = workload_client(&to_endpoints(&nodes.borrow()))?;
             tokio::select! {
-                finished = wait_for_finished_round(&mut finishing, &pauses, proof) => publish(finished?),
-                () = keep_writing(&client, &pauses) => {}
+                finished = wait_for_finished_round(&mut finishing_rounds, &pause_detector, proof) => publish(finished?),
+                () = probe_with_writes(&client, &pause_detector) => {}
             }
         }
 
+        // Start a round.
         endpoints.send_replace(to_endpoints(&nodes.borrow()));
         let load = LoadConfig {
             clients: CLIENTS,
@@ -114,52 +117,60 @@ pub(crate) async fn run_rounds(
             mix: RequestMix::Everything,
             seed: rand::random(),
         };
-        let recorder = Recorder::with_prefix(PREFIX, WorkloadRole::DemoChecker, pauses.clone());
+        let recorder = Recorder::with_prefix(
+            KEY_PREFIX,
+            WorkloadRole::DemoChecker,
+            pause_detector.clone(),
+        );
         let balancer_url = None;
         let workload = Workload::start(load, &endpoints.subscribe(), balancer_url, &recorder);
 
+        // While it runs, publish its progress and the results of earlier rounds.
         let prior_operations = proof.borrow().operations;
-        for _ in 0..ROUND_DURATION.as_millis() / COUNT_INTERVAL.as_millis() {
-            tokio::time::sleep(COUNT_INTERVAL).await;
+        for _ in 0..ROUND_DURATION.as_millis() / PROGRESS_UPDATE_INTERVAL.as_millis() {
+            tokio::time::sleep(PROGRESS_UPDATE_INTERVAL).await;
             proof.send_modify(|proof| {
                 proof.operations = prior_operations + recorder.success_count();
-                proof.pause = pauses.latest_pause(Instant::now()).or(proof.pause);
+                proof.pause = pause_detector.latest_pause(Instant::now()).or(proof.pause);
             });
-            while let Some(round) = finishing.try_join_next() {
+            while let Some(round) = finishing_rounds.try_join_next() {
                 publish(round??);
             }
         }
 
-        finishing.spawn(finish_round(workload, recorder, endpoints.subscribe()));
+        finishing_rounds.spawn(finish_round(workload, recorder, endpoints.subscribe()));
     }
 }
 
-/// Waits until a round has finished. Without a quorum, that takes until there is one again.
+/// Waits until a round has finished, which requires a quorum. Meanwhile, it publishes the latest
+/// write pause.
 async fn wait_for_finished_round(
-    finishing: &mut JoinSet<anyhow::Result<RoundOutcome>>,
-    pauses: &PauseDetector,
+    finishing_rounds: &mut JoinSet<anyhow::Result<RoundOutcome>>,
+    pause_detector: &PauseDetector,
     proof: &watch::Sender<Proof>,
 ) -> anyhow::Result<RoundOutcome> {
     loop {
-        let finished = tokio::time::timeout(COUNT_INTERVAL, finishing.join_next()).await;
-        proof
-            .send_modify(|proof| proof.pause = pauses.latest_pause(Instant::now()).or(proof.pause));
+        let finished =
+            tokio::time::timeout(PROGRESS_UPDATE_INTERVAL, finishing_rounds.join_next()).await;
+        proof.send_modify(|proof| {
+            proof.pause = pause_detector.latest_pause(Instant::now()).or(proof.pause)
+        });
         if let Ok(Some(round)) = finished {
             return round?;
         }
     }
 }
 
-/// Writes a key again and again. So a pause ends as soon as the cluster accepts writes, even if no
-/// round has begun yet.
-async fn keep_writing(client: &Client, pauses: &PauseDetector) {
+/// Writes a key repeatedly, so that the measured write pause ends as soon as the cluster accepts
+/// writes, even if no new round has begun yet.
+async fn probe_with_writes(client: &Client, pause_detector: &PauseDetector) {
     let request = PutRequest {
-        key: format!("{PREFIX}pulse").into(),
+        key: format!("{KEY_PREFIX}pulse").into(),
         ..PutRequest::default()
     };
     loop {
         if client.put(request.clone()).await.is_ok() {
-            pauses.record_write(Instant::now());
+            pause_detector.record_write(Instant::now());
         }
         tokio::time::sleep(WRITE_INTERVAL).await;
     }
@@ -191,7 +202,7 @@ async fn finish_round(
     let prefix = recorder.prefix().to_owned();
     let round = check_round(&workload_client(&nodes)?, recorder).await?;
 
-    // Keys that stay do no harm.
+    // A failure is harmless: no later round uses these keys.
     let _ = delete_prefix(&nodes, prefix).await;
     Ok(round)
 }
@@ -210,9 +221,9 @@ async fn check_round(client: &Client, recorder: Recorder) -> anyhow::Result<Roun
     }
 
     let settings = Settings {
-        // A round is too short for the usual minimum.
+        // A round is too short for the usual minimum number of operations.
         operations_min: 0,
-        // Other clients write to the cluster too.
+        // Allow revisions that are not in the history, because other clients write as well.
         strangers: true,
         ..Settings::default()
     };
@@ -221,10 +232,10 @@ async fn check_round(client: &Client, recorder: Recorder) -> anyhow::Result<Roun
 }
 
 /// Deletes the keys of rounds that were not finished, now or in an earlier demo with the same data.
-/// There must be no load.
+/// Must not be called while [`prove`] runs a round.
 pub async fn clean_up(nodes: &[(String, String)]) {
     // Without a quorum, the keys stay until the next call.
-    let _ = delete_prefix(&to_endpoints(nodes), PREFIX.to_owned()).await;
+    let _ = delete_prefix(&to_endpoints(nodes), KEY_PREFIX.to_owned()).await;
 }
 
 async fn delete_prefix(nodes: &[Endpoint], prefix: String) -> anyhow::Result<()> {

@@ -32,8 +32,23 @@ const CHARACTER_WIDTH: f64 = 7.0;
 const LINE_HEIGHT: f64 = 14.0;
 /// The space above each panel, which holds its title.
 const TITLE_HEIGHT: f64 = 34.0;
-/// The number of colours for leaders in the style sheet.
+/// The number of colours for leaders. The style sheet has a class for each: `t0`, `t1` and so on.
 const LEADER_COLOURS: usize = 5;
+/// Moves a vertical label to the right, so that it lies above its fault instead of before it.
+const VERTICAL_LABEL_INDENT: f64 = 9.0;
+/// The space between the fault labels and the shaded areas of the faults.
+const LABEL_MARGIN: f64 = 6.0;
+/// The row of leaders: the space above it, its height, and the position of text within it.
+const LEADER_ROW_MARGIN: f64 = 8.0;
+const LEADER_ROW_HEIGHT: f64 = 22.0;
+const LEADER_TEXT_INDENT: f64 = 4.0;
+const LEADER_TEXT_BOTTOM_PADDING: f64 = 7.0;
+const OPERATIONS_PANEL_HEIGHT: f64 = 130.0;
+const DURATION_PANEL_HEIGHT: f64 = 110.0;
+/// The grid lines for the visitors' waits, as powers of ten in milliseconds: 1 ms to 100 s.
+const WAIT_POWERS: Range<i32> = 0..6;
+/// The grid lines for the store's latency, likewise: 0.1 ms to 10 s.
+const LATENCY_POWERS: Range<i32> = -1..5;
 
 const SITE_LEGEND: &str = "<li><i class=visit></i>registration<li><i class=error></i>error page or no confirmation\
     <li><i class=closed></i>site closed";
@@ -46,7 +61,7 @@ pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> String {
     let timeline = Timeline::new(history, summary.load_ended_ns);
     let mut chart = Chart::new(&summary.faults, timeline.end_ns);
     chart.draw_fault_labels(&summary.faults);
-    let top = chart.bottom;
+    let panels_top = chart.bottom;
 
     chart.draw_leaders(summary);
     if let Some(site) = &summary.site {
@@ -54,7 +69,7 @@ pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> String {
     }
     chart.draw_operations(&timeline);
     for gap in summary.gaps.iter().flatten() {
-        chart.mark_below("gap", gap.from_ns..gap.to_ns, "no write");
+        chart.mark_period_below_panel("gap", gap.from_ns..gap.to_ns, "no write");
     }
     chart.draw_latencies(&timeline);
     chart.draw_time_axis();
@@ -65,7 +80,7 @@ pub(super) fn draw(summary: &RunSummary, history: &[Record]) -> String {
         chart.draw_rectangle(
             "fault",
             fault.start_ns..fault.end_ns,
-            top..chart.bottom,
+            panels_top..chart.bottom,
             &fault.description,
         );
     }
@@ -102,12 +117,15 @@ struct Chart {
 
 /// A logarithmic axis for durations.
 struct LogScale {
+    /// The shortest and the longest duration on the axis.
     ms: Range<f64>,
+    /// The upper and lower edge of the panel.
     y: Range<f64>,
 }
 
 impl LogScale {
-    fn y(&self, ms: f64) -> f64 {
+    /// The vertical position of a duration. Longer ones are higher up.
+    fn y_of(&self, ms: f64) -> f64 {
         let fraction = (ms / self.ms.start)
             .log(self.ms.end / self.ms.start)
             .clamp(0.0, 1.0);
@@ -123,8 +141,8 @@ impl Chart {
             .map(|pair| pair[1].start_ns - pair[0].start_ns)
             .min();
         // The width at which the two closest faults are one line of text apart.
-        let needed = LINE_HEIGHT * end_ns as f64 / closest_ns.unwrap_or(end_ns) as f64;
-        let width = needed
+        let needed_width = LINE_HEIGHT * end_ns as f64 / closest_ns.unwrap_or(end_ns) as f64;
+        let width = needed_width
             .min(WIDTH_PER_FAULT_MAX * faults.len() as f64)
             .max(WIDTH_MIN);
 
@@ -141,17 +159,19 @@ impl Chart {
         let lengths = faults
             .iter()
             .map(|fault| fault.fault.label().chars().count());
-        let longest = lengths.max().unwrap_or(0) as f64 * CHARACTER_WIDTH;
+        let longest_label_width = lengths.max().unwrap_or(0) as f64 * CHARACTER_WIDTH;
         let starts: Vec<f64> = faults
             .iter()
-            .map(|fault| self.x(fault.start_ns))
+            .map(|fault| self.x_of(fault.start_ns))
             .chain([MARGIN_LEFT + self.width])
             .collect();
-        let fits_horizontally = starts.windows(2).all(|pair| pair[1] - pair[0] > longest);
+        let fits_horizontally = starts
+            .windows(2)
+            .all(|pair| pair[1] - pair[0] > longest_label_width);
         let (baseline, indent, angle) = if fits_horizontally {
             (LINE_HEIGHT, 0.0, 0)
         } else {
-            (longest, 9.0, -90)
+            (longest_label_width, VERTICAL_LABEL_INDENT, -90)
         };
 
         for (index, (fault, x)) in faults.iter().zip(starts).enumerate() {
@@ -162,13 +182,15 @@ impl Chart {
                 escape(&fault.fault.label()),
             );
         }
-        self.bottom = baseline + 6.0;
+        self.bottom = baseline + LABEL_MARGIN;
     }
 
     fn draw_leaders(&mut self, summary: &RunSummary) {
-        let y = self.bottom + 8.0..self.bottom + 30.0;
+        let top = self.bottom + LEADER_ROW_MARGIN;
+        let y = top..top + LEADER_ROW_HEIGHT;
+        let baseline = y.end - LEADER_TEXT_BOTTOM_PADDING;
         self.bottom = y.end;
-        self.draw_text("title", 0.0, y.end - 7.0, "Leader");
+        self.draw_text("title", 0.0, baseline, "Leader");
 
         let mut seen_leaders: Vec<&str> = Vec::new();
         let ends = summary
@@ -197,15 +219,17 @@ impl Chart {
                 &tooltip,
             );
 
-            let x = self.x(period.from_ns) + 4.0;
-            if self.x(to_ns) - x > leader.len() as f64 * CHARACTER_WIDTH {
-                self.draw_text("leader", x, y.end - 7.0, leader);
+            let x = self.x_of(period.from_ns) + LEADER_TEXT_INDENT;
+            let name_fits = self.x_of(to_ns) - x > leader.len() as f64 * CHARACTER_WIDTH;
+            if name_fits {
+                self.draw_text("leader", x, baseline, leader);
             }
         }
     }
 
     fn draw_visits(&mut self, site: &SiteHistory) {
-        let scale = self.add_duration_panel("Wait from opening the form to the answer", 0..6);
+        let scale =
+            self.add_duration_panel("Wait from opening the form to the answer", WAIT_POWERS);
 
         let mut answered = String::new();
         let mut errors = String::new();
@@ -214,6 +238,7 @@ impl Chart {
             .iter()
             .filter(|visit| visit.start_ns < self.end_ns)
         {
+            // A name that is already taken is a regular answer, not an error.
             let dots = match visit.outcome {
                 VisitOutcome::Confirmed(_) | VisitOutcome::Taken(_) => &mut answered,
                 _ => &mut errors,
@@ -222,8 +247,8 @@ impl Chart {
             let _ = write!(
                 dots,
                 "M{:.1} {:.1}h0",
-                self.x(visit.start_ns),
-                scale.y(visit.wait_ms())
+                self.x_of(visit.start_ns),
+                scale.y_of(visit.wait_ms())
             );
         }
         let _ = write!(
@@ -231,24 +256,27 @@ impl Chart {
             "<path class=visit d='{answered}'/><path class=error d='{errors}'/>"
         );
 
+        // The site is "closed" while connections fail, or the balancer has no web app.
         for outage in &site.outages {
-            self.mark_below("closed", outage.clone(), "closed");
+            self.mark_period_below_panel("closed", outage.clone(), "closed");
         }
     }
 
     fn draw_operations(&mut self, timeline: &Timeline) {
-        let y = self.add_panel("Operations of the store per second", 130.0);
+        let y = self.add_panel(
+            "Operations of the store per second",
+            OPERATIONS_PANEL_HEIGHT,
+        );
         let totals = timeline
             .slices
             .iter()
             .map(|slice| slice.ok + slice.failed + slice.unknown);
-        let highest = totals.max().unwrap_or(0).max(1) as f64;
-        self.draw_grid_line(
-            y.start,
-            &format!("{:.0}", highest * 1e9 / timeline.slice_ns as f64),
-        );
+        let highest_total = totals.max().unwrap_or(0).max(1) as f64;
+        let highest_per_s = highest_total * 1e9 / timeline.slice_ns as f64;
+        self.draw_grid_line(y.start, &format!("{highest_per_s:.0}"));
         self.draw_grid_line(y.end, "0");
 
+        // Each slice is a stacked bar, with one segment for each outcome.
         for (index, slice) in (0..).zip(&timeline.slices) {
             let period = index * timeline.slice_ns..(index + 1) * timeline.slice_ns;
             let mut bottom = y.end;
@@ -258,7 +286,7 @@ impl Chart {
                 (slice.unknown, "unknown"),
             ] {
                 if count > 0 {
-                    let height = (count as f64 / highest * (y.end - y.start)).max(1.0);
+                    let height = (count as f64 / highest_total * (y.end - y.start)).max(1.0);
                     self.draw_rectangle(
                         class,
                         period.clone(),
@@ -272,9 +300,9 @@ impl Chart {
     }
 
     fn draw_latencies(&mut self, timeline: &Timeline) {
-        let scale = self.add_duration_panel("Latency of the store", -1..5);
-        self.draw_curve("p50", timeline, |slice| scale.y(slice.p50_ms));
-        self.draw_curve("max", timeline, |slice| scale.y(slice.max_ms));
+        let scale = self.add_duration_panel("Latency of the store", LATENCY_POWERS);
+        self.draw_curve("p50", timeline, |slice| scale.y_of(slice.p50_ms));
+        self.draw_curve("max", timeline, |slice| scale.y_of(slice.max_ms));
     }
 
     /// A line through all slices with answered operations. A slice without any interrupts the line:
@@ -287,7 +315,7 @@ impl Chart {
                 path_command = "M";
                 continue;
             }
-            let middle = self.x(index * timeline.slice_ns + timeline.slice_ns / 2);
+            let middle = self.x_of(index * timeline.slice_ns + timeline.slice_ns / 2);
             let _ = write!(path, "{path_command}{middle:.1} {:.1}", y(slice));
             path_command = "L";
         }
@@ -299,6 +327,7 @@ impl Chart {
         let seconds = self.end_ns / 1_000_000_000;
         // Each label gets the width of ten characters.
         let ticks_max = self.width / (10.0 * CHARACTER_WIDTH);
+        // Use the smallest round step, in seconds, at which the labels fit.
         let mut steps = [1_usize, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1_800, 3_600].into_iter();
         let step = steps
             .find(|step| seconds as f64 / *step as f64 <= ticks_max)
@@ -307,7 +336,7 @@ impl Chart {
         for second in (0..=seconds).step_by(step) {
             self.draw_text(
                 "time",
-                self.x(second * 1_000_000_000),
+                self.x_of(second * 1_000_000_000),
                 self.bottom + 20.0,
                 &format!("{second} s"),
             );
@@ -326,7 +355,7 @@ impl Chart {
     fn add_duration_panel(&mut self, title: &str, powers: Range<i32>) -> LogScale {
         let scale = LogScale {
             ms: 10_f64.powi(powers.start)..10_f64.powi(powers.end - 1),
-            y: self.add_panel(title, 110.0),
+            y: self.add_panel(title, DURATION_PANEL_HEIGHT),
         };
 
         for ms in powers.map(|power| 10_f64.powi(power)) {
@@ -335,7 +364,7 @@ impl Chart {
             } else {
                 format!("{} s", ms / 1e3)
             };
-            self.draw_grid_line(scale.y(ms), &label);
+            self.draw_grid_line(scale.y_of(ms), &label);
         }
         scale
     }
@@ -350,7 +379,7 @@ impl Chart {
     }
 
     /// Marks a period below the latest panel.
-    fn mark_below(&mut self, class: &str, period: Range<u64>, label: &str) {
+    fn mark_period_below_panel(&mut self, class: &str, period: Range<u64>, label: &str) {
         let tooltip = format!("{label} for {} ms", (period.end - period.start) / 1_000_000);
         self.draw_rectangle(
             class,
@@ -361,8 +390,8 @@ impl Chart {
     }
 
     fn draw_rectangle(&mut self, class: &str, period: Range<u64>, y: Range<f64>, tooltip: &str) {
-        let x = self.x(period.start);
-        let width = (self.x(period.end) - x).max(1.0);
+        let x = self.x_of(period.start);
+        let width = (self.x_of(period.end) - x).max(1.0);
         let _ = write!(
             self.svg,
             "<rect class={class} x='{x:.2}' y='{:.1}' width='{width:.2}' height='{:.1}'><title>{}</title></rect>",
@@ -381,7 +410,7 @@ impl Chart {
     }
 
     /// The horizontal position of a time.
-    fn x(&self, ns: u64) -> f64 {
+    fn x_of(&self, ns: u64) -> f64 {
         MARGIN_LEFT + ns.min(self.end_ns) as f64 / self.end_ns as f64 * self.width
     }
 }
@@ -395,6 +424,7 @@ mod tests {
 
     #[test]
     fn every_fault_of_a_long_run_has_room_for_its_label() {
+        // The faults start alternately 6 s and 4 s apart.
         let faults = (0..120).map(|index| InjectedFault {
             fault: Fault {
                 kind: FaultKind::RestartBalancer,
@@ -416,7 +446,10 @@ mod tests {
             120
         );
         for pair in faults.windows(2) {
-            assert!((chart.x(pair[1].start_ns) - chart.x(pair[0].start_ns)).round() >= LINE_HEIGHT);
+            assert!(
+                (chart.x_of(pair[1].start_ns) - chart.x_of(pair[0].start_ns)).round()
+                    >= LINE_HEIGHT
+            );
         }
     }
 }

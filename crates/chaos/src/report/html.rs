@@ -9,12 +9,12 @@ use quorate_checkers::Verdict;
 use quorate_checkers::history::Record;
 
 use super::escape::escape;
-use super::{Conclusion, RunSummary, chart, checked_items, label_and_detail};
+use super::{Conclusion, RunSummary, chart, describe_checked_items, label_and_detail};
 use crate::fault::InjectedFault;
 use crate::visitors::VisitorImpact;
 
 /// The style sheet. Light or dark mode follows the system's setting. The class `n` marks table
-/// cells with numbers.
+/// cells with numbers, and `soft` marks secondary text.
 const STYLE: &str = include_str!("style.css");
 /// The console's icon.
 const ICON: &str = include_str!("icon.svg");
@@ -55,8 +55,8 @@ fn verdict_section(summary: &RunSummary) -> String {
     };
     format!(
         "<section class='card verdict {class}'><h1>{}</h1><p>{}</p></section>",
-        summary.verdict(),
-        escape(&summary.headline())
+        summary.conclusion_line(),
+        escape(&summary.describe_visits())
     )
 }
 
@@ -78,6 +78,7 @@ fn details_paragraph(summary: &RunSummary) -> String {
             "Longest time without an acknowledged write around a fault: p50 {p50:.0} ms, max {max:.0} ms"
         ));
     }
+    // A run on a busy machine also reports its elections and latencies.
     sentences.extend(
         summary
             .stability
@@ -104,7 +105,7 @@ fn fault_table(summary: &RunSummary) -> String {
             fault.start_ns as f64 / 1e9,
             escape(&fault.description),
             summary
-                .impacts()
+                .visitor_impacts()
                 .get(index)
                 .map(impact_cells)
                 .unwrap_or_default(),
@@ -116,11 +117,12 @@ fn fault_table(summary: &RunSummary) -> String {
     table + "</table></div>"
 }
 
-/// Remarks below the description of a fault, followed by the cells with its figures.
+/// What visitors noticed of a fault: remarks that continue the cell with the fault's description,
+/// followed by the cells for the longest wait, the downtime and the error pages.
 fn impact_cells(impact: &VisitorImpact) -> String {
     format!(
         "<div class=soft>{}</div><td class=n>{}<td class=n>{}<td class='{}'>{}",
-        escape(&impact.remarks().join("; ")),
+        escape(&impact.describe_retries().join("; ")),
         impact.format_longest_wait(),
         impact.format_downtime(),
         if impact.error_pages > 0 { "n bad" } else { "n" },
@@ -163,7 +165,7 @@ fn check_table(summary: &RunSummary) -> String {
             table,
             "<tr><td class={class}>{label}<td>{} <span class=soft>({})</span><pre>{}</pre>",
             escape(&check.checker),
-            escape(&checked_items(check)),
+            escape(&describe_checked_items(check)),
             escape(detail),
         );
     }

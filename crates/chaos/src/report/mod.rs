@@ -61,7 +61,7 @@ pub(crate) struct RunSummary {
     /// The leaders during the run.
     #[serde(rename = "reigns")]
     pub(crate) leader_periods: Vec<LeaderPeriod>,
-    /// The results on a busy machine, including those of etcd for comparison.
+    /// The elections and latencies on a busy machine, including those of etcd for comparison.
     #[serde(rename = "steadiness", skip_serializing_if = "Vec::is_empty")]
     pub(crate) stability: Vec<StabilityStats>,
     /// What visitors experienced, if the run had any.
@@ -75,8 +75,10 @@ pub(crate) struct RunSummary {
     /// The number of operations that were answered through the balancer.
     #[serde(skip)]
     through_balancer: usize,
+    /// When the clients stopped, in nanoseconds since the run began.
     #[serde(skip)]
     load_ended_ns: u64,
+    /// The start and end of each time in `gaps_ms`.
     #[serde(skip)]
     gaps: Vec<Option<WriteGap>>,
     #[serde(skip)]
@@ -134,7 +136,7 @@ pub(crate) struct RunInfo {
     pub(crate) harness_checks: Vec<Check>,
     /// What visitors observed; `None` if the run had none.
     pub(crate) site: Option<SiteHistory>,
-    /// Why there is no `site`.
+    /// Why the run had no visitors.
     pub(crate) no_form_reason: Option<String>,
 }
 
@@ -151,15 +153,15 @@ impl RunSummary {
             .max()
             .unwrap_or(0);
 
-        let acknowledged = gaps::acknowledgement_times(history);
+        let ack_times_ns = gaps::acknowledgement_times(history);
         let fault_starts_ns: Vec<u64> = info.faults.iter().map(|fault| fault.start_ns).collect();
-        let gaps = gaps::longest_per_fault(&fault_starts_ns, &acknowledged, info.load_ended_ns);
+        let gaps = gaps::longest_per_fault(&fault_starts_ns, &ack_times_ns, info.load_ended_ns);
         let gaps_ms: Vec<Option<f64>> = gaps
             .iter()
             .map(|gap| gap.map(WriteGap::duration_ms))
             .collect();
         let measured_gaps_ms: Vec<f64> = gaps_ms.iter().flatten().copied().collect();
-        let through_balancer = history
+        let balancer_records = history
             .iter()
             .filter(|record| record.endpoint == BALANCER_ENDPOINT);
 
@@ -185,7 +187,7 @@ impl RunSummary {
                 .map(|site| VisitorStats::new(site, &fault_starts_ns)),
             no_form_reason: info.no_form_reason,
             site: info.site,
-            through_balancer: through_balancer.filter_map(Record::answer).count(),
+            through_balancer: balancer_records.filter_map(Record::answer).count(),
             load_ended_ns: info.load_ended_ns,
             gaps,
             faults: info.faults,
@@ -197,8 +199,8 @@ impl RunSummary {
         Conclusion::from_checks(&self.checks)
     }
 
-    /// The verdict in one line.
-    pub(crate) fn verdict(&self) -> &'static str {
+    /// The overall result in one line.
+    pub(crate) fn conclusion_line(&self) -> &'static str {
         match self.conclusion() {
             Conclusion::Passed => "PASSED: all checks succeeded.",
             Conclusion::Violated => {
@@ -211,7 +213,7 @@ impl RunSummary {
     }
 
     /// What visitors experienced, or why there were none.
-    fn headline(&self) -> String {
+    fn describe_visits(&self) -> String {
         match (&self.visitors, &self.no_form_reason) {
             (Some(stats), _) => stats.to_string(),
             (None, Some(reason)) => format!("The form was not tested: {reason}."),
@@ -220,7 +222,7 @@ impl RunSummary {
     }
 
     /// What visitors noticed of each fault. Empty if there were none.
-    fn impacts(&self) -> &[VisitorImpact] {
+    fn visitor_impacts(&self) -> &[VisitorImpact] {
         self.visitors.as_ref().map_or(&[], |stats| &stats.faults)
     }
 
@@ -243,8 +245,8 @@ impl RunSummary {
 
     /// Prints the results.
     pub(crate) fn print(&self) {
-        outln!("\n{}", self.headline());
-        for (fault, impact) in self.faults.iter().zip(self.impacts()) {
+        outln!("\n{}", self.describe_visits());
+        for (fault, impact) in self.faults.iter().zip(self.visitor_impacts()) {
             outln!(
                 "{:>7.1} s  {}: {impact}",
                 fault.start_ns as f64 / 1e9,
@@ -270,17 +272,22 @@ impl RunSummary {
 
         for check in &self.checks {
             let (label, detail) = label_and_detail(&check.verdict);
-            outln!("  {label:<9}  {} ({})", check.checker, checked_items(check));
+            outln!(
+                "  {label:<9}  {} ({})",
+                check.checker,
+                describe_checked_items(check)
+            );
             for line in detail.lines() {
                 outln!("               {line}");
             }
         }
-        outln!("{}", self.verdict());
+        outln!("{}", self.conclusion_line());
     }
 }
 
 /// The number and kind of items that a check covered, such as `1 fault` or `2 faults`.
-fn checked_items(check: &Check) -> String {
+fn describe_checked_items(check: &Check) -> String {
+    // `check.of` is a plural noun, which needs the singular for a count of 1.
     let noun = match (check.checked, check.of.as_str()) {
         (1, "hashes") => "hash",
         (1, noun) => noun.strip_suffix('s').unwrap_or(noun),
@@ -370,7 +377,8 @@ mod tests {
 
     #[test]
     fn one_checked_item_is_in_the_singular() {
-        let describe = |count, noun| checked_items(&check_from_result("", count, noun, Ok(())));
+        let describe =
+            |count, noun| describe_checked_items(&check_from_result("", count, noun, Ok(())));
         assert_eq!(describe(0, "faults"), "0 faults");
         assert_eq!(describe(1, "faults"), "1 fault");
         assert_eq!(describe(2, "faults"), "2 faults");

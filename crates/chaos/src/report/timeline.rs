@@ -38,13 +38,14 @@ impl Timeline {
     /// omitted, because they wait intentionally.
     pub(super) fn new(history: &[Record], load_ended_ns: u64) -> Timeline {
         let end_ns = load_ended_ns.max(1);
-        // A last slice that is shorter than the others would look like a drop in the load.
-        let count = (end_ns / SLICE_NS_MIN).clamp(1, SLICES_MAX);
-        let slice_ns = end_ns.div_ceil(count);
-        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        // The slice length is derived from the count so that the slices cover the run evenly. A
+        // shorter last slice would look like a drop in the load.
+        let slice_count = (end_ns / SLICE_NS_MIN).clamp(1, SLICES_MAX);
+        let slice_ns = end_ns.div_ceil(slice_count);
+        let slice_count = usize::try_from(slice_count).unwrap_or(usize::MAX);
 
-        let mut slices = vec![TimeSlice::default(); count];
-        let mut latencies = vec![Vec::new(); count];
+        let mut slices = vec![TimeSlice::default(); slice_count];
+        let mut latencies = vec![Vec::new(); slice_count];
         for record in history {
             let is_blocking = matches!(
                 record.request,

@@ -13,7 +13,7 @@ use crate::{
     workload::{self, Recorder},
 };
 
-/// The features that depend on the releases of the members.
+/// Checks the features whose behaviour depends on the releases that the members run.
 pub(crate) struct FeatureChecks {
     /// The standby's nodes have the same names as those of the primary.
     standby: Cluster,
@@ -54,8 +54,8 @@ impl FeatureChecks {
     }
 
     pub(super) async fn upgrade_standby(&mut self, node: &str) -> anyhow::Result<()> {
-        let upgraded = self.standby.upgrade(node).await;
-        upgraded.map_err(|error| error.context("in the standby"))
+        let result = self.standby.upgrade(node).await;
+        result.map_err(|error| error.context("in the standby"))
     }
 
     /// Tries undo and the status through every member. Then makes each of `standby_leaders` in turn
@@ -72,7 +72,8 @@ impl FeatureChecks {
             upgraded.join(", "),
             primary.leader().await?
         );
-        let on_current_version = if self.versions_differ {
+        // If both builds have the same version number, the status shows it for every node.
+        let nodes_with_current_version = if self.versions_differ {
             upgraded.to_vec()
         } else {
             primary.node_names()
@@ -84,10 +85,14 @@ impl FeatureChecks {
             let context = format!("{stage}, through {}", node.name);
             let undo_result = workload::put_and_undo(node, &self.recorder).await;
             self.undo_results.add(&context, undo_result);
-            let status_result =
-                versions::wait_until_reported(primary, node, &on_current_version).await;
-            self.status_results
-                .add(&context, status_result.map(|text| warning = text));
+            let status_result = versions::wait_until_status_shows_versions(
+                primary,
+                node,
+                &nodes_with_current_version,
+            )
+            .await;
+            let status_result = status_result.map(|latest_warning| warning = latest_warning);
+            self.status_results.add(&context, status_result);
         }
 
         for leader in standby_leaders {
@@ -127,8 +132,8 @@ impl FeatureChecks {
     }
 }
 
-/// The attempts of one check. The upgrade continues after a failure, so that the other checks still
-/// get their results.
+/// The results of one check, one for each time it was tried. The upgrade continues after a
+/// failure, so that the other checks still get their results.
 #[derive(Default)]
 struct AttemptResults(Vec<anyhow::Result<()>>);
 
@@ -138,6 +143,7 @@ impl AttemptResults {
             .push(result.map_err(|error| error.context(context.to_owned())));
     }
 
+    /// Combines the results into one check, which reports the first failure.
     fn into_check(self, description: &str, unit: &str) -> Check {
         check_from_result(
             description,

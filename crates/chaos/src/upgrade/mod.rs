@@ -8,7 +8,7 @@ use crate::cluster::{Build, Cluster};
 use crate::fault_timer::FaultTimer;
 pub(crate) use features::FeatureChecks;
 
-/// Replaces the nodes by this build, one after the other. While there are nodes of both builds,
+/// Upgrades the nodes to this build, one after the other. While there are nodes of both builds,
 /// each build leads for a while, and sends its data to an empty node of the other build.
 /// `Build::Initial` is the old build, and `Build::Current` is this one.
 pub(crate) async fn run(
@@ -29,6 +29,7 @@ pub(crate) async fn run(
         let Some(old_node) = order.get(index + 1) else {
             break;
         };
+        // First an old-build leader admits a new-build node, and then the other way round.
         for (leader, joining_build) in [(old_node, Build::Current), (node, Build::Initial)] {
             cluster.transfer_leadership(leader).await?;
             if let Some(feature_checks) = &mut feature_checks {

@@ -3,9 +3,9 @@
 use anyhow::{Context, ensure};
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
 
-use crate::cluster::{Build, Cluster, LOAD_PREFIX, retry};
+use crate::cluster::{Build, Cluster, WORKLOAD_KEY_PREFIX, retry};
 
-/// Makes a node the leader of the standby, which must then copy what the primary has written since.
+/// Makes a node the leader of the standby, and checks that it replicates the primary's next write.
 pub(super) async fn check_replication_with_leader(
     leader: &str,
     standby: &Cluster,
@@ -13,14 +13,15 @@ pub(super) async fn check_replication_with_leader(
 ) -> anyhow::Result<()> {
     standby.transfer_leadership(leader).await?;
 
+    // The read only serves to get the primary's current revision.
     let any_key = RangeRequest {
-        key: LOAD_PREFIX.into(),
+        key: WORKLOAD_KEY_PREFIX.into(),
         ..RangeRequest::default()
     };
     let header = primary.client()?.range(any_key).await?.header;
     let revision = header.context("a response without a header")?.revision;
 
-    // The load soon writes the next revision, which the previous leader cannot have copied.
+    // The workload soon writes the next revision. Only the standby's new leader can have copied it.
     check_same_data(standby, primary, revision + 1).await
 }
 
@@ -30,8 +31,9 @@ pub(super) async fn check_promotion(standby: &Cluster, primary: &Cluster) -> any
     let promote = ["standby", "promote", "--endpoints", &standby.client_urls()];
     standby.run_quorate(Build::Current, &promote).await?;
 
+    // Promotion turns the former primary into a standby, which rejects writes.
     let write = PutRequest {
-        key: format!("{LOAD_PREFIX}promoted").into(),
+        key: format!("{WORKLOAD_KEY_PREFIX}promoted").into(),
         ..PutRequest::default()
     };
     let response = primary.client()?.put(write.clone()).await;
@@ -55,7 +57,8 @@ pub(super) async fn check_promotion(standby: &Cluster, primary: &Cluster) -> any
         .context("the new primary does not accept writes")
 }
 
-/// Waits until all nodes of the standby have a revision, and compares the history up to there.
+/// Waits until all nodes of the standby have reached `revision`, and compares their hashes at that
+/// revision with the primary's.
 async fn check_same_data(
     standby: &Cluster,
     primary: &Cluster,

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kv_process::words::with_causes;
+use kv_process::words::with_causes as format_with_causes;
 use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode, Url, header, redirect};
 
 use super::history::VisitOutcome;
@@ -17,7 +17,8 @@ use super::page::Page;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a connection has failed.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
-/// Pause on "Waiting for the store", like the shortest one of the page's script.
+/// Delay before a retry after the page "Waiting for the store". It equals the shortest delay with
+/// which that page's script retries.
 const OUTAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The settings of all HTTP clients of a run.
@@ -33,6 +34,7 @@ pub(super) struct Browser<'a> {
     http: &'a Client,
     home_url: &'a Url,
     pub(super) connection_failures: u32,
+    /// How often the web app has responded with the page "Waiting for the store".
     pub(super) outage_pages: u32,
     /// Why the visit has not ended yet.
     pub(super) waiting_reason: String,
@@ -52,10 +54,8 @@ impl<'a> Browser<'a> {
     /// Registers a name, however long that takes.
     pub(super) async fn register(&mut self, name: &str) -> VisitOutcome {
         let form = self.open(self.home_url).await;
-        let (StatusCode::OK, Some(action)) = (
-            form.status,
-            self.resolve_link(form.form_action().as_deref()),
-        ) else {
+        let action = self.resolve_link(form.form_action().as_deref());
+        let (StatusCode::OK, Some(action)) = (form.status, action) else {
             return error_page("opening the form", &form);
         };
 
@@ -65,6 +65,7 @@ impl<'a> Browser<'a> {
             (StatusCode::SEE_OTHER, Some(location), _) => {
                 self.read_confirmation(&location, name).await
             }
+            // The name is already registered, and the page shows that earlier registration.
             (StatusCode::CONFLICT, _, Some(earlier)) => VisitOutcome::Taken(earlier.registered_at),
             _ => error_page("sending the form", &response),
         }
@@ -81,6 +82,7 @@ impl<'a> Browser<'a> {
         }
     }
 
+    /// Loads a page, and retries after connection failures and outages of the store.
     async fn open(&mut self, url: &Url) -> Page {
         loop {
             if let Some(page) = self.try_request(self.http.get(url.clone())).await
@@ -94,7 +96,7 @@ impl<'a> Browser<'a> {
     /// Sends the form until there is a final response. In the URL, the parameter `ticket` is an
     /// idempotency key, and `unsure` tells the web app that an earlier attempt may have succeeded.
     async fn submit(&mut self, mut action: Url, name: &str) -> Page {
-        // Web apps up to release 0.1.4 leave the ticket to the page's script.
+        // Up to release 0.1.4, the form's URL has no ticket, because the page's script adds it.
         add_query_if_missing(
             &mut action,
             "ticket",
@@ -132,7 +134,7 @@ impl<'a> Browser<'a> {
             Ok(_) => {}
             Err(error) => {
                 self.connection_failures += 1;
-                self.waiting_reason = with_causes(error);
+                self.waiting_reason = format_with_causes(error);
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
         }

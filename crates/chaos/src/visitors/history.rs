@@ -14,16 +14,15 @@ pub(crate) struct SiteHistory {
     pub(crate) visits: Vec<Visit>,
     /// The updates of each live list, in the order of their arrival.
     pub(super) lists: Vec<Vec<ListUpdate>>,
-    /// The periods in which the site was closed: connections failed, or the balancer had no web
-    /// app.
+    /// The periods in which connections to the site failed, or the balancer had no web app.
     #[serde(rename = "closures")]
     pub(crate) outages: Vec<Range<u64>>,
-    /// `None` if the store could not be read at the end.
+    /// The names in the store at the end. `None` if it could not be read.
     pub(super) stored: Option<StoredNames>,
     /// How the balancer distributed requests. `None` if the run was abandoned, or if the web apps
     /// were never all healthy for long enough at the end.
     pub(super) shares: Option<Vec<RequestShares>>,
-    /// Whether the run was abandoned without waiting for the site to recover.
+    /// Whether the run was abandoned, that is, ended without waiting for the site to recover.
     pub(super) is_abandoned: bool,
 }
 
@@ -41,6 +40,7 @@ pub(crate) struct Visit {
 }
 
 impl Visit {
+    /// How long the whole visit took.
     pub(crate) fn wait_ms(&self) -> f64 {
         self.end_ns.saturating_sub(self.start_ns) as f64 / 1e6
     }
@@ -105,7 +105,7 @@ pub(super) struct StoredNames {
     pub(super) revision: u64,
     /// The entries by name.
     pub(super) names: BTreeMap<String, StoredName>,
-    /// The rows of the index that orders the list. Each registration that took effect leaves one.
+    /// The rows of the index that orders the list. Each registration that took effect adds one.
     pub(super) index: Vec<NameEntry>,
 }
 
@@ -121,10 +121,11 @@ pub(super) struct StoredName {
 /// How a series of requests was distributed while all web apps were healthy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct RequestShares {
-    /// The kind of request, in the plural.
+    /// The kind of request, for messages: "pages" or "forms".
     pub(super) requests: String,
     /// The number of responses by host name, including web apps without any.
     pub(super) served: BTreeMap<String, u64>,
-    /// The maximum number of round-robin turns that other clients can have taken meanwhile.
+    /// An upper bound on how often other clients advanced the balancer's round robin during the
+    /// series. Each time can add one to the difference between the counts in `served`.
     pub(super) other_turns: u64,
 }

@@ -1,6 +1,6 @@
-//! Follows the list of names as the page's script does: loads the page, listens for server-sent
-//! events from its revision on, and loads it again if the web app asks for that. Errors are not
-//! visible to a visitor, so they only delay the list.
+//! Follows the web app's list of registered names as a browser does: loads the page, listens for
+//! server-sent events after the page's revision, and reloads the page if the web app asks for that.
+//! A user would not see errors, so they only cause retries.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::history::{ListUpdate, UpdateSource};
 use super::page::{self, Page};
 
-/// Pause before another attempt, as the web app requests it from browsers.
+/// Delay before another attempt. It is the retry delay that the web app asks browsers to use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The script's timeout for loading the page.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,24 +27,25 @@ impl LiveList {
     /// Records updates until the future is dropped.
     pub(super) async fn follow(self) {
         loop {
-            while self.load().await.is_err() {
+            while self.load_page().await.is_err() {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            while self.listen().await.is_err() {
+            while self.listen_until_reload().await.is_err() {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn load(&self) -> anyhow::Result<()> {
+    async fn load_page(&self) -> anyhow::Result<()> {
         let page = Page::fetch(self.http.get(self.home_url.clone()).timeout(LOAD_TIMEOUT)).await?;
         let rows = page.rows();
-        let last = rows.last().filter(|_| page.has_older_names());
+        // If older names are on further pages, record where this page ends.
+        let last_row = rows.last().filter(|_| page.has_older_names());
         let update = ListUpdate {
             revision: page.revision().context("the page has no list")?,
             source: UpdateSource::Page {
-                ends_at: last.map(|row| row.registered_at.clone()),
+                ends_at: last_row.map(|row| row.registered_at.clone()),
             },
             rows,
         };
@@ -53,8 +54,8 @@ impl LiveList {
         Ok(())
     }
 
-    /// Succeeds when the web app asks for the page to be loaded again.
-    async fn listen(&self) -> anyhow::Result<()> {
+    /// Records events until the web app asks for the page to be reloaded. Fails if the stream ends.
+    async fn listen_until_reload(&self) -> anyhow::Result<()> {
         let after = latest_revision(&self.updates.borrow());
         let request = self
             .http
@@ -68,9 +69,11 @@ impl LiveList {
         let mut received = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             received.extend_from_slice(&chunk);
+            // An empty line ends an event.
             while let Some(end) = received.windows(2).position(|pair| pair == b"\n\n") {
                 let event = String::from_utf8(received.drain(..end + 2).collect())?;
                 match event_field(&event, "event").as_str() {
+                    // The web app cannot deliver some events, so the page must be reloaded.
                     "missed" => return Ok(()),
                     "names" => self.add_names(&event)?,
                     _ => {}

@@ -1,12 +1,9 @@
-//! Visitors who use the site during a run: they register names through the balancer and the form,
-//! and follow the live list.
+//! Simulated users ("visitors") of the site, which is the example web app behind the balancer. They
+//! register names through its form, and follow its live list, a page that streams new names.
 //!
 //! Their observations form a [`SiteHistory`], which is saved and is the only input of the checks.
-//! People may use the site at the same time, so the run picks random names, and neither records nor
-//! removes any others.
-//!
-//! The site is the name-registration web app, and its live list streams new names. Shares are the
-//! portions of the requests that the balancer sends to each instance.
+//! Real users may use the site at the same time, so the run picks random names, and neither records
+//! nor removes any others.
 
 mod browser;
 mod checks;
@@ -62,7 +59,7 @@ pub(crate) struct Visitors {
 
 impl Visitors {
     /// Starts visitors of the form at this URL, whose load on the store stays within about
-    /// `ops_per_s`.
+    /// `ops_per_s`. The recorder serves only as the clock of the run.
     pub(crate) fn start(
         form_url: &str,
         ops_per_s: u32,
@@ -87,7 +84,7 @@ impl Visitors {
 
         let second = Duration::from_secs(1);
         // The time between two registrations of all visitors together, who take turns.
-        let spacing =
+        let registration_interval =
             (second * OPERATIONS_PER_NAME / ops_per_s.max(1)).max(second / NAMES_PER_S_MAX);
         let deadline = watch::Sender::new(None);
         let mut visitor_tasks = JoinSet::new();
@@ -99,7 +96,8 @@ impl Visitors {
                 clock: clock.clone(),
                 deadline: deadline.subscribe(),
             };
-            visitor_tasks.spawn(visitor.run(Instant::now() + spacing * number, spacing * VISITORS));
+            let first_visit_at = Instant::now() + registration_interval * number;
+            visitor_tasks.spawn(visitor.run(first_visit_at, registration_interval * VISITORS));
         }
 
         Ok(Visitors {
@@ -112,8 +110,8 @@ impl Visitors {
         })
     }
 
-    /// Lets each visitor register a last name. Call this once all faults are undone, or the run
-    /// counts as abandoned.
+    /// Lets each visitor register a last name. Call this once all faults are undone. Otherwise the
+    /// run counts as abandoned, and `finish` does not wait for the site to recover.
     pub(crate) fn begin_shutdown(&self) {
         self.deadline
             .send_replace(Some(Instant::now() + FINISH_TIMEOUT));
@@ -170,8 +168,9 @@ impl Visitors {
         })
     }
 
+    /// Waits until each live list has reached the revision of the newest stored name.
     async fn wait_for_lists(&mut self, stored: &StoredNames) {
-        let newest = stored
+        let newest_revision = stored
             .names
             .values()
             .map(|name| name.revision)
@@ -180,16 +179,16 @@ impl Visitors {
 
         let deadline = Instant::now() + FINISH_TIMEOUT;
         for list in &mut self.lists {
-            // The checks report a list that stays behind.
+            // A timeout is ignored here, because the checks report a list that is incomplete.
             let _ = timeout_at(
                 deadline,
-                list.wait_for(|updates| live_list::latest_revision(updates) >= newest),
+                list.wait_for(|updates| live_list::latest_revision(updates) >= newest_revision),
             )
             .await;
         }
     }
 
-    /// The updates of all lists, without the names of other visitors.
+    /// The updates of all lists, restricted to the rows for `names`.
     fn list_updates_for(&self, names: &BTreeSet<String>) -> Vec<Vec<ListUpdate>> {
         let mut lists: Vec<_> = self
             .lists
@@ -202,6 +201,7 @@ impl Visitors {
         lists
     }
 
+    /// Measures which share of the requests the balancer sends to each web app.
     async fn measure_shares(&self, cluster: &Cluster) -> anyhow::Result<Vec<RequestShares>> {
         let http = browser::http_client_builder().build()?;
         let stats_url = cluster

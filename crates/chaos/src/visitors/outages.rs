@@ -1,8 +1,8 @@
-//! Measures when the site is closed: a new connection fails, or the balancer has no web app for it.
-//! Visitors come too rarely to measure that. A response that is only slow counts towards their
-//! waits instead.
+//! Measures the outages of the web app: the periods in which a new connection to the balancer
+//! fails, or the balancer has no instance for it.
 //!
-//! Visitors are the simulated users of the web app in a chaos run.
+//! This needs its own probe, because the simulated users send requests too rarely. A response that
+//! is only slow is not an outage: it shows in those users' waiting times.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl OutageProbe {
     }
 
     /// Records each period from a failed request to the next successful response, until the future
-    /// is dropped.
+    /// is dropped. The recorder serves only as the clock of the run.
     pub(super) async fn record(self, clock: Recorder, outages: watch::Sender<Vec<Range<u64>>>) {
         let mut was_down = false;
         loop {
@@ -49,6 +49,7 @@ impl OutageProbe {
                 Err(_) => true,
             };
 
+            // Extend the current outage, also by the request that ends it, or begin a new one.
             outages.send_modify(|outages| match outages.last_mut() {
                 Some(current) if was_down => current.end = clock.now_ns(),
                 _ if is_down => outages.push(start_ns..clock.now_ns()),

@@ -16,8 +16,8 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Sends a request with the headers of a browser's navigation, by which the balancer chooses a
-    /// round-robin sequence.
+    /// Sends a request as a browser does when it opens a page. The balancer recognizes such
+    /// requests by this header, and has a separate round robin for them.
     pub(super) async fn navigate(request: RequestBuilder) -> reqwest::Result<Page> {
         Page::fetch(request.header(header::UPGRADE_INSECURE_REQUESTS, "1")).await
     }
@@ -35,7 +35,8 @@ impl Page {
         })
     }
 
-    /// Whether this is the web app's "Waiting for the store", which continues by itself.
+    /// Whether this is the page "Waiting for the store", which the web app shows while the store is
+    /// unavailable.
     pub(super) fn is_outage(&self) -> bool {
         self.html.contains("id=\"outage\"")
     }
@@ -47,6 +48,7 @@ impl Page {
         Some(action.replace("&#38;", "&").replace("&amp;", "&"))
     }
 
+    /// The new entry on the page that confirms a registration.
     pub(super) fn confirmation(&self) -> Option<NameEntry> {
         parse_entry(text_between(&self.html, "id=\"confirmation\"", "</p>")?)
     }
@@ -76,6 +78,7 @@ impl Page {
         parse_rows(&self.html)
     }
 
+    /// Whether the list continues on another page.
     pub(super) fn has_older_names(&self) -> bool {
         self.html.contains("rel=\"next\"")
     }
@@ -86,6 +89,7 @@ impl Page {
             .html
             .find("<h1")
             .map_or(&*self.html, |start| &self.html[start..]);
+        // Strip the tags.
         let texts = content
             .split('<')
             .map(|part| part.split_once('>').map_or(part, |(_, text)| text));
@@ -112,5 +116,7 @@ fn parse_entry(html: &str) -> Option<NameEntry> {
 }
 
 fn text_between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
-    Some(text.split_once(start)?.1.split_once(end)?.0)
+    let (_, after_start) = text.split_once(start)?;
+    let (between, _) = after_start.split_once(end)?;
+    Some(between)
 }

@@ -1,9 +1,9 @@
-//! Measures how the balancer distributes pages and forms.
+//! Measures which share of page requests and form submissions the balancer sends to each web app.
 //!
 //! Counts over a whole run prove little: faults and failed health checks skew them, and other
-//! visitors take turns too. So a short series of requests is sent one at a time, and counted by the
-//! host name on each response. The series is valid if the balancer's statistics show that every web
-//! app stayed up and no request was retried. Its result plays no part in that.
+//! clients advance the round robin too. A short series of requests is therefore sent one at a time,
+//! and counted by the host name on each response. The series is valid if the balancer's statistics
+//! show that every web app stayed up and no request was retried, however uneven the counts are.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -17,10 +17,10 @@ use super::page::Page;
 
 /// Requests of each kind per web app.
 const ROUNDS: usize = 10;
-/// The balancer keeps a round-robin rotation for each path, and restarts all of them when it has
+/// The balancer keeps a round-robin rotation for each path, and resets all of them when it has
 /// too many. That happens at most once in this many requests for other paths, and can shift a
 /// rotation by one turn.
-const REQUESTS_PER_RESTART: u64 = 100;
+const REQUESTS_PER_ROTATION_RESET: u64 = 100;
 
 #[derive(Deserialize)]
 struct Statistics {
@@ -45,6 +45,10 @@ struct Backend {
 }
 
 impl Pool {
+    fn count_up(&self) -> usize {
+        self.count_up_for(0)
+    }
+
     /// The number of backends that have been up for at least this long.
     fn count_up_for(&self, uptime_ms: u128) -> usize {
         let up = self.backends.iter().filter(|backend| backend.state == "up");
@@ -64,53 +68,61 @@ pub(super) async fn measure(
     hosts: &[String],
 ) -> anyhow::Result<Vec<RequestShares>> {
     let before = fetch_web_pool(http, stats_url).await?;
-    let healthy = before.count_up_for(0);
-    // The series is sent even if too few are up, because a web app with a half-open circuit needs a
-    // request to recover.
-    let expected = healthy.max(hosts.len());
+    let healthy_count = before.count_up();
+    // The series is sent even if too few are up, because a web app whose circuit breaker is half
+    // open needs a request to recover.
+    let expected_count = healthy_count.max(hosts.len());
 
     // The balancer has a round-robin rotation for each path, and no other client requests this one.
     // The response, "Page not found", does not depend on the store.
     let unused_path = home_url.join(&format!("/chaos-{:016x}", rand::random::<u64>()))?;
-    let action = home_url.join(&format!("/names?ticket={:032x}", rand::random::<u128>()))?;
-    let mut pages: BTreeMap<String, u64> = hosts.iter().map(|host| (host.clone(), 0)).collect();
-    let mut forms = pages.clone();
+    let form_url = home_url.join(&format!("/names?ticket={:032x}", rand::random::<u128>()))?;
+    let mut pages_by_host: BTreeMap<String, u64> =
+        hosts.iter().map(|host| (host.clone(), 0)).collect();
+    let mut forms_by_host = pages_by_host.clone();
 
     let started = Instant::now();
-    for _ in 0..ROUNDS * expected {
-        send_and_count(http.get(unused_path.clone()), &mut pages).await?;
+    for _ in 0..ROUNDS * expected_count {
+        send_and_count(http.get(unused_path.clone()), &mut pages_by_host).await?;
         // An empty name stores nothing, and gets a page instead of a redirect.
-        send_and_count(http.post(action.clone()).form(&[("name", "")]), &mut forms).await?;
+        send_and_count(
+            http.post(form_url.clone()).form(&[("name", "")]),
+            &mut forms_by_host,
+        )
+        .await?;
     }
     let elapsed_ms = started.elapsed().as_millis();
 
     ensure!(
-        healthy == expected,
-        "only {healthy} of {expected} web apps are up"
+        healthy_count == expected_count,
+        "only {healthy_count} of {expected_count} web apps are up"
     );
     let after = fetch_web_pool(http, stats_url).await?;
     // The same number are up as before, and none of them came up during the series.
-    let stayed_up = after.count_up_for(elapsed_ms) == healthy && after.count_up_for(0) == healthy;
+    let stayed_up =
+        after.count_up_for(elapsed_ms) == healthy_count && after.count_up() == healthy_count;
     ensure!(
         stayed_up && after.retries == before.retries,
         "the health of a web app changed"
     );
 
-    // The series itself sent a page request and a form per round and web app. Other clients also
-    // use the path of the forms, so each of their requests may have advanced its rotation. The
-    // rotation of the pages shifts only when the balancer restarts all rotations.
+    // The series itself sent a page request and a form per round and web app.
+    let own_requests = (2 * ROUNDS * healthy_count) as u64;
     let other_requests = after
         .requests
-        .saturating_sub(before.requests + (2 * ROUNDS * healthy) as u64);
+        .saturating_sub(before.requests + own_requests);
+    // `other_turns` bounds how often other clients can have advanced a rotation. They also use the
+    // path of the forms, so each of their requests counts there. The rotation of the pages shifts
+    // only when the balancer resets all rotations.
     Ok(vec![
         RequestShares {
             requests: "pages".to_owned(),
-            served: pages,
-            other_turns: other_requests.div_ceil(REQUESTS_PER_RESTART),
+            served: pages_by_host,
+            other_turns: other_requests.div_ceil(REQUESTS_PER_ROTATION_RESET),
         },
         RequestShares {
             requests: "forms".to_owned(),
-            served: forms,
+            served: forms_by_host,
             other_turns: other_requests,
         },
     ])

@@ -10,13 +10,14 @@ use serde::Serialize;
 use super::checks::names;
 use super::history::{SiteHistory, VisitOutcome};
 
-/// The statistics of a run. They are displayed as its headline.
+/// The statistics of a run. `Display` formats them as the first line of its report.
 #[derive(Debug, Serialize)]
 pub(crate) struct VisitorStats {
+    /// The number of names whose registration the web app confirmed.
     confirmed: usize,
-    /// `None` if the store could not be read.
+    /// Confirmed names that are missing from the store. `None` if it could not be read.
     lost: Option<usize>,
-    /// `None` if the store could not be read.
+    /// Names that were stored more than once. `None` if the store could not be read.
     duplicated: Option<usize>,
     #[serde(flatten)]
     overall: VisitorImpact,
@@ -29,7 +30,7 @@ pub(crate) struct VisitorStats {
 pub(crate) struct VisitorImpact {
     /// From opening the form to the last page. `None` if there was no visit.
     longest_wait_ms: Option<f64>,
-    /// How long connections failed or the balancer had no web app.
+    /// The downtime: how long connections failed or the balancer had no web app.
     closed_ms: f64,
     pub(crate) error_pages: usize,
     /// Visitors who saw "Waiting for the store".
@@ -100,7 +101,7 @@ impl VisitorImpact {
     }
 
     /// Why visitors had to repeat requests, if they did.
-    pub(crate) fn remarks(&self) -> Vec<String> {
+    pub(crate) fn describe_retries(&self) -> Vec<String> {
         let reasons = [
             (self.waited_for_store, "saw \"Waiting for the store\""),
             (self.reconnected, "reconnected"),
@@ -143,13 +144,13 @@ impl fmt::Display for VisitorImpact {
             self.format_longest_wait(),
             self.format_downtime()
         )?;
-        self.remarks()
+        self.describe_retries()
             .iter()
             .try_for_each(|remark| write!(f, "; {remark}"))
     }
 }
 
-/// Rounds up, so that a short time is not shown as none.
+/// Rounds up to a tenth of a second, so that a short time is not shown as zero.
 fn format_seconds(ms: f64) -> String {
     format!("{:.1} s", (ms / 100.0).ceil() / 10.0)
 }
@@ -179,6 +180,8 @@ mod tests {
 
     #[test]
     fn waits_and_outages_are_assigned_to_their_faults() {
+        // A visit starts every millisecond and takes 20 ms, except for the one at 900 ms, which
+        // reconnects and takes 400 ms. It and both outages fall into the second fault.
         let visits = (0..1_204).map(|number| Visit {
             name: number.to_string(),
             start_ns: number * NS_PER_MS,
@@ -196,7 +199,8 @@ mod tests {
             ..SiteHistory::default()
         };
 
-        let stats = VisitorStats::new(&history, &[100 * NS_PER_MS, 800 * NS_PER_MS]);
+        let fault_starts_ns = [100 * NS_PER_MS, 800 * NS_PER_MS];
+        let stats = VisitorStats::new(&history, &fault_starts_ns);
         assert_eq!(
             stats.to_string(),
             "1,204 names confirmed, not compared with the store, 0 error pages; longest wait 0.4 s"

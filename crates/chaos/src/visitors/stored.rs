@@ -1,5 +1,5 @@
-//! Reads and removes the names of a run directly in the store, so that a faulty web app cannot
-//! vouch for itself. `webapp/src/keys.rs` describes the keys.
+//! Reads and removes the names of a run directly in the store, so that the checks do not depend on
+//! the web app that they test. `webapp/src/keys.rs` describes the keys.
 //!
 //! During a chaos run, simulated visitors register names through the form of the example web app.
 
@@ -9,19 +9,19 @@ use anyhow::Context;
 use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 use kv_proto::mvccpb::KeyValue;
-use quorate_checkers::wire::text;
+use quorate_checkers::wire;
 
 use super::history::{NameEntry, StoredName, StoredNames};
 use crate::cluster::retry;
 
-/// The beginning of all names that runs register. Other visitors may use it too.
+/// The beginning of all names that runs register. Real users' names may begin with it too.
 pub(super) const NAME_PREFIX: &str = "chaos-";
 const BY_NAME_PREFIX: &str = "names/by-name/";
 const NEWEST_FIRST_PREFIX: &str = "names/by-time/";
 const OLDEST_FIRST_PREFIX: &str = "names/by-time-asc/";
 const KEYS_PER_READ: i64 = 1_000;
-/// By default, a store allows 128 operations in a transaction. A multiple of three keeps the keys
-/// of a name together.
+/// By default, a store allows 128 operations in a transaction. A name has three keys, so a
+/// multiple of three deletes them in the same transaction.
 const DELETIONS_PER_TXN: usize = 120;
 
 /// The keys that hold some names, at one revision.
@@ -58,12 +58,13 @@ pub(super) async fn remove(client: &Client, names: &BTreeSet<String>) -> anyhow:
 
     let mut keys = Vec::new();
     for (kv, entry) in &snapshot.entries {
-        keys.push((&entry.name, text(&kv.key)));
+        keys.push((&entry.name, wire::text(&kv.key)));
     }
     for (kv, entry) in &snapshot.index {
-        keys.extend(oldest_first_key(&text(&kv.key)).map(|key| (&entry.name, key)));
-        keys.push((&entry.name, text(&kv.key)));
+        keys.extend(oldest_first_key(&wire::text(&kv.key)).map(|key| (&entry.name, key)));
+        keys.push((&entry.name, wire::text(&kv.key)));
     }
+    // Sorting by name puts the keys of each name next to each other.
     keys.sort();
 
     for batch in keys.chunks(DELETIONS_PER_TXN) {
@@ -109,16 +110,16 @@ async fn read_snapshot(client: &Client, names: &BTreeSet<String>) -> anyhow::Res
         .context("the response has no header")?
         .revision;
 
-    let mut entries = scan(
+    let mut entries = scan_entries_for_names(
         client,
         &format!("{BY_NAME_PREFIX}{NAME_PREFIX}"),
         revision,
         names,
     )
     .await?;
-    // `scan` selects keys by their values, but only a name's own key registers it.
+    // The scan selects keys by the name in their value. Keep only those whose key has that name.
     entries.retain(|(kv, entry)| kv.key == format!("{BY_NAME_PREFIX}{}", entry.name));
-    let index = scan(client, NEWEST_FIRST_PREFIX, revision, names).await?;
+    let index = scan_entries_for_names(client, NEWEST_FIRST_PREFIX, revision, names).await?;
     Ok(Snapshot {
         revision,
         entries,
@@ -126,8 +127,8 @@ async fn read_snapshot(client: &Client, names: &BTreeSet<String>) -> anyhow::Res
     })
 }
 
-/// The keys with a prefix whose values are entries for these names.
-async fn scan(
+/// The keys below `prefix` whose value is an entry for one of `names`.
+async fn scan_entries_for_names(
     client: &Client,
     prefix: &str,
     revision: i64,
@@ -152,6 +153,7 @@ async fn scan(
             }
         }
 
+        // The next page starts at the smallest key after the last one: that key plus a zero byte.
         match response.kvs.last() {
             Some(last) if response.more => request.key = [&last.key[..], &[0]].concat().into(),
             _ => return Ok(entries),

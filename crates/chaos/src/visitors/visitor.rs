@@ -1,4 +1,4 @@
-//! A visitor who registers one name after another.
+//! A simulated user of the web app, who registers one name after another.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::stored::NAME_PREFIX;
 use crate::workload::Recorder;
 
 /// One in this many names is requested by two browsers at once.
-const CONTESTED_EVERY: u32 = 4;
+const ROUNDS_PER_CONTESTED_NAME: u32 = 4;
 /// The longest pause of a visitor on an overloaded machine.
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// A visitor pauses for at least this multiple of the duration of its fastest recent visit.
@@ -25,6 +25,7 @@ pub(super) struct Visitor {
     pub(super) number: u32,
     pub(super) http: Client,
     pub(super) home_url: Url,
+    /// Serves only as the clock of the run.
     pub(super) clock: Recorder,
     /// Set when the run ends: the time at which a visitor who is still waiting gives up.
     pub(super) deadline: watch::Receiver<Option<Instant>>,
@@ -42,6 +43,7 @@ impl Visitor {
         let mut visits = Vec::new();
         // Each visitor counts from its own number, so that they contest names in different rounds.
         for round in self.number.. {
+            // Wait for the next tick and for the backoff, unless the run ends first.
             let deadline = tokio::select! {
                 biased;
                 deadline = self.wait_for_deadline() => Some(deadline),
@@ -51,8 +53,12 @@ impl Visitor {
             // There is no last visit if the deadline has already passed.
             if deadline.is_none_or(|deadline| Instant::now() < deadline) {
                 let name = format!("{NAME_PREFIX}{:016x}", rand::random::<u64>());
-                let browsers = if round % CONTESTED_EVERY == 0 { 2 } else { 1 };
-                visits.extend(join_all((0..browsers).map(|_| self.visit(&name))).await);
+                let browser_count = if round % ROUNDS_PER_CONTESTED_NAME == 0 {
+                    2
+                } else {
+                    1
+                };
+                visits.extend(join_all((0..browser_count).map(|_| self.visit(&name))).await);
             }
             if deadline.is_some() {
                 break;
@@ -91,9 +97,9 @@ impl Visitor {
     }
 }
 
-/// The least pause before the next visit. It keeps visitors from crowding out the store's clients
-/// on a slow machine. It follows the fastest recent visit, so that the wait for one fault does not
-/// make a visitor miss the next fault.
+/// The minimum pause before the next visit. It keeps visitors from crowding out the store's clients
+/// on a slow machine. It is based on the fastest recent visit, so that one visit that a fault has
+/// delayed does not cause a pause in which the visitor misses the next fault.
 fn backoff(visits: &[Visit]) -> Duration {
     let recent = visits.iter().rev().take(RECENT_VISITS);
     let fastest_ns = recent

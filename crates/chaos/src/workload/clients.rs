@@ -15,12 +15,14 @@ use rand::rngs::StdRng;
 
 use super::{ClientSession, Pacer, Recorder, RequestMix};
 
-/// Duration of an epoch.
-const EPOCH: Duration = Duration::from_secs(5);
+/// How long the same keys are used.
+const EPOCH_DURATION: Duration = Duration::from_secs(5);
 /// Number of registers per epoch.
 const REGISTERS: u32 = 12;
 /// Number of keys for transactions per epoch.
-const ACCOUNTS: u32 = 8;
+const TRANSACTION_KEYS: u32 = 8;
+/// A random number below 100 selects an operation. From this one on, it is an operation on a set.
+const SET_OPERATIONS_START: i32 = 81;
 
 /// The key prefix of an epoch's set.
 pub(crate) fn set_name(recorder: &Recorder, epoch: u64) -> String {
@@ -29,7 +31,7 @@ pub(crate) fn set_name(recorder: &Recorder, epoch: u64) -> String {
 
 /// The epoch at a time, in nanoseconds since the run began.
 pub(crate) fn epoch_at(ns: u64) -> u64 {
-    ns / u64::try_from(EPOCH.as_nanos()).unwrap_or(u64::MAX)
+    ns / u64::try_from(EPOCH_DURATION.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Sends requests until the workload stops.
@@ -85,15 +87,16 @@ async fn run_random_operation(
     );
     let value = format!("v{}", session.recorder.next_unique_id());
 
-    // Each range is the share of an operation, in percent. Those on sets come last.
+    // The width of each range is the share of an operation, in percent. Those on sets come last.
     let choices = if mix == RequestMix::WithoutSets {
-        81
+        SET_OPERATIONS_START
     } else {
         100
     };
     let request = match rng.random_range(0..choices) {
         0..34 => Request::Read {
             keys: Keys::Key(register.clone()),
+            // One in five reads is serializable.
             serializable: rng.random_range(0..5) == 0,
             revision: None,
         },
@@ -110,8 +113,8 @@ async fn run_random_operation(
             key: register.clone(),
             value: value.clone(),
         },
-        69..81 => return run_transfer(session, rng, epoch).await,
-        81..98 => set_add_request(&session.recorder, epoch),
+        69..SET_OPERATIONS_START => return run_two_key_transaction(session, rng, epoch).await,
+        SET_OPERATIONS_START..98 => set_add_request(&session.recorder, epoch),
         _ => Request::SetRead {
             set: set_name(&session.recorder, epoch),
             serializable: false,
@@ -158,22 +161,23 @@ fn remember_value(
 
 /// Reads two keys in one transaction, and writes both in another one if neither has changed in
 /// between.
-async fn run_transfer(
+async fn run_two_key_transaction(
     session: &mut ClientSession,
     rng: &mut StdRng,
     epoch: u64,
 ) -> anyhow::Result<()> {
-    let first = rng.random_range(0..ACCOUNTS);
-    let second = (first + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
+    let first = rng.random_range(0..TRANSACTION_KEYS);
+    // A random offset selects a different key.
+    let second = (first + rng.random_range(1..TRANSACTION_KEYS)) % TRANSACTION_KEYS;
     let prefix = session.recorder.prefix();
-    let keys = [first, second].map(|account| format!("{prefix}account/{epoch}/{account}"));
+    let keys = [first, second].map(|number| format!("{prefix}account/{epoch}/{number}"));
 
-    let read: Vec<Op> = keys
+    let reads: Vec<Op> = keys
         .iter()
         .map(|key| Op::Read(Keys::Key(key.clone())))
         .collect();
     let lookup = Request::Txn(Txn {
-        then: read.clone(),
+        then: reads.clone(),
         ..Txn::default()
     });
     let Outcome::Ok(response) = session.send_request(lookup).await? else {
@@ -185,6 +189,7 @@ async fn run_transfer(
 
     let compares = keys.iter().zip(&results).map(|(key, result)| {
         let revision = match result {
+            // A missing key has the modification revision 0.
             OpReply::Read(kvs) => kvs.first().map_or(0, |kv| kv.mod_revision),
             // The transaction has only reads, so these do not occur.
             OpReply::Put | OpReply::Delete(_) => 0,
@@ -202,7 +207,7 @@ async fn run_transfer(
     let write = Request::Txn(Txn {
         compares: compares.collect(),
         then: puts.collect(),
-        otherwise: read,
+        otherwise: reads,
     });
     session.send_request(write).await?;
     Ok(())

@@ -13,7 +13,8 @@ pub(crate) async fn execute(client: &Client, request: &Request) -> Outcome {
     match send_request(client, request).await {
         Ok(response) => Outcome::Ok(response),
         Err(Error::OutcomeUnknown { message }) => Outcome::Unknown(message),
-        // The client library retries this like a read, but it has an effect on the lease.
+        // The client library treats a keep-alive like a read, and reports a plain timeout. But the
+        // request may have extended the lease.
         Err(Error::Timeout { message }) if matches!(request, Request::LeaseKeepAlive { .. }) => {
             Outcome::Unknown(message)
         }

@@ -1,14 +1,14 @@
 //! Clients that use locks with fencing tokens, and keys with leases.
 //!
-//! They run either in a chaos run, where nobody else touches their leases, or in the demo, whose
-//! user (the *visitor*) may change anything.
+//! They run either in a chaos run, where no other client touches their leases, or in the demo,
+//! whose user may change anything.
 
 use std::time::Duration;
 
 use kv_client::{Client, Error};
 use kv_proto::etcdserverpb::RangeRequest;
 use quorate_checkers::history::{Answer, Compare, Keys, Op, Outcome, Reply, Request, Test, Txn};
-use quorate_checkers::wire::text;
+use quorate_checkers::wire;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -22,7 +22,7 @@ const LOCK_TTL_S: u64 = 10;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 /// TTLs of leases that are left to expire, in seconds.
 const LEASE_TTL_S: std::ops::RangeInclusive<u64> = 2..=5;
-/// Pause between two rounds.
+/// Pause before a client requests its next lease.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Repeatedly acquires a lock, writes a key on condition that the fencing token is still valid, and
@@ -32,16 +32,14 @@ pub(super) async fn run_lock_client(
     mut rng: StdRng,
 ) -> anyhow::Result<()> {
     while !session.should_stop() {
-        let id = session.recorder.role().new_lease_id(&mut rng);
+        let lease = session.recorder.role().new_lease_id(&mut rng);
         let grant = Request::LeaseGrant {
-            lease: id,
+            lease,
             ttl_s: LOCK_TTL_S,
         };
         if let Outcome::Ok(_) = session.send_request(grant).await? {
-            write_under_lock(&mut session, id).await?;
-            session
-                .send_request(Request::LeaseRevoke { lease: id })
-                .await?;
+            write_under_lock(&mut session, lease).await?;
+            session.send_request(Request::LeaseRevoke { lease }).await?;
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
     }
@@ -83,6 +81,8 @@ async fn write_under_lock(session: &mut ClientSession, lease: i64) -> anyhow::Re
         return Ok(());
     };
 
+    // The fencing token is the revision that created the lock's key. The write succeeds only while
+    // that key exists.
     let write = Request::Txn(Txn {
         compares: vec![Compare {
             key: key.clone(),
@@ -106,8 +106,8 @@ async fn write_under_lock(session: &mut ClientSession, lease: i64) -> anyhow::Re
 /// Acquires the lock, and reads the owner's key to get a revision at which the lock was certainly
 /// held. `None` if the key is already gone, because its lease has ended.
 async fn acquire(client: &Client, lease: i64, name: &str) -> Result<Option<Answer>, Error> {
-    let lease = client.keep_alive(lease).await?;
-    let lock = client.lock(&lease, name.as_bytes()).await?;
+    let renewed_lease = client.keep_alive(lease).await?;
+    let lock = client.lock(&renewed_lease, name.as_bytes()).await?;
 
     let lookup = RangeRequest {
         key: lock.key().clone(),
@@ -120,7 +120,7 @@ async fn acquire(client: &Client, lease: i64, name: &str) -> Result<Option<Answe
         .is_some_and(|kv| kv.create_revision == lock.revision());
 
     let reply = Reply::Lock {
-        key: text(lock.key()),
+        key: wire::text(lock.key()),
         fencing: lock.revision().cast_unsigned(),
     };
     Ok(is_held.then(|| answer_from_header(response.header, reply)))
@@ -147,12 +147,13 @@ pub(super) async fn run_lease_client(
                 })
                 .await?;
 
-            // A renewal that finds the lease gone counts as an early expiry, unless the visitor is
-            // known to have revoked it. Revoking a lease without keys creates no revision that
+            // A renewal that finds the lease gone counts as an early expiry, unless the demo's user
+            // is known to have revoked it. Revoking a lease without keys creates no revision that
             // would show this, so the demo renews only after a successful put.
-            let is_checkable =
+            let may_renew =
                 matches!(put, Outcome::Ok(_)) || session.recorder.role() == WorkloadRole::ChaosRun;
-            if rng.random_range(0..2) == 0 && is_checkable {
+            let wants_to_renew = rng.random_range(0..2) == 0;
+            if wants_to_renew && may_renew {
                 tokio::time::sleep(Duration::from_millis(rng.random_range(100..1_500))).await;
                 session
                     .send_request(Request::LeaseKeepAlive { lease })

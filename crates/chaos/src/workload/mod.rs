@@ -34,8 +34,8 @@ pub(crate) use undo::put_and_undo;
 /// Request timeout of a client. It is short so that clients of a stopped node recover quickly.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for reading all sets at the end.
-const READ_SETS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for reading all sets, or all restored keys, at the end of a run.
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before another attempt.
 const READ_SETS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -44,7 +44,8 @@ const READ_SETS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum RequestMix {
     /// All kinds of operations on keys.
     Everything,
-    /// All operations except those on sets, whose check needs a cluster that has lost nothing.
+    /// All operations except those on sets, for a run that is expected to lose writes. The check
+    /// of the sets would report those.
     WithoutSets,
     /// Only writes, for a steady rate.
     Writes,
@@ -97,11 +98,11 @@ impl ClientGroup {
 }
 
 impl Workload {
-    /// Starts all clients. `balancer` is the balancer's URL for clients of the store.
+    /// Starts all clients. Some connect to `balancer_url`, if it is given.
     pub(crate) fn start(
         load: LoadConfig,
         endpoints: &watch::Receiver<Vec<Endpoint>>,
-        balancer: Option<&str>,
+        balancer_url: Option<&str>,
         recorder: &Recorder,
     ) -> Workload {
         let mut clients = ClientGroup::new();
@@ -109,7 +110,7 @@ impl Workload {
             ClientSession::new(
                 recorder,
                 endpoints,
-                TargetNodes::for_client(index, balancer),
+                TargetNodes::for_client(index, balancer_url),
                 &clients.stop,
             )
         };
@@ -127,16 +128,20 @@ impl Workload {
 
         // Two clients compete for a lock, and one uses leases. Their random number generators are
         // numbered down from `u32::MAX`, to differ from those of the clients above.
-        // `new_session(1)` uses the balancer, if there is one.
-        for index in [0, 1] {
+        // `TargetNodes::for_client` sends index 0 to the nodes, and index 1 to the balancer, if
+        // there is one.
+        let (direct_index, balancer_index) = (0, 1);
+        for index in [direct_index, balancer_index] {
             let lock_client = locks_and_leases::run_lock_client(
                 new_session(index),
                 client_rng(load.seed, u32::MAX - index),
             );
             clients.tasks.spawn(lock_client);
         }
-        let lease_client =
-            locks_and_leases::run_lease_client(new_session(1), client_rng(load.seed, u32::MAX - 2));
+        let lease_client = locks_and_leases::run_lease_client(
+            new_session(balancer_index),
+            client_rng(load.seed, u32::MAX - 2),
+        );
         clients.tasks.spawn(lease_client);
 
         let mut watchers = ClientGroup::new();
@@ -180,19 +185,20 @@ fn client_rng(seed: u64, client: u32) -> StdRng {
 /// The nodes that a client uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum TargetNodes {
-    /// All nodes, starting with this one.
+    /// All nodes, starting with the one at this index.
     Any(usize),
-    /// Only this node.
+    /// Only the node at this index.
     Only(usize),
     /// The nodes that the balancer at this URL chooses.
     Balancer(String),
 }
 
 impl TargetNodes {
-    /// Of six clients, two use a single node, and one uses the balancer.
-    fn for_client(client: u32, balancer: Option<&str>) -> TargetNodes {
+    /// Of every six clients, two use a single node, one uses the balancer if there is one, and the
+    /// others use any node.
+    fn for_client(client: u32, balancer_url: Option<&str>) -> TargetNodes {
         let index = client as usize;
-        match (index % 6, balancer) {
+        match (index % 6, balancer_url) {
             // This is every third client, so the division assigns them to consecutive nodes.
             (2 | 5, _) => TargetNodes::Only(index / 3),
             (1, Some(url)) => TargetNodes::Balancer(url.to_owned()),
@@ -262,6 +268,7 @@ impl ClientSession {
             }
         };
         let client = workload_client(&endpoints)?;
+        // In the demo, this marks the writes as those of the workload rather than of the user.
         self.recorder.role().tag_client(&client);
 
         let connection = (client, name);
@@ -320,7 +327,7 @@ impl Pacer {
 pub(crate) async fn read_sets(endpoints: &[Endpoint], recorder: &Recorder) -> anyhow::Result<()> {
     let client = workload_client(endpoints)?;
     let client_id = recorder.next_client_id();
-    let deadline = Instant::now() + READ_SETS_TIMEOUT;
+    let deadline = Instant::now() + FINAL_READ_TIMEOUT;
 
     for epoch in 0..=clients::epoch_at(recorder.now_ns()) {
         let request = Request::SetRead {
@@ -344,7 +351,7 @@ pub(crate) async fn read_sets(endpoints: &[Endpoint], recorder: &Recorder) -> an
                     anyhow::ensure!(
                         Instant::now() < deadline,
                         "not possible within {} s; last error: {error}",
-                        READ_SETS_TIMEOUT.as_secs()
+                        FINAL_READ_TIMEOUT.as_secs()
                     );
                     tokio::time::sleep(READ_SETS_RETRY_INTERVAL).await;
                 }
@@ -369,14 +376,13 @@ pub(crate) async fn read_restored_keys(
         revision: Some(revision),
     };
     let mut config = client_config(endpoints.iter().map(|endpoint| &endpoint.url));
-    config.request_timeout = READ_SETS_TIMEOUT;
+    config.request_timeout = FINAL_READ_TIMEOUT;
 
     let start_ns = recorder.now_ns();
     let mut outcome = execute::execute(&Client::new(config)?, &request).await;
     match &mut outcome {
-        // Leases may have expired since the cluster was restored to `revision`. That reuses
-        // revisions which the history has for lost writes, so the header's revision is not
-        // recorded.
+        // Leases that expire after the restore create new revisions, whose numbers the history
+        // already has for lost writes. Record `revision` instead of the one in the response header.
         Outcome::Ok(response) => response.revision = revision,
         Outcome::Failed(error) | Outcome::Unknown(error) => {
             anyhow::bail!("cannot read revision {revision}: {error}")

@@ -1,7 +1,7 @@
 //! Records the history of a run.
 
 use super::role::WorkloadRole;
-use crate::cluster::LOAD_PREFIX;
+use crate::cluster::WORKLOAD_KEY_PREFIX;
 use crate::gaps::PauseDetector;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -13,9 +13,11 @@ use quorate_checkers::history::{Outcome, Record, Request};
 /// Minimum number of operations on keys that must start during each fault.
 pub(crate) const OPERATIONS_DURING_FAULT_MIN: usize = 30;
 
-/// Whether this is an operation of the clients that keep up the load. The clients of locks and
-/// leases have their own pace, and watches last as long as the run. Puts with a lease and
-/// transactions do not count, because the clients of leases and locks send such requests.
+/// Whether a request is of a kind that the clients with a target rate send: a plain read or write.
+///
+/// Only such requests measure the load: the lock and lease clients have their own pace, and watches
+/// last as long as the run. Puts with a lease and transactions are excluded because the lock and
+/// lease clients send those.
 pub(crate) fn is_key_operation(request: &Request) -> bool {
     match request {
         Request::Put { lease, .. } => lease.is_none(),
@@ -77,21 +79,26 @@ struct RecorderState {
     records: Mutex<Vec<Record>>,
     next_client_id: AtomicU32,
     next_unique_id: AtomicU64,
-    pauses: PauseDetector,
+    pause_detector: PauseDetector,
 }
 
 impl Recorder {
     /// Starts an empty history.
     pub(crate) fn new() -> Recorder {
         Recorder::with_prefix(
-            LOAD_PREFIX,
+            WORKLOAD_KEY_PREFIX,
             WorkloadRole::ChaosRun,
             PauseDetector::default(),
         )
     }
 
-    /// Starts an empty history of keys below a prefix. `pauses` learns of every acknowledged write.
-    pub(crate) fn with_prefix(prefix: &str, role: WorkloadRole, pauses: PauseDetector) -> Recorder {
+    /// Starts an empty history, whose keys get a unique prefix below `prefix`. Every record is
+    /// passed to `pause_detector`, which measures the gaps between acknowledged writes.
+    pub(crate) fn with_prefix(
+        prefix: &str,
+        role: WorkloadRole,
+        pause_detector: PauseDetector,
+    ) -> Recorder {
         Recorder {
             shared: Arc::new(RecorderState {
                 prefix: format!("{prefix}{:08x}/", rand::random::<u32>()),
@@ -100,7 +107,7 @@ impl Recorder {
                 records: Mutex::default(),
                 next_client_id: AtomicU32::new(1),
                 next_unique_id: AtomicU64::new(1),
-                pauses,
+                pause_detector,
             }),
         }
     }
@@ -111,7 +118,7 @@ impl Recorder {
         &self.shared.prefix
     }
 
-    /// What the workload runs for.
+    /// Whether the workload belongs to a chaos run or to the demo's continuous check.
     pub(super) fn role(&self) -> WorkloadRole {
         self.shared.role
     }
@@ -150,7 +157,7 @@ impl Recorder {
         };
 
         let ended = self.shared.started + Duration::from_nanos(record.end_ns);
-        self.shared.pauses.observe(&record, ended);
+        self.shared.pause_detector.observe(&record, ended);
         self.shared.records.lock().push(record);
     }
 

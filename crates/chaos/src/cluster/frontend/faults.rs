@@ -1,5 +1,5 @@
-//! The faults of the balancer and the web apps. Each lasts as long as `timer` requires, and is
-//! undone before it returns.
+//! Faults on the balancer and the web apps. Each function injects a fault, waits until its planned
+//! duration has passed and the clients have run enough operations, and then undoes it.
 
 use anyhow::{Context, ensure};
 
@@ -23,7 +23,7 @@ impl FrontendServers {
         let web_app = self.web_app_mut(name)?;
         web_app.server.kill().await?;
         timer.wait_for_duration_and_load().await;
-        web_app.resume()
+        web_app.ensure_running()
     }
 
     pub(crate) async fn pause_web_app(
@@ -34,11 +34,11 @@ impl FrontendServers {
         let web_app = self.web_app_mut(name)?;
         web_app.server.set_paused(true)?;
         timer.wait_for_duration_and_load().await;
-        web_app.resume()
+        web_app.ensure_running()
     }
 
     /// Stops a web app with SIGTERM, as scaling down does, and starts it again.
-    pub(crate) async fn remove_web_app(
+    pub(crate) async fn stop_and_restart_web_app(
         &mut self,
         name: &str,
         timer: &FaultTimer,
@@ -46,16 +46,17 @@ impl FrontendServers {
         let web_app = self.web_app_mut(name)?;
         web_app.server.terminate().await?;
 
-        // A web app that restarts by itself may be back before the balancer is seen to drop it.
+        // A web app that is restarted automatically may be back before the balancer's stats show
+        // that it was gone.
         if !web_app.server.restarts_automatically() {
             let address = web_app.address.clone();
-            self.wait_until_unused(&address).await?;
+            self.wait_until_balancer_stops_using(&address).await?;
         }
         timer.wait_for_duration_and_load().await;
-        self.resume()
+        self.ensure_all_running()
     }
 
-    /// Starts another web app, lets it serve visitors, and removes it.
+    /// Starts another web app, lets it serve requests, and removes it.
     pub(crate) async fn add_web_app(&mut self, timer: &FaultTimer) -> anyhow::Result<()> {
         let added = match &self.scaling {
             ScalingMethod::Process(launcher, port) => {
@@ -82,22 +83,23 @@ impl FrontendServers {
             return Ok(());
         };
 
-        let stopped = match server.state {
+        // A container is removed even if stopping it fails.
+        let stop_result = match server.state {
             RunState::Down => Ok(()),
             RunState::Up | RunState::Paused => server.terminate().await,
         };
         if let ServerRuntime::Container(container) = &server.runtime {
             container.remove()?;
         }
-        stopped?;
-        self.wait_until_unused(&address).await
+        stop_result?;
+        self.wait_until_balancer_stops_using(&address).await
     }
 
     pub(crate) async fn kill_balancer(&mut self, timer: &FaultTimer) -> anyhow::Result<()> {
         self.balancer.kill().await?;
         timer.wait_for_duration_and_load().await;
         self.balancer.start()?;
-        self.check_balancer_address()?;
+        self.check_balancer_urls_unchanged()?;
 
         // The fault also covers the time in which the clients reconnect.
         timer.wait_for_duration_and_load().await;
@@ -107,14 +109,14 @@ impl FrontendServers {
     /// Stops the balancer with SIGTERM, and starts it as soon as it has exited.
     pub(crate) async fn restart_balancer(&mut self, timer: &FaultTimer) -> anyhow::Result<()> {
         self.balancer.restart().await?;
-        self.check_balancer_address()?;
+        self.check_balancer_urls_unchanged()?;
         timer.wait_for_duration_and_load().await;
         Ok(())
     }
 
     /// Fails if the balancer's container has restarted with other URLs, because the clients keep
     /// using the original ones.
-    fn check_balancer_address(&self) -> anyhow::Result<()> {
+    fn check_balancer_urls_unchanged(&self) -> anyhow::Result<()> {
         if let ServerRuntime::Container(container) = &self.balancer.runtime {
             let message = "the balancer has restarted with another address: publish its three ports on fixed ports of the host";
             ensure!(

@@ -9,6 +9,11 @@ use super::server::{Server, ServerRuntime, WebApp};
 use crate::cluster::container::Container;
 use crate::cluster::node::credentials;
 
+// The ports on which the balancer listens inside its container.
+const CLIENT_PORT: u16 = 2379;
+const HTTP_PORT: u16 = 8080;
+const STATS_PORT: u16 = 8404;
+
 /// The URLs of a balancer's listeners.
 #[derive(PartialEq, Eq)]
 pub(super) struct BalancerUrls {
@@ -23,14 +28,14 @@ pub(super) struct BalancerUrls {
 impl BalancerUrls {
     pub(super) fn from_container(container: &Container) -> anyhow::Result<BalancerUrls> {
         Ok(BalancerUrls {
-            client: container.url(2379)?,
-            http: container.url(8080)?,
-            stats: container.url(8404)?,
+            client: container.url(CLIENT_PORT)?,
+            http: container.url(HTTP_PORT)?,
+            stats: container.url(STATS_PORT)?,
         })
     }
 }
 
-/// What the servers that a run starts have in common.
+/// Starts balancers and web apps from one binary, with their logs in one directory.
 pub(super) struct ServerLauncher {
     pub(super) binary: PathBuf,
     pub(super) log_dir: PathBuf,
@@ -38,21 +43,23 @@ pub(super) struct ServerLauncher {
 
 impl ServerLauncher {
     /// Starts a balancer for the nodes with these client URLs, which are separated by commas.
-    pub(super) fn start_balancer(&self, seeds: &str) -> anyhow::Result<(Server, BalancerUrls)> {
-        let first_port = ports::reserve(3)?;
+    pub(super) fn start_balancer(&self, node_urls: &str) -> anyhow::Result<(Server, BalancerUrls)> {
+        let listener_count = 3;
+        let first_port = ports::reserve(listener_count)?;
         let [client, http, stats] =
             [first_port, first_port + 1, first_port + 2].map(|port| format!("127.0.0.1:{port}"));
         let flags = [
             ["--listen-client", &client],
             ["--listen-http", &http],
             ["--listen-stats", &stats],
-            ["--seed", seeds],
+            ["--seed", node_urls],
             ["--web-service", "webapp"],
             // As in the demo: all processes share one machine, and a node that is only busy must
             // not count as frozen.
             ["--check-timeout", "1s"],
         ];
-        let server = self.start("balancer", "balancer", &flags)?;
+        let (name, subcommand) = ("balancer", "balancer");
+        let server = self.start(name, subcommand, &flags)?;
 
         let [client, http, stats] =
             [client, http, stats].map(|address| format!("http://{address}"));
@@ -84,10 +91,10 @@ impl ServerLauncher {
         Ok(WebApp { server, address })
     }
 
-    fn start(&self, name: &str, command: &str, flags: &[[&str; 2]]) -> anyhow::Result<Server> {
+    fn start(&self, name: &str, subcommand: &str, flags: &[[&str; 2]]) -> anyhow::Result<Server> {
         let mut program = Program {
             binary: self.binary.clone(),
-            arguments: vec![command.to_owned()],
+            arguments: vec![subcommand.to_owned()],
             ..Program::default()
         };
         program

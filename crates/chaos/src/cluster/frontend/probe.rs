@@ -24,8 +24,8 @@ struct Backend {
     state: String,
 }
 
-/// An HTTP client that connects anew for each request, so that a response shows that the server
-/// accepts connections.
+/// An HTTP client that opens a new connection for each request, so that a response shows that the
+/// server accepts connections.
 pub(super) struct HttpProbe(reqwest::Client);
 
 impl HttpProbe {
@@ -54,8 +54,8 @@ impl HttpProbe {
             serde_json::from_str(&self.get(&format!("{stats_url}/stats.json")).await?)?;
         let backends = stats.pools.into_iter().flat_map(|pool| pool.backends);
 
-        // A backend stays half open until it gets a request, and there are none before the load
-        // starts.
+        // A backend's circuit breaker stays half open until it gets a request, and there are no
+        // requests before the load starts.
         let usable =
             backends.filter(|backend| matches!(backend.state.as_str(), "up" | "half open"));
         Ok(usable.map(|backend| backend.address).collect())

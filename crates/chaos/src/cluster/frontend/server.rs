@@ -1,4 +1,4 @@
-//! Stops, starts and freezes one balancer or web app.
+//! Stops, starts and pauses one balancer or web app.
 
 use std::time::Duration;
 
@@ -91,13 +91,14 @@ impl Server {
         match &mut self.runtime {
             ServerRuntime::Process(process) => process.start()?,
             ServerRuntime::Container(container) => container.start()?,
+            // The demo restarts its servers itself.
             ServerRuntime::Demo(_) => {}
         }
         self.state = RunState::Up;
         Ok(())
     }
 
-    /// Freezes the server, or lets it continue.
+    /// Pauses the server, or lets it continue.
     pub(super) fn set_paused(&mut self, paused: bool) -> anyhow::Result<()> {
         match &self.runtime {
             ServerRuntime::Process(process) => {
@@ -115,8 +116,8 @@ impl Server {
         Ok(())
     }
 
-    /// Makes the server run, whichever state a fault has left it in.
-    pub(super) fn resume(&mut self) -> anyhow::Result<()> {
+    /// Starts or continues the server if a fault has stopped or paused it.
+    pub(super) fn ensure_running(&mut self) -> anyhow::Result<()> {
         match self.state {
             RunState::Up => Ok(()),
             RunState::Paused => self.set_paused(false),
@@ -150,7 +151,7 @@ pub(super) struct WebApp {
 impl WebApp {
     pub(super) fn from_container(container: Container) -> anyhow::Result<WebApp> {
         Ok(WebApp {
-            address: web_address(&container)?,
+            address: web_app_address(&container)?,
             server: Server::new(
                 &container.instance_name()?,
                 ServerRuntime::Container(container),
@@ -158,19 +159,20 @@ impl WebApp {
         })
     }
 
-    /// Like [`Server::resume`]. A container can get another address when it starts.
-    pub(super) fn resume(&mut self) -> anyhow::Result<()> {
+    /// Like [`Server::ensure_running`], but also updates the address, which can change when a
+    /// container starts.
+    pub(super) fn ensure_running(&mut self) -> anyhow::Result<()> {
         let was_down = self.server.state == RunState::Down;
-        self.server.resume()?;
+        self.server.ensure_running()?;
 
         if was_down && let ServerRuntime::Container(container) = &self.server.runtime {
-            self.address = web_address(container)?;
+            self.address = web_app_address(container)?;
         }
         Ok(())
     }
 }
 
-fn web_address(container: &Container) -> anyhow::Result<String> {
-    const PORT: u16 = 3000;
-    Ok(format!("{}:{PORT}", container.ip_address()?))
+fn web_app_address(container: &Container) -> anyhow::Result<String> {
+    const WEB_APP_PORT: u16 = 3000;
+    Ok(format!("{}:{WEB_APP_PORT}", container.ip_address()?))
 }

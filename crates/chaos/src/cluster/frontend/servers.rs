@@ -9,12 +9,12 @@ use super::probe::HttpProbe;
 use super::server::{Server, ServerRuntime, WebApp};
 use crate::cluster::compose::ComposeProject;
 
-/// Timeout until the balancer has noticed a change, and every server is ready.
+/// How long to wait for the servers to become ready, or for the balancer to notice a change.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How a further web app is started.
+/// How an additional web app is started.
 pub(super) enum ScalingMethod {
     /// As a child of this process, on this port.
     Process(ServerLauncher, u16),
@@ -26,7 +26,7 @@ pub(super) enum ScalingMethod {
 pub(crate) struct FrontendServers {
     pub(super) balancer: Server,
     pub(super) urls: BalancerUrls,
-    /// The web apps that were there when the run began.
+    /// The web apps that were running when the run began.
     pub(super) web_apps: Vec<WebApp>,
     /// The web app that the current fault has added.
     pub(super) added_web_app: Option<WebApp>,
@@ -93,7 +93,10 @@ impl FrontendServers {
 
     /// Waits until the balancer sends no more requests to the address of a web app that has
     /// stopped.
-    pub(super) async fn wait_until_unused(&self, address: &String) -> anyhow::Result<()> {
+    pub(super) async fn wait_until_balancer_stops_using(
+        &self,
+        address: &String,
+    ) -> anyhow::Result<()> {
         let started = Instant::now();
         while self.usable_backends().await?.contains(address) {
             ensure!(
@@ -111,9 +114,11 @@ impl FrontendServers {
     }
 
     /// Starts or continues the servers that a fault has stopped.
-    pub(crate) fn resume(&mut self) -> anyhow::Result<()> {
-        self.balancer.resume()?;
-        self.web_apps.iter_mut().try_for_each(WebApp::resume)
+    pub(crate) fn ensure_all_running(&mut self) -> anyhow::Result<()> {
+        self.balancer.ensure_running()?;
+        self.web_apps
+            .iter_mut()
+            .try_for_each(WebApp::ensure_running)
     }
 
     /// Kills the servers that are children of this process.

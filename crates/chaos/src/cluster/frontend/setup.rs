@@ -1,8 +1,8 @@
 //! Starts the balancer and the web apps of a temporary cluster, or finds those of a demo or a
 //! Compose project.
 //!
-//! The configuration decides which servers there must be. One that is not running is an error, so
-//! that a dead web app cannot pass for a cluster without web apps.
+//! The configuration determines which servers are expected. It is an error if one of them is not
+//! running, so that a cluster with dead web apps is not mistaken for one without web apps.
 
 use std::path::{Path, PathBuf};
 
@@ -14,40 +14,37 @@ use super::server::{Server, ServerRuntime, WebApp};
 use super::servers::{FrontendServers, ScalingMethod};
 use crate::cluster::compose::{BALANCER_SERVICE, ComposeProject, WEB_SERVICE};
 use crate::cluster::demo::Demo;
-use crate::cluster::demo_child::{BALANCER, flag_value};
+use crate::cluster::demo_child::{BALANCER_NAME, flag_value};
 use crate::cluster::temporary::current_binary;
 
 /// The web apps of a temporary cluster, and of a demo that has any.
-const WEB_APPS: [&str; 2] = ["web1", "web2"];
+const WEB_APP_NAMES: [&str; 2] = ["web1", "web2"];
 
 impl FrontendServers {
     /// Starts servers for the nodes with these client URLs, which are separated by commas.
     pub(crate) fn start(
         binary: PathBuf,
         log_dir: &Path,
-        seeds: &str,
+        node_urls: &str,
     ) -> anyhow::Result<FrontendServers> {
         let launcher = ServerLauncher {
             binary,
             log_dir: log_dir.to_owned(),
         };
-        let (balancer, urls) = launcher.start_balancer(seeds)?;
+        let (balancer, urls) = launcher.start_balancer(node_urls)?;
 
         let mut web_apps = Vec::new();
-        for name in WEB_APPS {
+        for name in WEB_APP_NAMES {
             web_apps.push(launcher.start_web_app(name, reserve_port()?, &urls)?);
         }
 
-        FrontendServers::new(
-            balancer,
-            urls,
-            web_apps,
-            ScalingMethod::Process(launcher, reserve_port()?),
-        )
+        let added_web_app_port = reserve_port()?;
+        let scaling = ScalingMethod::Process(launcher, added_web_app_port);
+        FrontendServers::new(balancer, urls, web_apps, scaling)
     }
 
     pub(crate) fn from_demo(demo: &Demo, log_dir: &Path) -> anyhow::Result<FrontendServers> {
-        let child = demo.server(BALANCER);
+        let child = demo.server(BALANCER_NAME);
         let arguments = child.arguments()?;
         let urls = BalancerUrls {
             client: format!(
@@ -63,7 +60,7 @@ impl FrontendServers {
                 required_flag_value(&arguments, "--listen-stats")?
             ),
         };
-        let balancer = Server::new(BALANCER, ServerRuntime::Demo(child));
+        let balancer = Server::new(BALANCER_NAME, ServerRuntime::Demo(child));
 
         let mut web_apps = Vec::new();
         // The balancer has this flag only if the demo runs web apps.
@@ -71,7 +68,7 @@ impl FrontendServers {
             .iter()
             .any(|argument| argument.starts_with("--web-service"))
         {
-            for name in WEB_APPS {
+            for name in WEB_APP_NAMES {
                 let child = demo.server(name);
                 web_apps.push(WebApp {
                     address: required_flag_value(&child.arguments()?, "--listen")?,
@@ -84,12 +81,9 @@ impl FrontendServers {
             binary: current_binary()?,
             log_dir: log_dir.to_owned(),
         };
-        FrontendServers::new(
-            balancer,
-            urls,
-            web_apps,
-            ScalingMethod::Process(launcher, reserve_port()?),
-        )
+        let added_web_app_port = reserve_port()?;
+        let scaling = ScalingMethod::Process(launcher, added_web_app_port);
+        FrontendServers::new(balancer, urls, web_apps, scaling)
     }
 
     /// `None` if the project defines no balancer.
@@ -101,6 +95,7 @@ impl FrontendServers {
             return Ok(None);
         }
 
+        // `running_containers` fails rather than return an empty list.
         let container = project.running_containers(BALANCER_SERVICE)?.remove(0);
         let urls = BalancerUrls::from_container(&container)?;
         let balancer = Server::new(BALANCER_SERVICE, ServerRuntime::Container(container));

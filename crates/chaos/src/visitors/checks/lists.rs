@@ -9,35 +9,36 @@ use std::collections::BTreeSet;
 
 use crate::visitors::history::{ListUpdate, SiteHistory, StoredName, StoredNames, UpdateSource};
 
-/// One line per violation.
+/// Checks all live lists of a run. Returns one line per violation.
 pub(super) fn find_violations(history: &SiteHistory, stored: &StoredNames) -> Vec<String> {
-    let mut by_revision: Vec<_> = stored.names.iter().collect();
-    by_revision.sort_by_key(|(_, entry)| entry.revision);
+    let mut names_by_revision: Vec<_> = stored.names.iter().collect();
+    names_by_revision.sort_by_key(|(_, entry)| entry.revision);
 
     let mut violations = Vec::new();
-    for (number, updates) in (1..).zip(&history.lists) {
+    for (list_number, updates) in (1..).zip(&history.lists) {
         let mut problems = Vec::new();
-        // How many of the names in `by_revision` the updates so far have covered.
+        // How many of the names in `names_by_revision` the updates so far have covered.
         let mut delivered_count = 0;
         for update in updates {
             let existing_count =
-                by_revision.partition_point(|(_, entry)| entry.revision <= update.revision);
+                names_by_revision.partition_point(|(_, entry)| entry.revision <= update.revision);
             // A page replaces the whole list, whereas an event adds only the names since the
             // previous update.
-            let first = match update.source {
+            let first_covered = match update.source {
                 UpdateSource::Page { .. } => 0,
                 UpdateSource::Event => existing_count.min(delivered_count),
             };
             problems.extend(compare_rows(
                 update,
-                &by_revision[first..existing_count],
+                &names_by_revision[first_covered..existing_count],
                 stored,
             ));
             delivered_count = existing_count;
         }
 
-        // An abandoned run has not waited for the lists to catch up.
-        if let Some((name, _)) = by_revision.get(delivered_count)
+        // Each list must reach the last stored name, unless the run was abandoned, that is, ended
+        // without waiting for the site to recover and the lists to catch up.
+        if let Some((name, _)) = names_by_revision.get(delivered_count)
             && !history.is_abandoned
         {
             problems.push(format!("stopped before {name}"));
@@ -45,7 +46,7 @@ pub(super) fn find_violations(history: &SiteHistory, stored: &StoredNames) -> Ve
         violations.extend(
             problems
                 .iter()
-                .map(|problem| format!("list {number} {problem}")),
+                .map(|problem| format!("list {list_number} {problem}")),
         );
     }
     violations
@@ -54,11 +55,11 @@ pub(super) fn find_violations(history: &SiteHistory, stored: &StoredNames) -> Ve
 /// Compares the rows of an update with the names of the revisions that it covers.
 fn compare_rows(
     update: &ListUpdate,
-    covered: &[(&String, &StoredName)],
+    covered_names: &[(&String, &StoredName)],
     stored: &StoredNames,
 ) -> Vec<String> {
     let revision = update.revision;
-    let mut expected: BTreeSet<_> = covered
+    let mut expected: BTreeSet<_> = covered_names
         .iter()
         .map(|(name, entry)| (*name, &entry.registered_at))
         .collect();
@@ -67,7 +68,8 @@ fn compare_rows(
     for row in &update.rows {
         // A registration with an unknown outcome can take effect after the store was read.
         let may_be_late = revision > stored.revision && !stored.names.contains_key(&row.name);
-        if !expected.remove(&(&row.name, &row.registered_at)) && !may_be_late {
+        let was_expected = expected.remove(&(&row.name, &row.registered_at));
+        if !was_expected && !may_be_late {
             problems.push(format!(
                 "has a repeated or wrong row for {} at revision {revision}",
                 row.name
@@ -75,8 +77,8 @@ fn compare_rows(
         }
     }
 
-    // A page shows only the newest names. Those that are not newer than its last row may be on
-    // further pages.
+    // A page shows only the newest names. `ends_at` is the registration time in its last row, if
+    // there are further pages. Names that are not newer than that may be on those pages.
     if let UpdateSource::Page { ends_at: Some(end) } = &update.source {
         expected.retain(|(_, registered_at)| *registered_at > end);
     }

@@ -13,18 +13,20 @@ use quorate_checkers::{Check, Verdict};
 
 use super::history::{RequestShares, SiteHistory, StoredNames, VisitOutcome};
 
-/// The number of violations that a check describes.
+/// The maximum number of violations that a check describes.
 const EXAMPLES_MAX: usize = 5;
 
 /// Runs all checks of the site.
 pub(crate) fn check(history: &SiteHistory) -> Vec<Check> {
     let visits = &history.visits;
-    let contested = names::group_by_name(visits)
+    let contested_name_count = names::group_by_name(visits)
         .values()
         .filter(|contenders| contenders.len() > 1)
         .count();
-    let shares = history.shares.iter().flatten();
-    let measured: u64 = shares.flat_map(|shares| shares.served.values()).sum();
+    let request_series = history.shares.iter().flatten();
+    let measured_request_count: u64 = request_series
+        .flat_map(|shares| shares.served.values())
+        .sum();
 
     let stored_once = check_against_store(history, |stored| {
         [
@@ -36,7 +38,8 @@ pub(crate) fn check(history: &SiteHistory) -> Vec<Check> {
     });
     let one_winner =
         check_against_store(history, |stored| names::find_wrong_winners(visits, stored));
-    let complete = check_against_store(history, |stored| lists::find_violations(history, stored));
+    let lists_complete =
+        check_against_store(history, |stored| lists::find_violations(history, stored));
 
     vec![
         new_check(
@@ -53,7 +56,7 @@ pub(crate) fn check(history: &SiteHistory) -> Vec<Check> {
         ),
         new_check(
             "a contested name has one winner",
-            contested,
+            contested_name_count,
             "names",
             one_winner,
         ),
@@ -61,11 +64,11 @@ pub(crate) fn check(history: &SiteHistory) -> Vec<Check> {
             "every live list ends up complete",
             history.lists.len(),
             "lists",
-            complete,
+            lists_complete,
         ),
         new_check(
             "healthy web apps get equal shares",
-            measured as usize,
+            measured_request_count as usize,
             "requests",
             check_equal_shares(history),
         ),
@@ -97,6 +100,7 @@ fn check_responses(history: &SiteHistory) -> Verdict {
     verdict_from_violations(violations)
 }
 
+/// Checks that the balancer has sent each web app an equal share of each series of requests.
 fn check_equal_shares(history: &SiteHistory) -> Verdict {
     match &history.shares {
         Some(series) => {
@@ -106,8 +110,10 @@ fn check_equal_shares(history: &SiteHistory) -> Verdict {
     }
 }
 
-/// With round robin, counts differ by at most one, and by one more for each turn that another
-/// client takes.
+/// Describes a series that was distributed unevenly; `None` if it was even.
+///
+/// With round robin, the web apps' counts differ by at most one. Each request of another client can
+/// take a turn in the rotation, and add one to that. `other_turns` is the maximum number of those.
 fn describe_imbalance(shares: &RequestShares) -> Option<String> {
     let difference = shares.served.values().max()? - shares.served.values().min()?;
     if difference <= 1 + shares.other_turns {
@@ -128,10 +134,10 @@ fn describe_imbalance(shares: &RequestShares) -> Option<String> {
 
 fn check_against_store(
     history: &SiteHistory,
-    violations: impl Fn(&StoredNames) -> Vec<String>,
+    find_violations: impl Fn(&StoredNames) -> Vec<String>,
 ) -> Verdict {
     match &history.stored {
-        Some(stored) => verdict_from_violations(violations(stored)),
+        Some(stored) => verdict_from_violations(find_violations(stored)),
         None => undecided("the names could not be read from the store"),
     }
 }
@@ -156,11 +162,11 @@ fn undecided(why: &str) -> Verdict {
     }
 }
 
-fn new_check(checker: &str, checked: usize, of: &str, verdict: Verdict) -> Check {
+fn new_check(description: &str, checked_count: usize, unit: &str, verdict: Verdict) -> Check {
     Check {
-        checker: checker.to_owned(),
-        checked: checked as u64,
-        of: of.to_owned(),
+        checker: description.to_owned(),
+        checked: checked_count as u64,
+        of: unit.to_owned(),
         verdict,
     }
 }

@@ -25,7 +25,7 @@ pub(in crate::visitors) fn confirmed_names(visits: &[Visit]) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Confirmed names that are missing from the store or from its list.
+/// Confirmed names whose entry or index row is missing from the store.
 pub(in crate::visitors) fn find_lost(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
     let indexed: BTreeSet<_> = stored
         .index
@@ -49,23 +49,23 @@ pub(in crate::visitors) fn find_lost(visits: &[Visit], stored: &StoredNames) -> 
 /// Names that were stored more than once, whether confirmed or not. A repeated registration shows
 /// as another row in the index, or as a higher version of the name's key.
 pub(in crate::visitors) fn find_duplicated(stored: &StoredNames) -> Vec<String> {
-    let mut writes: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut write_counts: BTreeMap<&str, u64> = BTreeMap::new();
     for row in &stored.index {
-        *writes.entry(&row.name).or_default() += 1;
+        *write_counts.entry(&row.name).or_default() += 1;
     }
     for (name, entry) in &stored.names {
-        let count = writes.entry(name).or_default();
+        let count = write_counts.entry(name).or_default();
         *count = entry.version.max(*count);
     }
 
-    writes.retain(|_, count| *count > 1);
-    writes
+    write_counts.retain(|_, count| *count > 1);
+    write_counts
         .iter()
         .map(|(name, count)| format!("{name} was stored {count} times"))
         .collect()
 }
 
-/// Stored names that differ from their confirmation.
+/// Stored names whose confirmation page showed another timestamp, or did not show the name.
 pub(super) fn find_changed(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
     let mut violations = Vec::new();
     for Visit { name, outcome, .. } in visits {
@@ -89,8 +89,8 @@ pub(super) fn find_changed(visits: &[Visit], stored: &StoredNames) -> Vec<String
     violations
 }
 
-/// Names with several winners or none, and losers who were not shown the winner. A visitor without
-/// an answer may have won.
+/// Checks that exactly one of the visitors who asked for a name got it, and that the others were
+/// shown that registration. A visitor without an answer may be the one who got it.
 pub(super) fn find_wrong_winners(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
     let mut violations = Vec::new();
     for (name, contenders) in group_by_name(visits) {

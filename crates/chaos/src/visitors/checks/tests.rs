@@ -1,12 +1,12 @@
-//! Changes one detail of a correct history at a time.
+//! Tests the checks by changing one detail of a correct history at a time.
 //!
-//! Visitors register names in a web app and follow its live `lists`. A name is *contested* if
-//! several try to register it. `shares` counts the requests that each web app served, and
-//! `other_turns` bounds the round-robin turns that other clients took meanwhile.
+//! Visitors are simulated users who register names in a web app, and keep pages open whose list of
+//! names is updated by events. A name is contested if several visitors try to register it.
 
 use super::*;
 use crate::visitors::history::{ListUpdate, NameEntry, StoredName, UpdateSource, Visit};
 
+/// The name that is registered at this revision, with its timestamp.
 fn row(revision: u64) -> NameEntry {
     NameEntry {
         name: format!("name{revision}"),
@@ -25,6 +25,7 @@ fn visit(name: &str, outcome: VisitOutcome) -> Visit {
     }
 }
 
+/// The event that adds the name of this revision to a list.
 fn event(revision: u64) -> ListUpdate {
     ListUpdate {
         revision,
@@ -33,8 +34,14 @@ fn event(revision: u64) -> ListUpdate {
     }
 }
 
-fn shares(first: u64, second: u64, other_turns: u64) -> Vec<RequestShares> {
-    let served = [("web1".to_owned(), first), ("web2".to_owned(), second)].into();
+/// How many requests each web app served, while other clients took up to `other_turns` turns of
+/// the round robin.
+fn shares(web1_count: u64, web2_count: u64, other_turns: u64) -> Vec<RequestShares> {
+    let served = [
+        ("web1".to_owned(), web1_count),
+        ("web2".to_owned(), web2_count),
+    ]
+    .into();
     vec![RequestShares {
         requests: "forms".to_owned(),
         served,
@@ -42,9 +49,11 @@ fn shares(first: u64, second: u64, other_turns: u64) -> Vec<RequestShares> {
     }]
 }
 
-/// Five names, of which the first is contested. The list begins with a page that has room for two.
-/// `visits[0]` is told that `name1` is taken, and `visits[n]` registers the name with number n at
-/// revision n.
+/// A history with five names, of which the first is contested. `visits[0]` is told that `name1` is
+/// taken, and `visits[n]` registers the name with number n at revision n.
+///
+/// The only list, `lists[0]`, has three updates: a page with `name3` and `name2`, and the events
+/// for `name4` and `name5`.
 fn correct_history() -> SiteHistory {
     let mut visits = vec![visit("name1", VisitOutcome::Taken("time1".into()))];
     let mut stored = StoredNames {
@@ -115,6 +124,7 @@ fn correct_histories_pass() {
         failed_verdicts_after(|history| history.lists[0].push(event(6))),
         []
     );
+    // Three turns of other clients explain a difference of up to four requests.
     assert_eq!(
         failed_verdicts_after(|history| history.shares = Some(shares(12, 8, 3))),
         []
@@ -175,6 +185,7 @@ fn missing_or_repeated_list_rows_are_violations() {
 
 #[test]
 fn unequal_shares_are_a_violation() {
+    // Without turns of other clients, the counts may differ by only one.
     assert_violation("web1 served 11, web2 served 9", |history| {
         history.shares = Some(shares(11, 9, 0))
     });
