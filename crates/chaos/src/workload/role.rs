@@ -1,5 +1,5 @@
-//! How the demo's checker marks its writes and leases, so that they can be told from those of the
-//! visitor.
+//! How the demo's checker marks its writes and leases, so that they can be distinguished from
+//! those of the visitor.
 //!
 //! The *checker* is a workload that runs inside `quorate demo` and verifies the cluster's
 //! guarantees. The *visitor* is the person who uses the demo at the same time.
@@ -14,17 +14,17 @@ pub(crate) const CHECKER_ADDRESS: &str = "127.0.0.99";
 /// The upper half of the IDs of the checker's leases. It must match kv-node/console/checker.js.
 const CHECKER_LEASE_TAG: i64 = 0x7e57_c0de;
 
-/// What a workload runs for.
+/// The purpose of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WorkloadRole {
-    /// Nobody else touches its keys and leases.
+    /// Part of `quorate chaos`, where no other client changes the workload's keys and leases.
     ChaosRun,
-    /// The visitor may change anything.
+    /// The demo's checker, whose keys and leases the visitor may change.
     DemoChecker,
 }
 
 impl WorkloadRole {
-    /// Marks the writes of a new client.
+    /// Makes the demo checker's writes appear to come from [`CHECKER_ADDRESS`].
     pub(super) fn tag_client(self, client: &Client) {
         if self == WorkloadRole::DemoChecker {
             set_forwarded_for(client, CHECKER_ADDRESS);

@@ -1,4 +1,4 @@
-//! Undoes writes. The history gets the ordinary write that each undo must amount to, so the
+//! Undoes writes. Each undo is recorded in the history as the equivalent put or delete, so the
 //! checkers compare its effect with what readers and watchers see.
 
 use anyhow::{bail, ensure};
@@ -12,7 +12,7 @@ use crate::{cluster::Node, harness_check::HarnessError};
 pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Result<()> {
     let client = node.long_timeout_client()?;
     let client_id = recorder.next_client_id();
-    let record = |start_ns, request, outcome: Outcome| {
+    let record_and_expect_ok = |start_ns, request, outcome: Outcome| {
         recorder.record(client_id, &node.name, start_ns, request, outcome.clone());
         match outcome {
             Outcome::Ok(response) => Ok(response),
@@ -34,11 +34,14 @@ pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Re
     };
 
     let start_ns = recorder.now_ns();
-    let mut revision = record(start_ns, put.clone(), execute(&client, &put).await)?.revision;
+    let outcome = execute(&client, &put).await;
+    let mut revision = record_and_expect_ok(start_ns, put.clone(), outcome)?.revision;
 
-    for (effect, reply) in [(delete, Reply::Delete { deleted: 1 }), (put, Reply::Put)] {
+    // The first undo deletes the key, and the second restores it.
+    for (equivalent_write, reply) in [(delete, Reply::Delete { deleted: 1 }), (put, Reply::Put)] {
         let start_ns = recorder.now_ns();
-        revision = record(start_ns, effect, undo(&client, revision, reply).await?)?.revision;
+        let outcome = undo(&client, revision, reply).await?;
+        revision = record_and_expect_ok(start_ns, equivalent_write, outcome)?.revision;
     }
     Ok(())
 }

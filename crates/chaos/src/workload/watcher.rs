@@ -1,6 +1,4 @@
 //! A client that watches all keys of a run and records the events.
-//!
-//! `wire` converts between etcd's protobuf messages and the types of the recorded history.
 
 use std::time::Duration;
 
@@ -10,7 +8,9 @@ use kv_proto::mvccpb::{self, event::EventType};
 use quorate_checkers::history::{
     ANY as ANY_ENDPOINT, Answer, Event, Keys, Outcome, Reply, Request, WatchEnd, WatchResponse,
 };
-use quorate_checkers::wire;
+use quorate_checkers::wire::{
+    key_value as to_history_key_value, span as key_and_range_end, text as to_text,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ const DRAIN_DURATION: Duration = Duration::from_secs(2);
 /// Pause before another attempt to open the watch.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A record of the watch in progress.
+/// The unfinished history record of the watch, from when it was last opened or interrupted.
 struct PendingRecord {
     start_ns: u64,
     /// `None` if the watch starts after `created_revision`.
@@ -75,9 +75,9 @@ impl Watcher {
     /// the next call. That is `None`, which starts after the current revision, until the watch has
     /// been opened once.
     async fn watch_once(&mut self, start_revision: Option<u64>) -> anyhow::Result<Option<u64>> {
-        let (client, endpoint) = self.client()?;
+        let (client, endpoint) = self.new_client()?;
         let start_ns = self.recorder.now_ns();
-        let (key, range_end) = wire::span(&self.keys());
+        let (key, range_end) = key_and_range_end(&self.keys());
         let create = WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -90,7 +90,7 @@ impl Watcher {
         let mut watch = match client.watch(create).await {
             Ok(watch) => watch,
             Err(error) => {
-                let request = self.request(start_revision);
+                let request = self.history_request(start_revision);
                 let outcome = Outcome::Failed(error.to_string());
                 self.recorder
                     .record(self.client_id, &endpoint, start_ns, request, outcome);
@@ -117,7 +117,7 @@ impl Watcher {
     }
 
     /// Adds responses to `pending` until the watch ends or it is time to close it. The client
-    /// library resumes an interrupted watch by itself, which begins a new record.
+    /// library resumes an interrupted watch automatically, which begins a new record.
     async fn receive_responses(
         &mut self,
         watch: &mut Watch,
@@ -167,6 +167,7 @@ impl Watcher {
                     self.finish_record(std::mem::replace(pending, next), WatchEnd::Broken(reason));
                 }
                 Some(Ok(WatchItem::Resumed { revision, endpoint })) => {
+                    // `revision` is the first one that the resumed watch delivers.
                     pending.created_revision = revision.cast_unsigned().saturating_sub(1);
                     pending.endpoint = self.node_name(&endpoint);
                 }
@@ -182,7 +183,7 @@ impl Watcher {
     }
 
     fn finish_record(&self, pending: PendingRecord, end: WatchEnd) {
-        let request = self.request(pending.start_revision);
+        let request = self.history_request(pending.start_revision);
         let outcome = Outcome::Ok(Answer {
             revision: pending.created_revision,
             reply: Reply::Watch {
@@ -205,7 +206,7 @@ impl Watcher {
         Keys::Prefix(self.recorder.prefix().to_owned())
     }
 
-    fn request(&self, start_revision: Option<u64>) -> Request {
+    fn history_request(&self, start_revision: Option<u64>) -> Request {
         Request::Watch {
             watch: self.watch_id,
             keys: self.keys(),
@@ -224,7 +225,7 @@ impl Watcher {
     }
 
     /// A new client for the current nodes, and the name of its endpoint in the history.
-    fn client(&mut self) -> anyhow::Result<(Client, String)> {
+    fn new_client(&mut self) -> anyhow::Result<(Client, String)> {
         let endpoints = self.endpoints.borrow_and_update().clone();
         match self.pinned_node {
             None => Ok((workload_client(&endpoints)?, ANY_ENDPOINT.to_owned())),
@@ -242,17 +243,17 @@ impl Watcher {
 fn to_history_event(event: mvccpb::Event) -> Event {
     let deleted = event.r#type() == EventType::Delete;
     let kv = event.kv.unwrap_or_default();
-    let prev = event.prev_kv.map(wire::key_value);
+    let prev = event.prev_kv.map(to_history_key_value);
 
     if deleted {
         Event::Delete {
-            key: wire::text(&kv.key),
+            key: to_text(&kv.key),
             revision: kv.mod_revision.cast_unsigned(),
             prev,
         }
     } else {
         Event::Put {
-            kv: wire::key_value(kv),
+            kv: to_history_key_value(kv),
             prev,
         }
     }
