@@ -1,22 +1,24 @@
 //! A common form for KV operations: each request is a transaction, and each response is that of a
 //! transaction.
 //!
-//! The operations come from a recorded history, in which a `Record` is a request with its outcome,
-//! and a `Test` is the condition of a compare. A set consists of the keys under one prefix, one key
-//! for each element.
+//! The operations come from a recorded history, in which a `Record` is a request with its outcome.
+//! A set consists of the keys under one prefix, one key for each element.
 
 use std::borrow::Cow;
 
-use crate::history::{KeyValue, Keys, Op, OpReply, Record, Reply, Request, Test};
+use crate::history::{
+    KeyValue, Keys, Op, OpReply, Record, Reply, Request, Test as RecordedCondition,
+};
 
-/// A KV operation.
+/// A KV operation as a transaction. It executes `then` if each key in `compares` meets its
+/// condition, and `otherwise` if not.
 pub(crate) struct KvCall<'a> {
     pub(crate) compares: Vec<(&'a str, Condition<'a>)>,
     pub(crate) then: Vec<CallOp<'a>>,
     pub(crate) otherwise: Vec<CallOp<'a>>,
 }
 
-/// A condition of a transaction.
+/// A property of a key, and the value that it must equal.
 #[derive(Clone, Copy)]
 pub(crate) enum Condition<'a> {
     Value(&'a str),
@@ -81,16 +83,16 @@ impl<'a> KvCall<'a> {
                 key,
                 expected,
                 value,
-            } => KvCall {
-                compares: vec![(
-                    key,
-                    expected
-                        .as_deref()
-                        .map_or(Condition::Version(0), Condition::Value),
-                )],
-                then: vec![put_op(key, value, None)],
-                otherwise: Vec::new(),
-            },
+            } => {
+                let key_is_absent = Condition::Version(0);
+                let condition = expected.as_deref().map_or(key_is_absent, Condition::Value);
+                let lease = None;
+                KvCall {
+                    compares: vec![(key, condition)],
+                    then: vec![put_op(key, value, lease)],
+                    otherwise: Vec::new(),
+                }
+            }
             Request::Txn(txn) => KvCall {
                 compares: txn
                     .compares
@@ -186,13 +188,13 @@ impl<'a> From<&'a Keys> for KeySpan<'a> {
     }
 }
 
-impl<'a> From<&'a Test> for Condition<'a> {
-    fn from(test: &'a Test) -> Condition<'a> {
-        match test {
-            Test::Value(value) => Condition::Value(value),
-            Test::Version(version) => Condition::Version(*version),
-            Test::CreateRevision(revision) => Condition::CreateRevision(*revision),
-            Test::ModRevision(revision) => Condition::ModRevision(*revision),
+impl<'a> From<&'a RecordedCondition> for Condition<'a> {
+    fn from(condition: &'a RecordedCondition) -> Condition<'a> {
+        match condition {
+            RecordedCondition::Value(value) => Condition::Value(value),
+            RecordedCondition::Version(version) => Condition::Version(*version),
+            RecordedCondition::CreateRevision(revision) => Condition::CreateRevision(*revision),
+            RecordedCondition::ModRevision(revision) => Condition::ModRevision(*revision),
         }
     }
 }

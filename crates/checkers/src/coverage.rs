@@ -17,10 +17,10 @@ pub(crate) fn check(history: &[Record], settings: &Settings) -> Check {
         ));
     }
     for fault in &settings.faults {
-        let has_operation = history
+        let overlaps_an_operation = history
             .iter()
             .any(|record| record.start_ns < fault.end_ns && record.end_ns > fault.start_ns);
-        if !has_operation {
+        if !overlaps_an_operation {
             reasons.push(format!(
                 "no operation ran during the fault \"{}\"",
                 fault.what
@@ -47,7 +47,8 @@ mod tests {
     use super::*;
     use crate::{Answer, Fault, Outcome, Reply, Request};
 
-    fn put(start_ns: u64, end_ns: u64) -> Record {
+    fn put_during(time_ns: std::ops::Range<u64>) -> Record {
+        let (start_ns, end_ns) = (time_ns.start, time_ns.end);
         Record {
             client: 1,
             endpoint: "n1".into(),
@@ -80,15 +81,20 @@ mod tests {
 
     #[test]
     fn run_with_operations_during_its_fault_passes() {
+        let history = [put_during(1..5), put_during(6..9)];
+        let (operations_min, fault_ns) = (2, 4..5);
         assert_eq!(
-            check(&[put(1, 5), put(6, 9)], &settings(2, 4..5)).verdict,
+            check(&history, &settings(operations_min, fault_ns)).verdict,
             Verdict::Ok
         );
     }
 
     #[test]
     fn short_run_that_is_idle_during_a_fault_is_undecided() {
-        let Verdict::Undecided { why } = check(&[put(1, 5), put(6, 9)], &settings(3, 5..6)).verdict
+        let history = [put_during(1..5), put_during(6..9)];
+        let (operations_min, fault_ns) = (3, 5..6);
+        let Verdict::Undecided { why } =
+            check(&history, &settings(operations_min, fault_ns)).verdict
         else {
             panic!("accepted");
         };

@@ -27,11 +27,12 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
 
     let mismatch = by_revisions.values().find_map(|hashes| {
         let (first, hash) = hashes.first()?;
-        let (other, _) = hashes.iter().find(|(_, other)| other != hash)?;
+        let (other, _) = hashes.iter().find(|(_, other_hash)| other_hash != hash)?;
         Some(format!(
             "two different hashes of the same revisions:\n{first}\n{other}"
         ))
     });
+    // The hashes prove something only if two different nodes hashed the same revisions.
     let has_compared_nodes = by_revisions.values().any(|hashes| {
         let (first, _) = hashes[0];
         hashes

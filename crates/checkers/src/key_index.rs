@@ -40,7 +40,7 @@ impl KeyIndex {
     /// The number of a key; `None` if no request puts it and no response contains it.
     pub(crate) fn id(&self, key: &str) -> Option<KeyId> {
         self.0
-            .binary_search_by(|name| (**name).cmp(key))
+            .binary_search_by(|candidate| (**candidate).cmp(key))
             .ok()
             .map(|index| index as KeyId)
     }
@@ -50,13 +50,14 @@ impl KeyIndex {
         match span {
             KeySpan::Key(key) => self.id(key).map_or(0..0, |id| id..id + 1),
             KeySpan::Prefix(prefix) => {
-                let first = self.0.partition_point(|name| **name < *prefix);
-                let count = self.0[first..].partition_point(|name| name.starts_with(prefix));
+                let first = self.0.partition_point(|key| **key < *prefix);
+                let count = self.0[first..].partition_point(|key| key.starts_with(prefix));
                 first as KeyId..(first + count) as KeyId
             }
         }
     }
 
+    /// Like [`Self::ids`], for the key or prefix of a recorded request.
     pub(crate) fn ids_matching(&self, keys: &Keys) -> Range<KeyId> {
         self.ids(keys.into())
     }
@@ -77,13 +78,13 @@ impl KvCall<'_> {
     }
 }
 
-/// The key that a client has while it waits for a lock and while it holds it.
+/// The key that exists while the client with this lease waits for the lock `name` or holds it.
 pub(crate) fn lock_owner_key(name: &str, lease: i64) -> String {
     format!("{name}/{lease:x}")
 }
 
 /// Calls `visit` for every key that the request may create or that the response contains. A key
-/// that is only asked for, compared or deleted never exists, and needs no number.
+/// that is only read, compared or deleted never exists, and needs no number.
 fn for_each_key(record: &Record, visit: &mut impl FnMut(&str)) {
     if let Some(call) = KvCall::from_request(&record.request) {
         for op in call.then.iter().chain(&call.otherwise) {

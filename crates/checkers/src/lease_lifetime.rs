@@ -14,7 +14,7 @@ pub(crate) struct LeaseLifetime<'a> {
     /// it.
     earliest_expiry: Option<(u64, &'a Record)>,
     /// The earliest time at which it could have been revoked.
-    revoked_ns: Option<u64>,
+    earliest_revoke_ns: Option<u64>,
     /// When a client first saw that the lease had ended, and how.
     observed_end: Option<(u64, String)>,
 }
@@ -32,13 +32,17 @@ pub(crate) fn lease_lifetimes(history: &[Record]) -> BTreeMap<i64, LeaseLifetime
                     lifetimes
                         .entry(*lease)
                         .or_default()
-                        .record_ttl(record, ttl_s);
+                        .observe_ttl(record, ttl_s);
                 }
             }
             (Request::LeaseRevoke { lease }, Outcome::Ok(_) | Outcome::Unknown(_)) => {
                 let lifetime = lifetimes.entry(*lease).or_default();
-                lifetime.revoked_ns =
-                    Some(lifetime.revoked_ns.unwrap_or(u64::MAX).min(record.start_ns));
+                lifetime.earliest_revoke_ns = Some(
+                    lifetime
+                        .earliest_revoke_ns
+                        .unwrap_or(u64::MAX)
+                        .min(record.start_ns),
+                );
             }
             _ => {}
         }
@@ -50,17 +54,17 @@ impl<'a> LeaseLifetime<'a> {
     /// Until when the lease certainly existed; 0 if no grant or renewal was acknowledged.
     pub(crate) fn guaranteed_until_ns(&self) -> u64 {
         let expiry_ns = self.earliest_expiry.map_or(0, |(expiry_ns, _)| expiry_ns);
-        expiry_ns.min(self.revoked_ns.unwrap_or(u64::MAX))
+        expiry_ns.min(self.earliest_revoke_ns.unwrap_or(u64::MAX))
     }
 
     pub(crate) fn was_granted(&self) -> bool {
         self.earliest_expiry.is_some()
     }
 
-    /// Records the response to a grant or renewal. A TTL of 0 means that the lease does not exist.
-    fn record_ttl(&mut self, record: &'a Record, ttl_s: u64) {
+    /// Handles the response to a grant or renewal. A TTL of 0 means that the lease does not exist.
+    fn observe_ttl(&mut self, record: &'a Record, ttl_s: u64) {
         if ttl_s == 0 {
-            self.record_end(record.end_ns, || record.to_string());
+            self.observe_end(record.end_ns, || record.to_string());
             return;
         }
 
@@ -74,8 +78,8 @@ impl<'a> LeaseLifetime<'a> {
         }
     }
 
-    /// Records that a client knew at this time that the lease had ended. The earliest time is kept.
-    pub(crate) fn record_end(&mut self, at_ns: u64, evidence: impl FnOnce() -> String) {
+    /// Notes that a client knew at this time that the lease had ended. The earliest time is kept.
+    pub(crate) fn observe_end(&mut self, at_ns: u64, evidence: impl FnOnce() -> String) {
         if self
             .observed_end
             .as_ref()
@@ -94,8 +98,8 @@ impl<'a> LeaseLifetime<'a> {
         };
 
         let may_be_revoked = self
-            .revoked_ns
-            .is_some_and(|revoked_ns| revoked_ns < *ended_ns);
+            .earliest_revoke_ns
+            .is_some_and(|earliest_revoke_ns| earliest_revoke_ns < *ended_ns);
         if *ended_ns >= expiry_ns || may_be_revoked {
             return Verdict::Ok;
         }

@@ -9,8 +9,8 @@ use crate::revisions::{ReplayResult, RevisionTimes};
 use crate::{Check, Verdict};
 
 /// Returns `None` if no lease was granted. `replay` is the result of replaying the history on a
-/// model of the store, or `None` if that failed. `revision_times` says when each revision was
-/// known.
+/// model of the store, or `None` if that failed. `revision_times` says when a client first saw
+/// each revision.
 pub(crate) fn check(
     history: &[Record],
     revision_times: &RevisionTimes,
@@ -37,12 +37,13 @@ pub(crate) fn check(
                 lifetimes.get_mut(&lease),
                 revision_times.first_known_ns(revision),
             ) {
-                lifetime.record_end(at_ns, || {
+                lifetime.observe_end(at_ns, || {
                     format!("its keys were deleted at revision {revision}, which a client had seen by then")
                 });
             }
         }
-        // A violation that only the replay shows is undecided if another replay might avoid it.
+        // The replay chose one order of the operations. A violation in that order counts as
+        // undecided if another order might avoid it.
         verdicts.push(match worst_verdict(&lifetimes) {
             Verdict::Violation { explanation } => replay.violation_verdict(explanation),
             other => other,

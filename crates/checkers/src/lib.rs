@@ -40,7 +40,7 @@ pub fn check(history: &[Record], settings: &Settings) -> Report {
     run_checkers(history, settings, &OutsideWrites::default())
 }
 
-fn run_checkers(history: &[Record], settings: &Settings, outside: &OutsideWrites) -> Report {
+fn run_checkers(history: &[Record], settings: &Settings, outside_writes: &OutsideWrites) -> Report {
     let count_outcomes = |predicate: fn(&Outcome) -> bool| {
         history
             .iter()
@@ -50,19 +50,20 @@ fn run_checkers(history: &[Record], settings: &Settings, outside: &OutsideWrites
 
     let key_index = KeyIndex::from_history(history);
     let revision_times = RevisionTimes::from_history(history);
+    // Whether clients that the history does not record also wrote to the cluster.
     let has_outside_writers = settings.strangers;
-    let revisions = revisions::check(
+    let revision_checks = revisions::check(
         history,
         &key_index,
         &revision_times,
-        has_outside_writers.then_some(outside),
+        has_outside_writers.then_some(outside_writes),
     );
     // The model's replay of the history, which later checkers compare with.
-    let replay = revisions.replay.as_ref();
+    let replay = revision_checks.replay.as_ref();
 
     let mut checks = vec![coverage::check(history, settings)];
     checks.extend(registers::check(history));
-    checks.extend(revisions.checks);
+    checks.extend(revision_checks.checks);
     checks.extend(sets::check(history));
     checks.extend(watch::check(history, &key_index, replay));
     checks.extend(locks::check(history, &key_index, &revision_times, replay));

@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::call::KeySpan;
 use crate::history::{Keys, Outcome, Record, Reply, Request};
-use crate::key_index::KeyIndex;
+use crate::key_index::{KeyId, KeyIndex};
 use crate::lease_lifetime::{LeaseLifetime, lease_lifetimes};
 use crate::revisions::{ReplayResult, RevisionTimes};
 use crate::{Check, Verdict};
 
 /// A period in which a client held a lock.
 struct LockHold<'a> {
+    /// The request that acquired the lock.
     record: &'a Record,
+    /// The owner's key, which exists while it waits for the lock or holds it.
     key: &'a str,
     fencing_token: u64,
     /// The lock was certainly held from `from_ns` until `until_ns`.
@@ -20,9 +22,22 @@ struct LockHold<'a> {
     until_ns: u64,
 }
 
+/// The period in which a request to release a lock can have taken effect.
+struct ReleasePeriod {
+    start_ns: u64,
+    end_ns: u64,
+}
+
+/// An owner's key, from its creation to its deletion.
+struct OwnerKey {
+    id: KeyId,
+    /// `u64::MAX` if the key was never deleted.
+    delete_revision: u64,
+}
+
 /// Returns `None` if no lock was acquired. `replay` has the changes of each revision, if the
 /// history could be replayed on a model of the store. `key_index` maps keys to the IDs in those
-/// changes, and `revision_times` says when each revision was known.
+/// changes, and `revision_times` says which revisions can have existed at a given time.
 pub(crate) fn check(
     history: &[Record],
     key_index: &KeyIndex,
@@ -75,8 +90,8 @@ fn collect_holds(history: &[Record]) -> BTreeMap<&str, Vec<LockHold<'_>>> {
             // The earliest time at which this hold can have been released. A release that ended
             // before the acquisition belongs to an earlier hold with the same key.
             let released_ns = key_releases
-                .filter(|(_, end_ns)| *end_ns >= record.end_ns)
-                .map(|(start_ns, _)| record.end_ns.max(*start_ns))
+                .filter(|release| release.end_ns >= record.end_ns)
+                .map(|release| record.end_ns.max(release.start_ns))
                 .min();
             // Without a known lease, the period in which the lock was certainly held is empty.
             let lease_end_ns = lease
@@ -102,8 +117,8 @@ fn collect_holds(history: &[Record]) -> BTreeMap<&str, Vec<LockHold<'_>>> {
 /// For each owner's key, the periods in which it could have been released. A release with an
 /// unknown outcome can take effect at any time, even after the same owner has acquired the lock
 /// again.
-fn collect_releases(history: &[Record]) -> HashMap<&str, Vec<(u64, u64)>> {
-    let mut releases: HashMap<&str, Vec<(u64, u64)>> = HashMap::new();
+fn collect_releases(history: &[Record]) -> HashMap<&str, Vec<ReleasePeriod>> {
+    let mut releases: HashMap<&str, Vec<ReleasePeriod>> = HashMap::new();
     for record in history {
         let key = match &record.request {
             Request::LockRelease { key, .. }
@@ -118,10 +133,10 @@ fn collect_releases(history: &[Record]) -> HashMap<&str, Vec<(u64, u64)>> {
             Outcome::Failed(_) => continue,
         };
 
-        releases
-            .entry(key)
-            .or_default()
-            .push((record.start_ns, end_ns));
+        releases.entry(key).or_default().push(ReleasePeriod {
+            start_ns: record.start_ns,
+            end_ns,
+        });
     }
     releases
 }
@@ -133,24 +148,28 @@ fn find_fencing_violation(holds: &[LockHold<'_>]) -> Option<String> {
     by_start.sort_unstable_by_key(|hold| hold.record.start_ns);
     let mut by_acquisition = holds.iter().peekable();
 
-    let mut largest: Option<&LockHold<'_>> = None;
+    // Of the holds that were acquired before `hold` was requested, the one with the largest token.
+    let mut largest_earlier: Option<&LockHold<'_>> = None;
     for hold in by_start {
         while let Some(earlier) =
             by_acquisition.next_if(|earlier| earlier.from_ns < hold.record.start_ns)
         {
-            if largest.is_none_or(|largest| earlier.fencing_token > largest.fencing_token) {
-                largest = Some(earlier);
+            if largest_earlier
+                .is_none_or(|largest_earlier| earlier.fencing_token > largest_earlier.fencing_token)
+            {
+                largest_earlier = Some(earlier);
             }
         }
 
         // An equal token is allowed if the same owner acquires the lock again.
-        if let Some(largest) = largest
-            && (hold.fencing_token < largest.fencing_token
-                || (hold.fencing_token == largest.fencing_token && hold.key != largest.key))
+        if let Some(largest_earlier) = largest_earlier
+            && (hold.fencing_token < largest_earlier.fencing_token
+                || (hold.fencing_token == largest_earlier.fencing_token
+                    && hold.key != largest_earlier.key))
         {
             return Some(format!(
                 "the fencing token of an owner is not larger than that of an earlier one:\n{}\n{}",
-                largest.record, hold.record
+                largest_earlier.record, hold.record
             ));
         }
     }
@@ -189,29 +208,37 @@ fn find_queue_violation(
     revision_times: &RevisionTimes,
     replay: &ReplayResult<'_>,
 ) -> Option<String> {
-    let owner_keys = key_index.ids(KeySpan::Prefix(&format!("{lock}/")));
-    // By creation revision: the key, and the revision that deleted it, or `u64::MAX` if none did.
-    let mut lifetimes: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
+    let owner_key_ids = key_index.ids(KeySpan::Prefix(&format!("{lock}/")));
+    let mut keys_by_create_revision: BTreeMap<u64, OwnerKey> = BTreeMap::new();
     for change in replay
         .changes
         .iter()
-        .filter(|change| owner_keys.contains(&change.key))
+        .filter(|change| owner_key_ids.contains(&change.key))
     {
         match (change.before, change.after) {
             (None, Some(after)) => {
-                lifetimes.insert(after.create_revision, (change.key, u64::MAX));
+                let created = OwnerKey {
+                    id: change.key,
+                    delete_revision: u64::MAX,
+                };
+                keys_by_create_revision.insert(after.create_revision, created);
             }
             (Some(before), None) => {
-                lifetimes.insert(before.create_revision, (change.key, change.revision));
+                let deleted = OwnerKey {
+                    id: change.key,
+                    delete_revision: change.revision,
+                };
+                keys_by_create_revision.insert(before.create_revision, deleted);
             }
             _ => {}
         }
     }
 
     holds.iter().find_map(|hold| {
-        let Some((_, deleted_at)) = lifetimes
+        // A fencing token is the revision that created the owner's key.
+        let Some(owner_key) = keys_by_create_revision
             .get(&hold.fencing_token)
-            .filter(|(key, _)| key_index.key(*key) == hold.key)
+            .filter(|key| key_index.key(key.id) == hold.key)
         else {
             return Some(format!(
                 "no key was created at the revision of this fencing token:\n{}",
@@ -219,17 +246,18 @@ fn find_queue_violation(
             ));
         };
 
-        // The latest revision at which the lock can have been granted.
-        let granted_by = revision_times.max_revision_at(hold.record.end_ns);
-        let (_, (older_key, older_deleted_at)) = lifetimes
+        let (_, last_older_key) = keys_by_create_revision
             .range(..hold.fencing_token)
-            .max_by_key(|(_, (_, older_deleted_at))| *older_deleted_at)?;
-        // The lock was also granted before the owner's own key was deleted. All older keys must
-        // have been gone by then.
-        (*older_deleted_at > granted_by.min(deleted_at - 1)).then(|| {
+            .max_by_key(|(_, key)| key.delete_revision)?;
+        // The lock was granted before the response arrived, and before the owner's key was deleted.
+        // All older keys must have been deleted by then.
+        let latest_grant_revision = revision_times
+            .max_revision_at(hold.record.end_ns)
+            .min(owner_key.delete_revision - 1);
+        (last_older_key.delete_revision > latest_grant_revision).then(|| {
             format!(
                 "the older key {} still existed when the lock was granted:\n{}",
-                key_index.key(*older_key),
+                key_index.key(last_older_key.id),
                 hold.record
             )
         })

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 /// The revisions that clients outside the history created, according to a watch on the whole store.
-/// The default covers no revision, and so rules nothing out.
+/// The default stands for a watch that covered no revision, so any revision may be theirs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutsideWrites {
     /// The watch began after this revision.
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
     use crate::{Answer, Outcome, Record, Reply, Request, Settings};
 
-    fn put(revision: u64) -> Record {
+    fn put_at_revision(revision: u64) -> Record {
         Record {
             client: 1,
             endpoint: "n1".into(),
@@ -56,18 +56,24 @@ mod tests {
             ..Settings::default()
         };
 
-        for (through, revisions, should_pass) in [
+        // The history lacks revisions 3 and 4. Each must be a known outside write, or come after
+        // the end of the watch.
+        for (last_watched_revision, revisions, should_pass) in [
             (5, vec![3, 4], true),
             (5, vec![3], false),
             (3, vec![3], true),
         ] {
             let outside = OutsideWrites {
                 after: 1,
-                through,
+                through: last_watched_revision,
                 revisions: revisions.into_iter().collect(),
             };
 
-            let report = crate::internals::check(&[put(2), put(5)], &settings, &outside);
+            let report = crate::internals::check(
+                &[put_at_revision(2), put_at_revision(5)],
+                &settings,
+                &outside,
+            );
             assert_eq!(report.passed(), should_pass, "{outside:?}: {report}");
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Check, Outcome, Record, Request, Verdict, history::ANY};
+use crate::{Check, Outcome, Record, Request, Verdict, history::ANY as ANY_ENDPOINT};
 
 /// The endpoint of a client that connects through the balancer, and can therefore reach any node.
 pub const BALANCER_ENDPOINT: &str = "the balancer";
@@ -17,7 +17,7 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
     let mut records_by_node: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
     for record in history
         .iter()
-        .filter(|record| record.endpoint != ANY && record.endpoint != BALANCER_ENDPOINT)
+        .filter(|record| record.endpoint != ANY_ENDPOINT && record.endpoint != BALANCER_ENDPOINT)
     {
         records_by_node
             .entry(&record.endpoint)
@@ -28,13 +28,14 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
     let mut checked = 0;
     let mut violations = Vec::new();
     for records in records_by_node.into_values() {
-        let acknowledged = acknowledged_writes(&records);
+        let latest_writes = latest_write_by_time(&records);
         for read in records
             .into_iter()
             .filter(|record| is_read(&record.request))
         {
-            let earlier_count = acknowledged.partition_point(|(end_ns, _)| *end_ns < read.start_ns);
-            let Some(&(_, write)) = acknowledged[..earlier_count].last() else {
+            let earlier_count =
+                latest_writes.partition_point(|(end_ns, _)| *end_ns < read.start_ns);
+            let Some(&(_, write)) = latest_writes[..earlier_count].last() else {
                 continue;
             };
 
@@ -56,9 +57,9 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
     })
 }
 
-/// When a node acknowledged writes, in order, each with the write that had the latest revision up
-/// to then.
-fn acknowledged_writes<'a>(records: &[&'a Record]) -> Vec<(u64, &'a Record)> {
+/// For each write that a node acknowledged, in time order: the time of the acknowledgement, and the
+/// write with the highest revision that the node had acknowledged by then.
+fn latest_write_by_time<'a>(records: &[&'a Record]) -> Vec<(u64, &'a Record)> {
     let mut writes: Vec<&Record> = records
         .iter()
         .copied()
@@ -67,16 +68,16 @@ fn acknowledged_writes<'a>(records: &[&'a Record]) -> Vec<(u64, &'a Record)> {
     writes.sort_by_key(|record| record.end_ns);
 
     let mut latest: Option<&Record> = None;
-    let mut acknowledged = Vec::with_capacity(writes.len());
+    let mut latest_writes = Vec::with_capacity(writes.len());
     for write in writes {
         if response_revision(write) >= latest.map_or(0, response_revision) {
             latest = Some(write);
         }
         if let Some(latest) = latest {
-            acknowledged.push((write.end_ns, latest));
+            latest_writes.push((write.end_ns, latest));
         }
     }
-    acknowledged
+    latest_writes
 }
 
 fn response_revision(record: &Record) -> u64 {
@@ -129,6 +130,10 @@ mod tests {
     use super::*;
     use crate::{Answer, Reply, history::Keys};
 
+    const READ_START_NS: u64 = 5;
+    /// The revision argument of a read of the current state.
+    const CURRENT: Option<u64> = None;
+
     fn record(endpoint: &str, start_ns: u64, request: Request, outcome: Outcome) -> Record {
         Record {
             client: 1,
@@ -140,6 +145,7 @@ mod tests {
         }
     }
 
+    /// A put that `endpoint` acknowledged with `revision`.
     fn put(endpoint: &str, start_ns: u64, revision: u64) -> Record {
         let request = Request::Put {
             key: "k".into(),
@@ -164,7 +170,7 @@ mod tests {
         record(endpoint, start_ns, request, outcome)
     }
 
-    fn read_outcome(revision: u64) -> Outcome {
+    fn answered_at_revision(revision: u64) -> Outcome {
         let reply = Reply::Read(Vec::new());
         Outcome::Ok(Answer { revision, reply })
     }
@@ -180,17 +186,30 @@ mod tests {
         let history = [
             put("n1", 0, 7),
             put("n2", 0, 3),
-            read("n2", 5, None, read_outcome(3)),
+            read("n2", READ_START_NS, CURRENT, answered_at_revision(3)),
         ];
         assert_eq!(verdict(&history), Verdict::Ok);
+
+        // It is not known which nodes handled these requests.
         assert_eq!(
-            check(&[put(ANY, 0, 7), read(ANY, 5, None, read_outcome(3))]),
+            check(&[
+                put(ANY_ENDPOINT, 0, 7),
+                read(
+                    ANY_ENDPOINT,
+                    READ_START_NS,
+                    CURRENT,
+                    answered_at_revision(3)
+                )
+            ]),
             None
         );
 
         // The read and the write were concurrent.
         assert_eq!(
-            check(&[put("n1", 5, 7), read("n1", 5, None, read_outcome(3))]),
+            check(&[
+                put("n1", READ_START_NS, 7),
+                read("n1", READ_START_NS, CURRENT, answered_at_revision(3))
+            ]),
             None
         );
     }
@@ -200,19 +219,25 @@ mod tests {
         let stale_read = [
             put("n1", 0, 7),
             put("n1", 2, 6),
-            read("n1", 5, None, read_outcome(6)),
+            read("n1", READ_START_NS, CURRENT, answered_at_revision(6)),
         ];
         assert!(matches!(verdict(&stale_read), Verdict::Violation { .. }));
 
         let rejected =
             Outcome::Failed("etcdserver: mvcc: required revision is a future revision".into());
-        let acknowledged_revision = [put("n1", 0, 7), read("n1", 5, Some(7), rejected.clone())];
+        let acknowledged_revision = [
+            put("n1", 0, 7),
+            read("n1", READ_START_NS, Some(7), rejected.clone()),
+        ];
         assert!(matches!(
             verdict(&acknowledged_revision),
             Verdict::Violation { .. }
         ));
 
-        let future_revision = [put("n1", 0, 7), read("n1", 5, Some(8), rejected)];
+        let future_revision = [
+            put("n1", 0, 7),
+            read("n1", READ_START_NS, Some(8), rejected),
+        ];
         assert_eq!(verdict(&future_revision), Verdict::Ok);
     }
 }

@@ -11,14 +11,14 @@ pub type Contents = BTreeMap<String, String>;
 /// The writes of each revision that has any: a key, and its value unless it is deleted.
 pub type Writes = BTreeMap<u64, Vec<(String, Option<String>)>>;
 
-/// A request for the keys.
+/// An undo, revert or import of the checked keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rewrite {
     /// Reverses a revision. If its keys have changed since, the request is refused unless the flag
     /// (force) is set.
     Undo(u64, bool),
-    /// Makes all keys what they were at a revision.
+    /// Restores all keys to their state at a revision.
     Revert(u64),
     /// Writes these keys. If the flag (prune) is set, all other keys are deleted.
     Import(Contents, bool),
@@ -36,6 +36,14 @@ pub enum Ending {
     Refused,
     /// The request may have been executed.
     Unknown,
+}
+
+/// A request that may have been executed.
+#[derive(Clone, Copy)]
+struct UnknownRequest<'a> {
+    rewrite: &'a Rewrite,
+    /// The revision that the request is assumed to have written.
+    assigned_revision: Option<u64>,
 }
 
 /// The contents of the keys at every revision.
@@ -60,14 +68,17 @@ impl HistoryModel<'_> {
 
     fn contents_at(&self, revision: u64) -> &Contents {
         let entry = self.contents.range(..=revision).next_back();
-        entry.expect("revision 0 is there").1
+        let (_, contents) = entry.expect("revision 0 is there");
+        contents
     }
 
-    /// What a request makes of the contents at a revision; `None` if it must be refused.
+    /// The contents after executing a request on those at `revision`; `None` if it must be refused.
     fn expected_contents(&self, rewrite: &Rewrite, revision: u64) -> Option<Contents> {
         let mut contents = self.contents_at(revision).clone();
         match rewrite {
-            Rewrite::Undo(past, _) | Rewrite::Revert(past) if *past > revision => return None,
+            Rewrite::Undo(target, _) | Rewrite::Revert(target) if *target > revision => {
+                return None;
+            }
             Rewrite::Undo(undone, force) => {
                 for (key, value) in self.writes.get(undone).into_iter().flatten() {
                     if !force && contents.get(key) != value.as_ref() {
@@ -76,9 +87,9 @@ impl HistoryModel<'_> {
                     put_or_delete(&mut contents, key, self.contents_at(undone - 1).get(key));
                 }
             }
-            Rewrite::Revert(to) => contents.clone_from(self.contents_at(*to)),
-            Rewrite::Import(keys, true) => contents.clone_from(keys),
-            Rewrite::Import(keys, false) => contents.extend(keys.clone()),
+            Rewrite::Revert(target) => contents.clone_from(self.contents_at(*target)),
+            Rewrite::Import(keys, prune) if *prune => contents.clone_from(keys),
+            Rewrite::Import(keys, _) => contents.extend(keys.clone()),
         }
         Some(contents)
     }
@@ -90,24 +101,28 @@ impl HistoryModel<'_> {
                 == Some(self.contents_at(revision))
     }
 
-    /// Finds one of the `unknown` requests for a revision, if necessary by reassigning the requests
-    /// of other revisions. Each request is paired with the revision that it is assigned to so far.
-    /// `tried` has the indexes that this search has visited. Returns whether a request was found.
+    /// Assigns a request with an unknown outcome to a revision that it explains, and returns
+    /// whether there is one. A request that is already assigned can be taken if another request is
+    /// found for its revision, as in the augmenting-path algorithm for bipartite matching. `tried`
+    /// has the indexes that this search has visited.
     fn assign_request(
         &self,
         revision: u64,
-        unknown: &mut [(&Rewrite, Option<u64>)],
+        unknown_requests: &mut [UnknownRequest<'_>],
         tried: &mut BTreeSet<usize>,
     ) -> bool {
-        for index in 0..unknown.len() {
-            let (rewrite, assigned_revision) = unknown[index];
+        for index in 0..unknown_requests.len() {
+            let UnknownRequest {
+                rewrite,
+                assigned_revision,
+            } = unknown_requests[index];
             let is_assignable = self.explains_revision(rewrite, revision)
                 && tried.insert(index)
                 && assigned_revision.is_none_or(|assigned_revision| {
-                    self.assign_request(assigned_revision, unknown, tried)
+                    self.assign_request(assigned_revision, unknown_requests, tried)
                 });
             if is_assignable {
-                unknown[index].1 = Some(revision);
+                unknown_requests[index].assigned_revision = Some(revision);
                 return true;
             }
         }
@@ -122,15 +137,15 @@ fn put_or_delete(contents: &mut Contents, key: &str, value: Option<&String>) {
     };
 }
 
-/// Checks that the requests, which are all that wrote these keys, have done what they say, each in
-/// one revision. No key may have a lease.
+/// Checks that each request had the effect that its outcome reports, in a single revision, and that
+/// the requests explain all `writes`. Nothing else may write these keys, and none may have a lease.
 ///
 /// # Errors
 /// The first violation.
 pub fn check(requests: &[(Rewrite, Ending)], writes: &Writes) -> Result<(), String> {
     let model = HistoryModel::new(writes);
     let mut unexplained: BTreeSet<u64> = writes.keys().copied().collect();
-    let mut unknown = Vec::new();
+    let mut unknown_requests = Vec::new();
 
     for (rewrite, outcome) in requests {
         let is_consistent = match *outcome {
@@ -143,7 +158,10 @@ pub fn check(requests: &[(Rewrite, Ending)], writes: &Writes) -> Result<(), Stri
             }
             Ending::Refused => true,
             Ending::Unknown => {
-                unknown.push((rewrite, None));
+                unknown_requests.push(UnknownRequest {
+                    rewrite,
+                    assigned_revision: None,
+                });
                 true
             }
         };
@@ -156,7 +174,7 @@ pub fn check(requests: &[(Rewrite, Ending)], writes: &Writes) -> Result<(), Stri
     }
 
     for revision in unexplained {
-        if !model.assign_request(revision, &mut unknown, &mut BTreeSet::new()) {
+        if !model.assign_request(revision, &mut unknown_requests, &mut BTreeSet::new()) {
             return Err(format!(
                 "no request explains revision {revision}: {:?}",
                 writes[&revision]
@@ -177,16 +195,17 @@ mod tests {
         let unforced_undo = |revision| Rewrite::Undo(revision, false);
         let import =
             |value: &str| Rewrite::Import([("a".to_owned(), value.to_owned())].into(), prune);
+        // Two imports set the key at revisions 2 and 3. The cases must explain its deletion at 5.
         let values = [(2, Some("1")), (3, Some("2")), (5, None)];
         let writes: Writes = values
             .map(|(revision, value)| (revision, vec![("a".to_owned(), value.map(str::to_owned))]))
             .into();
-        let passes_with = |last: &[(Rewrite, Ending)]| {
-            let first = [
+        let passes_with = |later_requests: &[(Rewrite, Ending)]| {
+            let imports = [
                 (import("1"), Ending::Wrote(2)),
                 (import("2"), Ending::Unknown),
             ];
-            check(&[&first, last].concat(), &writes).is_ok()
+            check(&[&imports, later_requests].concat(), &writes).is_ok()
         };
 
         assert!(passes_with(&[(Rewrite::Revert(1), Ending::Wrote(5))]));
@@ -203,11 +222,14 @@ mod tests {
             !passes_with(&[(unforced_undo(3), Ending::Wrote(5))]),
             "another value"
         );
+        // No request explains revision 5.
         assert!(!passes_with(&[(Rewrite::Revert(1), Ending::Refused)]));
+        // Two requests claim revision 5.
         assert!(!passes_with(&[
             (Rewrite::Revert(1), Ending::Wrote(5)),
             (Rewrite::Revert(1), Ending::Wrote(5))
         ]));
+        // At revision 4, a revert to revision 2 would have changed the key.
         assert!(!passes_with(&[
             (Rewrite::Revert(1), Ending::Wrote(5)),
             (Rewrite::Revert(2), Ending::Needless(4))

@@ -1,5 +1,5 @@
 //! Checks sets that only grow: acknowledged elements are never lost, and every element was added by
-//! a client.
+//! a client. A set consists of the keys under one prefix, one key for each element.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -9,10 +9,11 @@ use crate::{Check, Verdict};
 /// All operations on one set.
 #[derive(Default)]
 struct SetOperations<'a> {
-    /// By element, the operations that may have added it.
+    /// For each element, the operation that may have added it.
     adds: HashMap<&'a str, &'a Record>,
     /// The acknowledged elements, each with the time of its acknowledgement, and sorted by it.
     acknowledged: Vec<(u64, &'a str)>,
+    /// The answered reads, each with the elements that it returned.
     reads: Vec<(&'a Record, &'a [String])>,
 }
 

@@ -105,9 +105,10 @@ pub(crate) fn fully_watched_ranges(
     history: &[Record],
     key_index: &KeyIndex,
 ) -> impl Iterator<Item = (Range<KeyId>, u64, u64)> {
+    const NO_COMPACTIONS: &[Compaction] = &[];
     let sessions = history
         .iter()
-        .filter_map(|record| WatchSession::from_record(record, key_index, &[]));
+        .filter_map(|record| WatchSession::from_record(record, key_index, NO_COMPACTIONS));
     let ranges = sessions.map(|session| {
         (
             session.key_ids.clone(),

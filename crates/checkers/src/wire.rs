@@ -10,7 +10,7 @@ use kv_proto::etcdserverpb::{
 };
 use kv_proto::mvccpb;
 
-use crate::history::{Compare, KeyValue, Keys, Op, OpReply, Test, Txn};
+use crate::history::{Compare, KeyValue, Keys, Op, OpReply, Test as Condition, Txn};
 
 /// A read at `revision`, or of the current state if that is 0.
 pub fn range(keys: &Keys, serializable: bool, revision: u64) -> RangeRequest {
@@ -44,12 +44,12 @@ pub fn delete(keys: &Keys) -> DeleteRangeRequest {
     }
 }
 
-/// A transaction that writes `value` if the key has the `expected` one, or is missing if none is
-/// expected.
+/// A transaction that writes `value` if the key has the value `expected`. If `expected` is `None`,
+/// the key must not exist.
 pub fn compare_and_set(key: &str, expected: Option<&str>, value: &str) -> TxnRequest {
     let condition = match expected {
-        Some(expected) => Test::Value(expected.to_owned()),
-        None => Test::Version(0),
+        Some(expected) => Condition::Value(expected.to_owned()),
+        None => Condition::Version(0),
     };
 
     txn(&Txn {
@@ -76,20 +76,20 @@ pub fn txn(txn: &Txn) -> TxnRequest {
 }
 
 fn compare_to_wire(compare: &Compare) -> WireCompare {
-    let (target, union) = match &compare.is {
-        Test::Value(value) => (
+    let (target, expected) = match &compare.is {
+        Condition::Value(value) => (
             CompareTarget::Value,
             TargetUnion::Value(value.clone().into()),
         ),
-        Test::Version(version) => (
+        Condition::Version(version) => (
             CompareTarget::Version,
             TargetUnion::Version(version.cast_signed()),
         ),
-        Test::CreateRevision(revision) => (
+        Condition::CreateRevision(revision) => (
             CompareTarget::Create,
             TargetUnion::CreateRevision(revision.cast_signed()),
         ),
-        Test::ModRevision(revision) => (
+        Condition::ModRevision(revision) => (
             CompareTarget::Mod,
             TargetUnion::ModRevision(revision.cast_signed()),
         ),
@@ -100,7 +100,7 @@ fn compare_to_wire(compare: &Compare) -> WireCompare {
         target: target.into(),
         key: compare.key.clone().into(),
         range_end: Vec::new().into(),
-        target_union: Some(union),
+        target_union: Some(expected),
     }
 }
 
@@ -141,7 +141,7 @@ pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// `key` and `range_end` of a request.
+/// The `key` and `range_end` fields with which an etcd request selects `keys`.
 pub fn span(keys: &Keys) -> (Vec<u8>, Vec<u8>) {
     match keys {
         Keys::Key(key) => (key.clone().into_bytes(), Vec::new()),
@@ -158,7 +158,8 @@ pub fn span(keys: &Keys) -> (Vec<u8>, Vec<u8>) {
     }
 }
 
-/// The result of an operation of a transaction; `None` for one that no history asks for.
+/// The result of an operation of a transaction; `None` if it is empty or is that of a nested
+/// transaction, which histories do not contain.
 pub fn op_reply(response: ResponseOp) -> Option<OpReply> {
     match response.response? {
         WireReply::ResponseRange(range) => Some(OpReply::Read(key_values(range.kvs))),

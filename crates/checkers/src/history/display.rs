@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use super::{Compare, KeyValue, Keys, Op, Outcome, Record, Reply, Request, Test, Txn};
+use super::{Compare, KeyValue, Keys, Op, Outcome, Record, Reply, Request, Test as Condition, Txn};
 
-/// Keys of a response that are shown, at most.
-const SHOWN_MAX: usize = 8;
+/// A longer list is cut off after this many items.
+const LIST_ITEMS_MAX: usize = 8;
 
 /// `client 3 at n2, 1.200000–1.300000 s: put r/7 = "1-42" → ok at revision 9`
 impl fmt::Display for Record {
@@ -116,10 +116,10 @@ impl fmt::Display for Compare {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = &self.key;
         match &self.is {
-            Test::Value(value) => write!(f, "{key} = {value:?}"),
-            Test::Version(version) => write!(f, "version({key}) = {version}"),
-            Test::CreateRevision(revision) => write!(f, "created({key}) = {revision}"),
-            Test::ModRevision(revision) => write!(f, "modified({key}) = {revision}"),
+            Condition::Value(value) => write!(f, "{key} = {value:?}"),
+            Condition::Version(version) => write!(f, "version({key}) = {version}"),
+            Condition::CreateRevision(revision) => write!(f, "created({key}) = {revision}"),
+            Condition::ModRevision(revision) => write!(f, "modified({key}) = {revision}"),
         }
     }
 }
@@ -211,11 +211,11 @@ fn write_lease(f: &mut fmt::Formatter<'_>, lease: Option<i64>) -> fmt::Result {
 
 fn write_list<T: fmt::Display>(f: &mut fmt::Formatter<'_>, items: &[T]) -> fmt::Result {
     f.write_str("[")?;
-    for (index, item) in items.iter().take(SHOWN_MAX).enumerate() {
+    for (index, item) in items.iter().take(LIST_ITEMS_MAX).enumerate() {
         write!(f, "{}{item}", if index > 0 { ", " } else { "" })?;
     }
-    if items.len() > SHOWN_MAX {
-        write!(f, ", and {} more", items.len() - SHOWN_MAX)?;
+    if items.len() > LIST_ITEMS_MAX {
+        write!(f, ", and {} more", items.len() - LIST_ITEMS_MAX)?;
     }
     f.write_str("]")
 }

@@ -37,8 +37,8 @@
 //! - **Completeness**: Record every operation. Those still in progress when the run ends have an
 //!   unknown outcome.
 //! - **Retries**: Record each attempt separately. If the client retries internally, record one
-//!   operation for all attempts. Its outcome is unknown unless the last response settles it for all
-//!   of them.
+//!   operation for all attempts. Its outcome is unknown unless the last response determines the
+//!   outcome of every attempt.
 //! - **Values**: Each value is written only once in a run, so that a value identifies the write
 //!   that created it.
 //! - **Keys**: A run uses its own key prefix, and no key with it exists when the run begins.

@@ -1,4 +1,4 @@
-//! Linearizability of registers, key by key.
+//! Checks linearizability key by key, treating each key as a register that holds one value.
 //!
 //! This checker uses only values, so it also detects errors that wrong but consistent revisions
 //! would hide. It covers keys that are only read, written or compared individually; `revisions`
@@ -14,13 +14,13 @@ use crate::{Check, Verdict};
 use search::SearchResult;
 use step::{KeyUsage, Register};
 
-/// The number of search positions that are tried before giving up, per operation on the key.
-const POSITIONS_PER_STEP_MAX: u64 = 200;
-/// The search tries at least this many positions before giving up, even for a short history.
-const POSITIONS_MIN: u64 = 1_000_000;
+/// The search for a valid order gives up after this many attempts per operation on the key.
+const ATTEMPTS_PER_OPERATION_MAX: u64 = 200;
+/// The search makes at least this many attempts before giving up, even for a short history.
+const ATTEMPT_LIMIT_MIN: u64 = 1_000_000;
 
 /// The maximum number of operations that an explanation lists as unable to come next.
-const SHOWN_MAX: usize = 10;
+const SHOWN_CANDIDATES_MAX: usize = 10;
 
 /// The result for the report: how many keys were checked, and the worst verdict. `None` if no key
 /// is used as a register.
@@ -50,8 +50,8 @@ fn collect_registers(history: &[Record]) -> Vec<(&str, Register<'_>)> {
         match KeyUsage::from_request(&record.request) {
             KeyUsage::Irrelevant => {}
             KeyUsage::Register(key) => records_by_key.entry(key).or_default().push(index),
-            KeyUsage::Unsupported(key_ranges, keys) => {
-                excluded_ranges.extend(key_ranges);
+            KeyUsage::Unsupported { ranges, keys } => {
+                excluded_ranges.extend(ranges);
                 excluded_keys.extend(keys);
             }
         }
@@ -69,21 +69,23 @@ fn collect_registers(history: &[Record]) -> Vec<(&str, Register<'_>)> {
 }
 
 fn check_key(history: &[Record], key: &str, register: &Register) -> Verdict {
-    let positions_max = POSITIONS_MIN.max(register.steps.len() as u64 * POSITIONS_PER_STEP_MAX);
-    match search::find_linearization(&register.steps, positions_max) {
+    let attempts_max =
+        ATTEMPT_LIMIT_MIN.max(register.operations.len() as u64 * ATTEMPTS_PER_OPERATION_MAX);
+    match search::find_linearization(&register.operations, attempts_max) {
         SearchResult::Linearizable => Verdict::Ok,
         SearchResult::NotLinearizable(dead_end) => Verdict::Violation {
             explanation: explain(history, key, register, &dead_end),
         },
         SearchResult::LimitReached(dead_end) => Verdict::Undecided {
             why: format!(
-                "no valid order of the operations was found after {positions_max} attempts\n{}",
+                "no valid order of the operations was found after {attempts_max} attempts\n{}",
                 explain(history, key, register, &dead_end)
             ),
         },
     }
 }
 
+/// Describes the longest valid order that the search found, and why it cannot be extended.
 fn explain(
     history: &[Record],
     key: &str,
@@ -91,19 +93,25 @@ fn explain(
     dead_end: &search::DeadEnd,
 ) -> String {
     let value = register
-        .value(dead_end.value)
+        .value_text(dead_end.value)
         .map_or("absent".to_owned(), |value| format!("{value:?}"));
     let mut text = format!(
         "no order explains the responses: the longest valid one ends with {key} = {value} after {} of {} operations",
-        dead_end.placed_count,
-        register.steps.len()
+        dead_end.linearized_count,
+        register.operations.len()
     );
 
     if let Some(last) = dead_end.last_write {
-        text += &format!("\nlast write: {}", history[register.steps[last].record]);
+        text += &format!(
+            "\nlast write: {}",
+            history[register.operations[last].history_index]
+        );
     }
-    for &step in dead_end.candidates.iter().take(SHOWN_MAX) {
-        text += &format!("\ncannot be next: {}", history[register.steps[step].record]);
+    for &operation in dead_end.candidates.iter().take(SHOWN_CANDIDATES_MAX) {
+        text += &format!(
+            "\ncannot be next: {}",
+            history[register.operations[operation].history_index]
+        );
     }
     text
 }

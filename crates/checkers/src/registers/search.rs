@@ -1,16 +1,16 @@
 //! Searches for a valid order of operations, with the algorithm of Wing and Gong and Lowe's cache
-//! of visited positions.
+//! of visited states.
 //!
-//! An operation can be next if it began before any remaining operation ended, and if it is
-//! compatible with the current value. A read is placed immediately, because that cannot rule out a
-//! valid order. For writes, the search tries all possibilities, except positions that it has
-//! already visited: the same operations placed, with the same value. (The crate porcupine-rs
-//! implements the same search, but it starts a thread per key, and with diagnostics enabled it
-//! reports a timeout as a violation.)
+//! The search linearizes one operation at a time, that is, appends it to the order. An operation
+//! can be next if it began before any remaining operation ended, and if it is compatible with the
+//! register's current value. A read is linearized immediately, because that cannot rule out a valid
+//! order. For writes, the search tries all possibilities, except states that it has already
+//! visited. (The crate porcupine-rs implements the same search, but it starts a thread per key, and
+//! with diagnostics enabled it reports a timeout as a violation.)
 
 use std::collections::HashSet;
 
-use super::step::{ABSENT, Step, ValueId};
+use super::step::{ABSENT, Operation, ValueId};
 
 /// The result of the search.
 pub(super) enum SearchResult {
@@ -18,7 +18,7 @@ pub(super) enum SearchResult {
     Linearizable,
     /// There is no valid order. Contains the longest one that was found.
     NotLinearizable(DeadEnd),
-    /// The search was stopped after too many positions. Contains the longest order that was found.
+    /// The search was stopped after too many attempts. Contains the longest order that was found.
     LimitReached(DeadEnd),
 }
 
@@ -26,23 +26,23 @@ pub(super) enum SearchResult {
 #[derive(Default)]
 pub(super) struct DeadEnd {
     /// Number of operations in the order.
-    pub(super) placed_count: usize,
+    pub(super) linearized_count: usize,
     /// The value at the end.
     pub(super) value: ValueId,
-    /// The last write.
+    /// The order's last write, as an index into the operations.
     pub(super) last_write: Option<usize>,
     /// The candidates for the next operation, none of which is compatible.
     pub(super) candidates: Vec<usize>,
 }
 
-/// Searches for a valid order of `steps`. They must be sorted: first the certain ones, which are
-/// known to have taken effect, then the others, each by start time.
-pub(super) fn find_linearization(steps: &[Step], positions_max: u64) -> SearchResult {
-    let certain_count = steps.partition_point(|step| step.is_certain);
+/// Searches for a valid order of `operations`. They must be sorted: first the certain ones, which
+/// are known to have taken effect, then the others, each by start time.
+pub(super) fn find_linearization(operations: &[Operation], attempts_max: u64) -> SearchResult {
+    let certain_count = operations.partition_point(|operation| operation.is_certain);
     let mut search = Search {
-        steps,
+        operations,
         certain_count,
-        is_placed: vec![false; steps.len()],
+        is_linearized: vec![false; operations.len()],
         window_start: 0,
         window_end: 0,
         certain_remaining: certain_count,
@@ -52,7 +52,7 @@ pub(super) fn find_linearization(steps: &[Step], positions_max: u64) -> SearchRe
         deepest_dead_end: DeadEnd::default(),
     };
 
-    for _ in 0..positions_max {
+    for _ in 0..attempts_max {
         if search.certain_remaining == 0 {
             return SearchResult::Linearizable;
         }
@@ -63,158 +63,166 @@ pub(super) fn find_linearization(steps: &[Step], positions_max: u64) -> SearchRe
     SearchResult::LimitReached(search.deepest_dead_end)
 }
 
-/// A position in the search: the placed steps and the current value. Placed are all certain steps
-/// before `window_start`, and all steps whose bit is set.
+/// A state of the search: which operations are linearized, and the register's value. The linearized
+/// ones are all certain operations before `window_start`, and all operations whose bit is set.
 #[derive(PartialEq, Eq, Hash)]
-struct SearchPosition {
+struct SearchState {
     window_start: usize,
     certain_bits: Box<[u64]>,
     uncertain_bits: Box<[u64]>,
     value: ValueId,
 }
 
-/// A placed operation and its untried alternatives.
-struct Placement {
-    step: usize,
+/// The index of a linearized operation, the state to restore on backtracking, and the untried
+/// alternatives.
+struct Choice {
+    operation: usize,
     value_before: ValueId,
     window_start_before: usize,
     alternatives: Vec<usize>,
 }
 
 struct Search<'a> {
-    steps: &'a [Step],
-    /// The number of certain steps.
+    operations: &'a [Operation],
+    /// The number of certain operations.
     certain_count: usize,
-    is_placed: Vec<bool>,
-    /// All certain steps before `window_start` are placed, and none from `window_end` on.
+    is_linearized: Vec<bool>,
+    /// Certain operations before `window_start` are all linearized, and none from `window_end` on.
+    /// So a [`SearchState`] only needs bits for those in between.
     window_start: usize,
     window_end: usize,
     certain_remaining: usize,
     value: ValueId,
-    path: Vec<Placement>,
-    visited: HashSet<SearchPosition>,
+    path: Vec<Choice>,
+    visited: HashSet<SearchState>,
     deepest_dead_end: DeadEnd,
 }
 
 impl Search<'_> {
-    /// Places one more operation; false if none is compatible.
+    /// Linearizes one more operation; false if none is compatible.
     fn advance(&mut self) -> bool {
-        let candidates = self.candidate_steps();
+        let candidates = self.candidate_operations();
         let mut compatible: Vec<usize> = candidates
             .iter()
             .copied()
-            .filter(|&step| self.may_be_next(step))
+            .filter(|&operation| self.may_be_next(operation))
             .collect();
+        // A compatible read changes nothing, so no alternative to it has to be tried.
         if let Some(read) = compatible
             .iter()
-            .find(|&&step| self.steps[step].new_value.is_none())
+            .find(|&&operation| self.operations[operation].new_value.is_none())
         {
             compatible = vec![*read];
         }
 
         // The last one is tried first, so it should be the most likely.
-        compatible.sort_by_key(|&step| std::cmp::Reverse((self.steps[step].order_hint, step)));
-        let has_advanced = self.place_one_of(compatible);
+        compatible.sort_by_key(|&operation| {
+            std::cmp::Reverse((self.operations[operation].order_hint, operation))
+        });
+        let has_advanced = self.linearize_one_of(compatible);
 
-        if !has_advanced && self.path.len() >= self.deepest_dead_end.placed_count {
+        if !has_advanced && self.path.len() >= self.deepest_dead_end.linearized_count {
             let last_write = self
                 .path
                 .iter()
                 .rev()
-                .find(|placement| self.steps[placement.step].new_value.is_some());
+                .find(|choice| self.operations[choice.operation].new_value.is_some());
             self.deepest_dead_end = DeadEnd {
-                placed_count: self.path.len(),
+                linearized_count: self.path.len(),
                 value: self.value,
-                last_write: last_write.map(|placement| placement.step),
+                last_write: last_write.map(|choice| choice.operation),
                 candidates,
             };
         }
         has_advanced
     }
 
-    /// Backtracks to the last operation that has an alternative, and places that one; false if
+    /// Backtracks to the last operation that has an alternative, and linearizes that one; false if
     /// there is none.
     fn backtrack(&mut self) -> bool {
         while let Some(last) = self.path.pop() {
-            self.is_placed[last.step] = false;
-            if self.steps[last.step].is_certain {
+            self.is_linearized[last.operation] = false;
+            if self.operations[last.operation].is_certain {
                 self.certain_remaining += 1;
             }
             self.value = last.value_before;
             self.window_start = last.window_start_before;
 
-            if self.place_one_of(last.alternatives) {
+            if self.linearize_one_of(last.alternatives) {
                 return true;
             }
         }
         false
     }
 
-    /// Whether a step is compatible with the current value and worth trying. If the last step is an
-    /// uncertain one, this step must depend on it. Otherwise the order without the uncertain step,
-    /// or with it at a later position, is just as good.
-    fn may_be_next(&self, step: usize) -> bool {
-        let step = &self.steps[step];
-        step.accepts(self.value)
-            && self.path.last().is_none_or(|last| {
-                self.steps[last.step].is_certain || !step.accepts(last.value_before)
-            })
+    /// Whether an operation is compatible with the current value and worth trying.
+    fn may_be_next(&self, index: usize) -> bool {
+        let operation = &self.operations[index];
+        // An uncertain write is only worth linearizing directly before an operation that needs its
+        // value. Otherwise, an order that omits or postpones the write is just as good.
+        let follows_needless_write = self.path.last().is_some_and(|last| {
+            !self.operations[last.operation].is_certain && operation.accepts(last.value_before)
+        });
+        operation.accepts(self.value) && !follows_needless_write
     }
 
-    /// All steps that could be next according to their times, whether compatible or not.
-    fn candidate_steps(&self) -> Vec<usize> {
-        let mut first_end_ns = u64::MAX;
+    /// All operations that could be next according to their times, whether compatible or not.
+    fn candidate_operations(&self) -> Vec<usize> {
+        let mut earliest_end_ns = u64::MAX;
         let mut candidates = Vec::new();
-        for index in (self.window_start..self.certain_count).filter(|&index| !self.is_placed[index])
+        for index in
+            (self.window_start..self.certain_count).filter(|&index| !self.is_linearized[index])
         {
-            if self.steps[index].start_ns > first_end_ns {
+            if self.operations[index].start_ns > earliest_end_ns {
                 break;
             }
             candidates.push(index);
-            first_end_ns = first_end_ns.min(self.steps[index].end_ns);
+            earliest_end_ns = earliest_end_ns.min(self.operations[index].end_ns);
         }
 
         // A write counts as ending no later than any operation that saw its value. If the value was
-        // seen before the write began, the write ends before it starts, and can never be placed.
-        candidates.retain(|&index| self.steps[index].start_ns <= first_end_ns);
+        // seen before the write began, the write ends before it starts, and can never be next.
+        candidates.retain(|&index| self.operations[index].start_ns <= earliest_end_ns);
 
-        // Only the first one of several equivalent uncertain steps has to be tried.
+        // Only the first one of several equivalent uncertain operations has to be tried.
         let mut seen_effects = HashSet::new();
         let uncertain =
-            (self.certain_count..self.steps.len()).filter(|&index| !self.is_placed[index]);
+            (self.certain_count..self.operations.len()).filter(|&index| !self.is_linearized[index]);
         candidates.extend(
             uncertain
-                .take_while(|&index| self.steps[index].start_ns <= first_end_ns)
+                .take_while(|&index| self.operations[index].start_ns <= earliest_end_ns)
                 .filter(|&index| {
-                    seen_effects
-                        .insert((self.steps[index].precondition, self.steps[index].new_value))
+                    seen_effects.insert((
+                        self.operations[index].precondition,
+                        self.operations[index].new_value,
+                    ))
                 }),
         );
         candidates
     }
 
-    /// Places the last of these steps that leads to a new position.
-    fn place_one_of(&mut self, mut choices: Vec<usize>) -> bool {
+    /// Linearizes the last of `choices` that leads to an unvisited state; false if there is none.
+    fn linearize_one_of(&mut self, mut choices: Vec<usize>) -> bool {
         while let Some(index) = choices.pop() {
             let value_before = self.value;
             let window_start_before = self.window_start;
-            self.is_placed[index] = true;
-            while self.window_start < self.certain_count && self.is_placed[self.window_start] {
+            self.is_linearized[index] = true;
+            while self.window_start < self.certain_count && self.is_linearized[self.window_start] {
                 self.window_start += 1;
             }
             if index < self.certain_count {
                 self.window_end = self.window_end.max(index + 1);
             }
 
-            let step = &self.steps[index];
-            self.value = step.new_value.unwrap_or(self.value);
-            // A read has no alternatives, so only the positions after writes are remembered.
-            if step.new_value.is_none() || self.visited.insert(self.position()) {
-                if step.is_certain {
+            let operation = &self.operations[index];
+            self.value = operation.new_value.unwrap_or(self.value);
+            // A read has no alternatives, so only the states after writes are remembered.
+            if operation.new_value.is_none() || self.visited.insert(self.state()) {
+                if operation.is_certain {
                     self.certain_remaining -= 1;
                 }
-                self.path.push(Placement {
-                    step: index,
+                self.path.push(Choice {
+                    operation: index,
                     value_before,
                     window_start_before,
                     alternatives: choices,
@@ -222,27 +230,27 @@ impl Search<'_> {
                 return true;
             }
 
-            // This position was visited before.
-            self.is_placed[index] = false;
+            // This state was visited before.
+            self.is_linearized[index] = false;
             self.value = value_before;
             self.window_start = window_start_before;
         }
         false
     }
 
-    fn position(&self) -> SearchPosition {
-        SearchPosition {
+    fn state(&self) -> SearchState {
+        SearchState {
             window_start: self.window_start,
             certain_bits: pack_bits(
-                &self.is_placed[self.window_start..self.window_end.max(self.window_start)],
+                &self.is_linearized[self.window_start..self.window_end.max(self.window_start)],
             ),
-            uncertain_bits: pack_bits(&self.is_placed[self.certain_count..]),
+            uncertain_bits: pack_bits(&self.is_linearized[self.certain_count..]),
             value: self.value,
         }
     }
 }
 
-/// One bit per flag. Trailing words that are zero are dropped, so that equal positions compare as
+/// One bit per flag. Trailing words that are zero are dropped, so that equal states compare as
 /// equal although `window_end` does not shrink when the search backtracks.
 fn pack_bits(flags: &[bool]) -> Box<[u64]> {
     let mut words: Vec<u64> = flags

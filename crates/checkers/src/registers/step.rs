@@ -1,10 +1,11 @@
-//! Operations on a register: the value that each requires, and the value that it leaves.
+//! Models a key as a register that holds one value. Each operation has a precondition on that
+//! value, and may replace it.
 
 use std::collections::{HashMap, HashSet};
 
 use crate::history::{Keys, Op, Outcome, Record, Reply, Request};
 
-/// The number of a value.
+/// A number that identifies a distinct value of a register.
 pub(super) type ValueId = u32;
 
 /// The number that stands for a missing key.
@@ -20,9 +21,8 @@ pub(super) enum Precondition {
 
 /// An operation on a register, which takes effect at one moment between start and end.
 #[derive(Debug, Clone)]
-pub(super) struct Step {
-    /// The index in the history.
-    pub(super) record: usize,
+pub(super) struct Operation {
+    pub(super) history_index: usize,
     pub(super) start_ns: u64,
     pub(super) end_ns: u64,
     /// Whether the operation certainly took effect. If not, it could have done so at any time after
@@ -36,7 +36,7 @@ pub(super) struct Step {
     pub(super) order_hint: u64,
 }
 
-impl Step {
+impl Operation {
     pub(super) fn accepts(&self, value: ValueId) -> bool {
         match self.precondition {
             Precondition::Any => true,
@@ -53,7 +53,10 @@ pub(super) enum KeyUsage<'a> {
     /// One key, used as a register.
     Register(&'a str),
     /// Key ranges and keys that are used with operations that a register does not support.
-    Unsupported(Vec<&'a Keys>, Vec<&'a str>),
+    Unsupported {
+        ranges: Vec<&'a Keys>,
+        keys: Vec<&'a str>,
+    },
 }
 
 impl<'a> KeyUsage<'a> {
@@ -76,8 +79,14 @@ impl<'a> KeyUsage<'a> {
                 key,
                 lease: Some(_),
                 ..
-            } => KeyUsage::Unsupported(Vec::new(), vec![key]),
-            Request::Delete { keys } => KeyUsage::Unsupported(vec![keys], Vec::new()),
+            } => KeyUsage::Unsupported {
+                ranges: Vec::new(),
+                keys: vec![key],
+            },
+            Request::Delete { keys } => KeyUsage::Unsupported {
+                ranges: vec![keys],
+                keys: Vec::new(),
+            },
             Request::Txn(txn) => {
                 let mut ranges = Vec::new();
                 let mut keys = Vec::new();
@@ -88,7 +97,7 @@ impl<'a> KeyUsage<'a> {
                         Op::Delete(range) => ranges.push(range),
                     }
                 }
-                KeyUsage::Unsupported(ranges, keys)
+                KeyUsage::Unsupported { ranges, keys }
             }
             _ => KeyUsage::Irrelevant,
         }
@@ -97,28 +106,28 @@ impl<'a> KeyUsage<'a> {
 
 /// All relevant operations on one key: first the certain ones, then the others, each by start time.
 pub(super) struct Register<'a> {
-    pub(super) steps: Vec<Step>,
+    pub(super) operations: Vec<Operation>,
     values: Vec<&'a str>,
 }
 
 impl<'a> Register<'a> {
-    pub(super) fn from_records(history: &'a [Record], records: &[usize]) -> Register<'a> {
+    pub(super) fn from_records(history: &'a [Record], history_indexes: &[usize]) -> Register<'a> {
         let mut interner = ValueInterner::default();
-        let mut steps: Vec<Step> = records
+        let mut operations: Vec<Operation> = history_indexes
             .iter()
-            .filter_map(|&record| step_from_record(record, &history[record], &mut interner))
+            .filter_map(|&index| operation_from_record(index, &history[index], &mut interner))
             .collect();
 
-        resolve_unknown_writes(&mut steps, &mut interner);
-        steps.sort_by_key(|step| (!step.is_certain, step.start_ns));
+        resolve_unknown_writes(&mut operations, &mut interner);
+        operations.sort_by_key(|operation| (!operation.is_certain, operation.start_ns));
         Register {
-            steps,
+            operations,
             values: interner.values,
         }
     }
 
     /// The text of a value; `None` for [`ABSENT`].
-    pub(super) fn value(&self, value: ValueId) -> Option<&'a str> {
+    pub(super) fn value_text(&self, value: ValueId) -> Option<&'a str> {
         value
             .checked_sub(1)
             .map(|index| self.values[index as usize])
@@ -143,11 +152,11 @@ impl<'a> ValueInterner<'a> {
 
 /// `None` for operations without information: those that were not executed, reads without a
 /// response, and responses of the wrong type.
-fn step_from_record<'a>(
+fn operation_from_record<'a>(
     index: usize,
     record: &'a Record,
     interner: &mut ValueInterner<'a>,
-) -> Option<Step> {
+) -> Option<Operation> {
     let reply = match &record.outcome {
         Outcome::Ok(answer) => Some(&answer.reply),
         Outcome::Unknown(_) => None,
@@ -191,8 +200,8 @@ fn step_from_record<'a>(
         _ => return None,
     };
 
-    Some(Step {
-        record: index,
+    Some(Operation {
+        history_index: index,
         start_ns: record.start_ns,
         end_ns: if reply.is_some() {
             record.end_ns
@@ -202,7 +211,8 @@ fn step_from_record<'a>(
         is_certain: reply.is_some(),
         precondition,
         new_value,
-        // A read at a revision comes after the write that created the revision.
+        // Revisions are doubled, so that a read sorts between the write that created its revision
+        // and the next write. Operations without a response sort last.
         order_hint: match record.answer() {
             Some(answer) if new_value.is_none() => answer.revision * 2 + 1,
             Some(answer) => answer.revision * 2,
@@ -213,69 +223,74 @@ fn step_from_record<'a>(
 
 /// Resolves writes with unknown outcomes. If a client saw the value, the write took effect before
 /// that client got its response. If no client saw it, the write can be ignored, unless an operation
-/// depends on the value being different from another one.
-fn resolve_unknown_writes(steps: &mut Vec<Step>, interner: &mut ValueInterner<'_>) {
-    confirm_observed_writes(steps, interner.values.len());
+/// has an `IsNot` precondition, which that write might be needed to satisfy.
+fn resolve_unknown_writes(operations: &mut Vec<Operation>, interner: &mut ValueInterner<'_>) {
+    confirm_observed_writes(operations, interner.values.len());
 
-    let has_inequality = steps
+    let has_inequality = operations
         .iter()
-        .any(|step| matches!(step.precondition, Precondition::IsNot(_)));
+        .any(|operation| matches!(operation.precondition, Precondition::IsNot(_)));
     // Uncertain deletions are always kept, because a read of a missing key does not show which
     // deletion took effect.
-    steps.retain(|step| step.is_certain || has_inequality || step.new_value == Some(ABSENT));
+    operations.retain(|operation| {
+        operation.is_certain || has_inequality || operation.new_value == Some(ABSENT)
+    });
 
-    merge_unseen_values(steps, interner);
+    merge_unseen_values(operations, interner);
 }
 
-/// Marks each write as certain if a certain step saw its value. The write then ends no later than
-/// that step, and is likely to come just before it.
-fn confirm_observed_writes(steps: &mut [Step], value_count: usize) {
-    let mut writers = vec![Vec::new(); value_count + 1];
-    for (index, step) in steps.iter().enumerate() {
-        if let Some(value) = step.new_value.filter(|value| *value != ABSENT) {
-            writers[value as usize].push(index);
+/// Marks each write as certain if a certain operation saw its value. The write then ends no later
+/// than that operation, and is likely to come just before it.
+fn confirm_observed_writes(operations: &mut [Operation], value_count: usize) {
+    // Value IDs start at 1, because 0 is `ABSENT`.
+    let mut writers_by_value = vec![Vec::new(); value_count + 1];
+    for (index, operation) in operations.iter().enumerate() {
+        if let Some(value) = operation.new_value.filter(|value| *value != ABSENT) {
+            writers_by_value[value as usize].push(index);
         }
     }
 
-    let mut observers: Vec<usize> = (0..steps.len())
-        .filter(|&index| steps[index].is_certain)
+    let mut observers: Vec<usize> = (0..operations.len())
+        .filter(|&index| operations[index].is_certain)
         .collect();
     while let Some(observer) = observers.pop() {
-        let Precondition::Is(value) = steps[observer].precondition else {
+        let Precondition::Is(value) = operations[observer].precondition else {
             continue;
         };
-        let end_ns = steps[observer].end_ns;
-        let hint = steps[observer].order_hint.saturating_sub(1);
+        let end_ns = operations[observer].end_ns;
+        let hint = operations[observer].order_hint.saturating_sub(1);
 
-        // A value identifies its write only if no other step writes it.
-        if let [writer] = writers[value as usize][..] {
-            let writer_step = &mut steps[writer];
-            let ends_later = writer_step.end_ns > end_ns;
+        // A value identifies its write only if no other operation writes it.
+        if let [writer] = writers_by_value[value as usize][..] {
+            let write = &mut operations[writer];
             // A compare-and-set that becomes certain has in turn seen the value that it replaced.
-            if !writer_step.is_certain || (ends_later && writer_step.order_hint == u64::MAX) {
+            if !write.is_certain {
                 observers.push(writer);
             }
-            writer_step.is_certain = true;
-            writer_step.end_ns = writer_step.end_ns.min(end_ns);
-            writer_step.order_hint = writer_step.order_hint.min(hint);
+            write.is_certain = true;
+            write.end_ns = write.end_ns.min(end_ns);
+            write.order_hint = write.order_hint.min(hint);
         }
     }
 }
 
 /// Values that no operation depends on are interchangeable. Giving them the same number makes many
-/// steps equivalent, and only one of those has to be tried.
-fn merge_unseen_values(steps: &mut [Step], interner: &mut ValueInterner<'_>) {
-    let referenced_values: HashSet<ValueId> = steps
+/// operations equivalent, and only one of those has to be tried.
+fn merge_unseen_values(operations: &mut [Operation], interner: &mut ValueInterner<'_>) {
+    let referenced_values: HashSet<ValueId> = operations
         .iter()
-        .filter_map(|step| match step.precondition {
+        .filter_map(|operation| match operation.precondition {
             Precondition::Is(value) | Precondition::IsNot(value) => Some(value),
             Precondition::Any => None,
         })
         .collect();
 
     let unseen_value = interner.intern("some value that nobody saw");
-    for step in steps.iter_mut().filter(|step| !step.is_certain) {
-        step.new_value = step.new_value.map(|value| {
+    for operation in operations
+        .iter_mut()
+        .filter(|operation| !operation.is_certain)
+    {
+        operation.new_value = operation.new_value.map(|value| {
             if value == ABSENT || referenced_values.contains(&value) {
                 value
             } else {

@@ -22,7 +22,7 @@ use crate::{Check, Verdict};
 use observations::Observations;
 use replay::{ReplayError, Replayer};
 
-/// What the revisions of a history show.
+/// The checks for the report, and the replay that they are based on.
 pub(crate) struct RevisionChecks<'a> {
     pub(crate) checks: Vec<Check>,
     /// `None` if no order explains the responses.
@@ -40,7 +40,9 @@ pub(crate) fn check<'a>(
     let (replay, order_verdict, past_read_verdict) =
         match replay_history(history, key_index, revision_times, outside_writes) {
             Ok((replay, None)) => (Some(replay), Verdict::Ok, Verdict::Ok),
-            Ok((replay, Some(failure))) => (Some(replay), Verdict::Ok, Verdict::from(failure)),
+            Ok((replay, Some(past_read_failure))) => {
+                (Some(replay), Verdict::Ok, Verdict::from(past_read_failure))
+            }
             Err(failure) => (None, Verdict::from(failure), Verdict::Ok),
         };
 
@@ -81,7 +83,8 @@ pub(crate) fn check<'a>(
 
 /// Whether an operation may read an older state than the current one.
 fn is_past_read(record: &Record) -> bool {
-    record.request.is_serializable() || record.request.as_of().is_some()
+    let read_revision = record.request.as_of();
+    record.request.is_serializable() || read_revision.is_some()
 }
 
 /// Replays the history. If that only succeeds without the reads of past states, also returns what
@@ -107,6 +110,7 @@ fn replay_history<'a>(
         observations: Observations::from_history(history, key_index),
     };
 
+    // The first replay applies all constraints, including what watches and reads observed.
     let all_records = |_: &Record| true;
     let undecided_reason = match replayer.run(all_records) {
         Ok(result) => return Ok((result, None)),
@@ -119,8 +123,9 @@ fn replay_history<'a>(
     replayer.checks_lock_order = false;
     replayer.checks_lease_expiry = false;
     replayer.observations = Observations::default();
-    let (result, failure) = match replayer.run(all_records) {
+    let (result, past_read_failure) = match replayer.run(all_records) {
         Ok(result) => (result, None),
+        // If a last replay succeeds without the reads of past states, they caused the failure.
         Err(failure) => (replayer.run(|record| !is_past_read(record))?, Some(failure)),
     };
     Ok((
@@ -128,7 +133,7 @@ fn replay_history<'a>(
             undecided_reason,
             ..result
         },
-        failure,
+        past_read_failure,
     ))
 }
 

@@ -2,9 +2,9 @@
 //! previous one. For a range of revisions that a watch covers completely, the absence of an event
 //! shows that nothing changed. This helps to explain revisions of which clients saw nothing else.
 //!
-//! A read also shows a change: the state that a key got at its `mod_revision`. Comparing it at that
-//! revision exposes a missing write at once. At the revision of the read, the search would first
-//! try every explanation of the revisions in between.
+//! A read also shows a change: the state that a key got at its `mod_revision`. The replay checks it
+//! as soon as it reaches that revision. If it waited until the revision of the read, it would try
+//! every explanation of the revisions in between before it found the mismatch.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -20,8 +20,8 @@ pub(super) struct Observations<'a> {
     /// By revision, one event for each change, with the previous state of the key if any watch
     /// received it.
     events: HashMap<u64, Vec<&'a Event>>,
-    /// The ranges of revisions in which watches received all changes of these keys: sorted and
-    /// without overlaps.
+    /// For a range of keys, the first and last revision of each period in which watches received
+    /// all their changes. The periods are sorted and do not overlap.
     watched_ranges: HashMap<Range<KeyId>, Vec<(u64, u64)>>,
     /// The states that reads returned, by key and `mod_revision`.
     reads: HashMap<(KeyId, u64), &'a KeyValue>,
@@ -67,6 +67,7 @@ impl<'a> Observations<'a> {
         observations
     }
 
+    /// Keeps one event per key and revision, preferring one that has the key's previous state.
     fn add_event(&mut self, event: &'a Event) {
         let events = self.events.entry(event.revision()).or_default();
         match events
@@ -129,7 +130,7 @@ impl<'a> Observations<'a> {
             // A transaction can write a key more than once, and read it in between.
             let explains_read = |other: &KeyChange<'_>| {
                 other.key == change.key
-                    && other.after.is_some_and(|value| value.matches(name, read))
+                    && other.after.is_some_and(|state| state.matches(name, read))
             };
             if explains_read(change) || changes.iter().any(explains_read) {
                 return None;
@@ -172,12 +173,12 @@ fn returned_key_values(record: &Record) -> Vec<&KeyValue> {
 /// Merges ranges that overlap or are adjacent.
 fn merge_ranges(ranges: &mut Vec<(u64, u64)>) {
     ranges.sort_unstable();
-    ranges.dedup_by(|next, last| {
-        let is_adjacent = next.0 <= last.1.saturating_add(1);
-        if is_adjacent {
-            last.1 = last.1.max(next.1);
+    ranges.dedup_by(|(next_from, next_to), (_, merged_to)| {
+        let should_merge = *next_from <= merged_to.saturating_add(1);
+        if should_merge {
+            *merged_to = (*merged_to).max(*next_to);
         }
-        is_adjacent
+        should_merge
     });
 }
 
@@ -191,8 +192,8 @@ impl KeyChange<'_> {
         requires_prev: bool,
     ) -> bool {
         let name = key_index.key(self.key);
-        let is_same_state = |value: Option<KeyState<'_>>, kv: Option<&KeyValue>| match (value, kv) {
-            (Some(value), Some(kv)) => value.matches(name, kv),
+        let is_same_state = |state: Option<KeyState<'_>>, kv: Option<&KeyValue>| match (state, kv) {
+            (Some(state), Some(kv)) => state.matches(name, kv),
             (None, None) => true,
             _ => false,
         };
@@ -202,7 +203,7 @@ impl KeyChange<'_> {
             Event::Delete { .. } => self.after.is_none(),
         };
         let prev = event.prev();
-        matches_new_state
-            && (is_same_state(self.before, prev) || (!requires_prev && prev.is_none()))
+        let may_skip_prev = !requires_prev && prev.is_none();
+        matches_new_state && (may_skip_prev || is_same_state(self.before, prev))
     }
 }

@@ -9,10 +9,13 @@ use crate::history::{Record, Request};
 use crate::key_index::{KeyIndex, lock_owner_key};
 use crate::lease_lifetime::lease_lifetimes;
 
-/// A possible origin of a revision.
+/// The earliest end of a lease whose TTL is unknown or is not checked.
+const MAY_END_AT_ANY_TIME: u64 = 0;
+
+/// A possible origin of a revision. A `usize` is the index of a request in the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum RevisionOrigin {
-    /// The write of this record, which has an unknown outcome.
+    /// This write, which has an unknown outcome.
     Write(usize),
     /// The creation of the owner's key by this attempt to acquire a lock.
     LockKeyCreation(usize),
@@ -26,8 +29,8 @@ pub(super) enum RevisionOrigin {
 }
 
 impl RevisionOrigin {
-    /// Whether it creates at most one revision. The others are limited by the state: a key that
-    /// does not exist cannot be deleted.
+    /// Whether this origin creates at most one revision. Other origins may be chosen repeatedly, as
+    /// long as they change the state each time.
     pub(super) fn is_single_use(self) -> bool {
         matches!(self, RevisionOrigin::Write(_) | RevisionOrigin::LeaseEnd(_))
     }
@@ -38,8 +41,9 @@ impl RevisionOrigin {
 struct CandidateRequest {
     /// The index in the history.
     index: usize,
-    /// The latest revision that was known before it began. Any revision that it created is newer.
-    known_revision: u64,
+    /// The latest revision that a client had seen when it began. Any revision that it created is
+    /// newer.
+    revision_at_start: u64,
 }
 
 /// All possible origins of revisions.
@@ -48,6 +52,7 @@ pub(super) struct OriginIndex<'a> {
     /// Writes with an unknown outcome whose values no client saw. If a client saw one, the revision
     /// of the write is known.
     unseen_writes: Vec<CandidateRequest>,
+    /// Writes with an unknown outcome, by each value that they put.
     writes_by_value: HashMap<&'a str, Vec<CandidateRequest>>,
     /// Writes with an unknown outcome that delete keys.
     deletes: Vec<CandidateRequest>,
@@ -55,8 +60,8 @@ pub(super) struct OriginIndex<'a> {
     lock_attempts: HashMap<String, Vec<CandidateRequest>>,
     lock_releases: HashMap<String, Vec<CandidateRequest>>,
     /// By lease ID, the time until which the lease certainly exists, in nanoseconds since the run
-    /// began. It is 0 if the lease may end at any time.
-    lease_guarantees_ns: BTreeMap<i64, u64>,
+    /// began.
+    earliest_lease_ends_ns: BTreeMap<i64, u64>,
 }
 
 impl<'a> OriginIndex<'a> {
@@ -78,27 +83,29 @@ impl<'a> OriginIndex<'a> {
             deletes: Vec::new(),
             lock_attempts: HashMap::new(),
             lock_releases: HashMap::new(),
-            lease_guarantees_ns: BTreeMap::new(),
+            earliest_lease_ends_ns: BTreeMap::new(),
         };
 
         for (index, record) in history.iter().enumerate() {
             let candidate = CandidateRequest {
                 index,
-                known_revision: revision_times.latest_revision_known_before(record.start_ns),
+                revision_at_start: revision_times.latest_revision_known_before(record.start_ns),
             };
             match &record.request {
                 Request::LockAcquire {
                     name,
                     lease: Some(lease),
                 } => {
-                    origins.lease_guarantees_ns.insert(*lease, 0);
+                    origins
+                        .earliest_lease_ends_ns
+                        .insert(*lease, MAY_END_AT_ANY_TIME);
                     let key = lock_owner_key(name, *lease);
                     origins
                         .lock_attempts
                         .entry(key.clone())
                         .or_default()
                         .push(candidate);
-                    // An attempt that is given up may delete the owner's key again.
+                    // An abandoned attempt may delete the owner's key again.
                     if record.is_unknown() {
                         origins
                             .lock_releases
@@ -113,31 +120,35 @@ impl<'a> OriginIndex<'a> {
                     .or_default()
                     .push(candidate),
                 Request::LeaseGrant { lease, .. } | Request::LeaseRevoke { lease } => {
-                    origins.lease_guarantees_ns.insert(*lease, 0);
+                    origins
+                        .earliest_lease_ends_ns
+                        .insert(*lease, MAY_END_AT_ANY_TIME);
                 }
                 Request::Put {
                     lease: Some(lease), ..
                 } => {
-                    origins.lease_guarantees_ns.insert(*lease, 0);
+                    origins
+                        .earliest_lease_ends_ns
+                        .insert(*lease, MAY_END_AT_ANY_TIME);
                 }
                 _ => {}
             }
             if record.is_unknown() {
-                origins.add_write(candidate, &seen_values);
+                origins.add_unknown_write(candidate, &seen_values);
             }
         }
 
         if checks_lease_expiry {
             for (lease, lifetime) in lease_lifetimes(history) {
                 origins
-                    .lease_guarantees_ns
+                    .earliest_lease_ends_ns
                     .insert(lease, lifetime.guaranteed_until_ns());
             }
         }
         origins
     }
 
-    fn add_write(&mut self, candidate: CandidateRequest, seen_values: &HashSet<&str>) {
+    fn add_unknown_write(&mut self, candidate: CandidateRequest, seen_values: &HashSet<&str>) {
         let Some(call) =
             KvCall::from_request(&self.history[candidate.index].request).filter(KvCall::may_write)
         else {
@@ -217,15 +228,16 @@ impl<'a> OriginIndex<'a> {
             ),
         };
 
-        let began_in_time = |candidate: &&CandidateRequest| candidate.known_revision < revision;
+        let began_before_revision =
+            |candidate: &&CandidateRequest| candidate.revision_at_start < revision;
         let mut origins = Vec::new();
-        for write in writes.iter().filter(began_in_time) {
+        for write in writes.iter().filter(began_before_revision) {
             origins.push(RevisionOrigin::Write(write.index));
         }
-        for attempt in attempts.iter().filter(began_in_time) {
+        for attempt in attempts.iter().filter(began_before_revision) {
             origins.push(RevisionOrigin::LockKeyCreation(attempt.index));
         }
-        for release in releases.iter().filter(began_in_time) {
+        for release in releases.iter().filter(began_before_revision) {
             // If an answered request took effect, it did so at the revision of its response.
             let response = self.history[release.index].answer();
             if response.is_none_or(|response| response.revision == revision) {
@@ -238,11 +250,11 @@ impl<'a> OriginIndex<'a> {
             .iter()
             .all(|observed| observed.new_value.is_none())
         {
-            let attached =
+            let leases =
                 store.attached_leases(observed_changes.first().map(|observed| observed.key));
-            for lease in attached {
-                if let Some(&until_ns) = self.lease_guarantees_ns.get(&lease)
-                    && existed_by_ns.is_none_or(|time_ns| until_ns <= time_ns)
+            for lease in leases {
+                if let Some(&earliest_end_ns) = self.earliest_lease_ends_ns.get(&lease)
+                    && existed_by_ns.is_none_or(|time_ns| earliest_end_ns <= time_ns)
                 {
                     origins.push(RevisionOrigin::LeaseEnd(lease));
                 }
@@ -266,7 +278,8 @@ impl<'a> OriginIndex<'a> {
                 } = &self.history[index].request
                     && store.is_absent(&lock_owner_key(name, *lease))
                 {
-                    store.put(&lock_owner_key(name, *lease), "", Some(*lease), revision);
+                    let value = "";
+                    store.put(&lock_owner_key(name, *lease), value, Some(*lease), revision);
                 }
             }
             RevisionOrigin::LockKeyDeletion(index) => match &self.history[index].request {
@@ -319,15 +332,15 @@ impl<'a> OriginIndex<'a> {
     }
 }
 
-/// Whether the changes since `first_change` include everything that clients saw.
+/// Whether the store's changes from `first_change_index` on include everything that clients saw.
 pub(super) fn includes_observed_changes(
     store: &ModelStore<'_>,
-    first_change: usize,
+    first_change_index: usize,
     observed_changes: &[ObservedChange<'_>],
     key_index: &KeyIndex,
 ) -> bool {
     observed_changes.iter().all(|observed| {
-        store.changes[first_change..].iter().any(|change| {
+        store.changes[first_change_index..].iter().any(|change| {
             key_index.key(change.key) == observed.key
                 && change.after.map(|after| after.value) == observed.new_value
         })

@@ -34,7 +34,7 @@ pub(crate) struct ReplayResult<'a> {
     pub(crate) lease_ends: Vec<(i64, u64)>,
     /// Number of unclaimed revisions that no client saw and that have more than one possible
     /// origin.
-    pub(crate) guess_count: u64,
+    pub(crate) ambiguous_revision_count: u64,
     /// Why it could not be decided whether there is an order that also satisfies locks and leases.
     /// `None` if this order satisfies them, or if it is certain that no order does.
     pub(super) undecided_reason: Option<String>,
@@ -83,23 +83,29 @@ impl<'a> Replayer<'_, 'a> {
         should_include: impl Fn(&Record) -> bool,
     ) -> Result<ReplayResult<'a>, ReplayError> {
         let reads = collect_reads(self.history, should_include);
-        let observed_changes = revision_times::unclaimed_changes(self.history, self.writers);
+        let observed_changes =
+            revision_times::changes_without_acknowledged_write(self.history, self.writers);
         let base = base_revision(self.writers, &observed_changes, self.history);
 
+        // The first attempt assumes that no key exists at `base`, where the history begins.
         let failure = match self.run_from(base + 1, base, reads.clone(), observed_changes.clone()) {
             Ok(result) => return Ok(result),
             Err(failure) => failure,
         };
 
         // Unacknowledged writes may have come before all other writes, and their effects may be
-        // visible later.
-        let unacknowledged = unacknowledged_revisions_max(base, self.history, self.revision_times);
-        if unacknowledged == 0 {
+        // visible later. So the second attempt starts early enough to include them.
+        let earlier_revisions_max =
+            unacknowledged_revisions_max(base, self.history, self.revision_times);
+        if earlier_revisions_max == 0 {
             return Err(failure);
         }
 
-        let first = base.saturating_sub(unacknowledged) + 1;
-        match (self.run_from(first, base, reads, observed_changes), failure) {
+        let first_revision = base.saturating_sub(earlier_revisions_max) + 1;
+        match (
+            self.run_from(first_revision, base, reads, observed_changes),
+            failure,
+        ) {
             (Ok(result), _) => Ok(result),
             (Err(ReplayError::Undecided(_)), ReplayError::Violation(reason)) => {
                 Err(ReplayError::Violation(format!(
@@ -110,16 +116,16 @@ impl<'a> Replayer<'_, 'a> {
         }
     }
 
-    /// Replays the history from a revision on. Clients outside the history could have created the
-    /// revisions up to `base`.
+    /// Replays the history from `first_revision` on, starting with an empty store. Clients outside
+    /// the history could have created the revisions up to `base`.
     fn run_from(
         &self,
-        first: u64,
+        first_revision: u64,
         base: u64,
         reads: Vec<(u64, usize)>,
         observed_changes: HashMap<u64, Vec<ObservedChange<'a>>>,
     ) -> Result<ReplayResult<'a>, ReplayError> {
-        let last = self
+        let last_revision = self
             .revision_times
             .latest_known_revision()
             .max(observed_changes.keys().copied().max().unwrap_or(0));
@@ -140,19 +146,21 @@ impl<'a> Replayer<'_, 'a> {
             choices: Vec::new(),
             key_groups: KeyGroups::from_history(self.history, self.key_index),
             contradicted_groups: HashSet::new(),
+            are_all_groups_contradicted: false,
             retries: 0,
-            retries_max: RETRY_LIMIT_MIN.max((last + 1 - first) * RETRIES_PER_REVISION_MAX),
+            retries_max: RETRY_LIMIT_MIN
+                .max((last_revision + 1 - first_revision) * RETRIES_PER_REVISION_MAX),
             furthest_failure: None,
         };
 
         search
-            .check_reads_before(first)
+            .check_reads_before(first_revision)
             .map_err(|contradiction| ReplayError::Violation(contradiction.reason))?;
-        search.replay(first..=last)?;
+        search.replay(first_revision..=last_revision)?;
 
         Ok(ReplayResult {
             lease_ends: search.lease_ends(),
-            guess_count: search
+            ambiguous_revision_count: search
                 .choices
                 .iter()
                 .filter(|choice| !search.observed_changes.contains_key(&choice.revision))
@@ -164,7 +172,8 @@ impl<'a> Replayer<'_, 'a> {
 }
 
 /// All answered operations that show the state at a revision, sorted by that revision: operations
-/// that changed nothing, and operations on locks and leases.
+/// that changed nothing, and operations on locks and leases. Each is returned as its revision and
+/// its index in the history.
 fn collect_reads(
     history: &[Record],
     should_include: impl Fn(&Record) -> bool,
@@ -222,8 +231,9 @@ impl<'a> ExpectedState<'a> {
     }
 }
 
-/// The revision before everything in the history. The keys of the run do not exist at that
-/// revision, unless an unacknowledged write came before.
+/// The revision at which the history begins: the lowest one that a response reports as current, or
+/// that precedes a known change. No key of the run exists then, unless an unacknowledged write came
+/// before.
 fn base_revision(
     writers: &HashMap<u64, usize>,
     observed_changes: &HashMap<u64, Vec<ObservedChange<'_>>>,
@@ -259,7 +269,7 @@ fn unacknowledged_revisions_max(
         })
         .map(|record| match &record.request {
             // These can create two revisions: one writes the key, and another deletes it when the
-            // attempt to lock is given up or the lease ends.
+            // attempt to lock is abandoned or the lease ends.
             Request::LockAcquire { .. } | Request::Put { lease: Some(_), .. } => 2_u64,
             request if KvCall::from_request(request).is_some_and(|call| call.may_write()) => 1,
             _ => 0,
@@ -270,8 +280,8 @@ fn unacknowledged_revisions_max(
 /// A revision with several possible origins.
 struct ChoicePoint {
     revision: u64,
-    /// Number of changes before this revision.
-    first_change: usize,
+    /// Where the changes of this revision begin in the store's list of changes.
+    first_change_index: usize,
     /// The origins that were not tried yet, the next one last.
     alternatives: Vec<RevisionOrigin>,
 }
@@ -286,13 +296,18 @@ struct OriginSearch<'r, 'a> {
     reads: Vec<(u64, usize)>,
     observed_changes: HashMap<u64, Vec<ObservedChange<'a>>>,
     store: ModelStore<'a>,
+    /// The unclaimed revisions that were replayed so far, each with its origin.
     chosen_origins: Vec<(u64, RevisionOrigin)>,
+    /// The chosen origins that cannot create a second revision.
     used_origins: HashSet<RevisionOrigin>,
+    /// The revisions to which the search can backtrack.
     choices: Vec<ChoicePoint>,
     /// Groups of keys that can affect each other. Backtracking skips unrelated groups.
     key_groups: KeyGroups,
-    /// The groups of keys with contradictions; `None` stands for all groups.
-    contradicted_groups: HashSet<Option<KeyId>>,
+    /// The groups of keys with contradictions.
+    contradicted_groups: HashSet<KeyId>,
+    /// Whether there was a contradiction that any key could have caused.
+    are_all_groups_contradicted: bool,
     /// Number of revisions replayed since the first contradiction.
     retries: u64,
     retries_max: u64,
@@ -333,11 +348,11 @@ impl<'a> OriginSearch<'_, 'a> {
 
     fn record_contradiction(&mut self, revision: u64, contradiction: Contradiction) {
         if contradiction.keys.is_empty() {
-            self.contradicted_groups.insert(None);
+            self.are_all_groups_contradicted = true;
         }
         for id in contradiction.keys.into_iter().flatten() {
             self.contradicted_groups
-                .insert(Some(self.key_groups.group(id)));
+                .insert(self.key_groups.group_id(id));
         }
 
         if self
@@ -359,7 +374,7 @@ impl<'a> OriginSearch<'_, 'a> {
             return Ok(());
         };
 
-        let first_change = self.store.changes.len();
+        let first_change_index = self.store.changes.len();
         let difference = self
             .store
             .execute(&call, revision)
@@ -371,22 +386,22 @@ impl<'a> OriginSearch<'_, 'a> {
                 difference,
                 "before",
                 revision,
-                first_change,
+                first_change_index,
             ));
         }
 
-        self.check_observations(revision, first_change)
+        self.check_observations(revision, first_change_index)
     }
 
     /// Compares everything that clients saw of this revision with its changes, which begin at
-    /// `first_change`, and with the state.
+    /// `first_change_index`, and with the state.
     fn check_observations(
         &mut self,
         revision: u64,
-        first_change: usize,
+        first_change_index: usize,
     ) -> Result<(), Contradiction> {
         let key_index = self.input.key_index;
-        let changes = &self.store.changes[first_change..];
+        let changes = &self.store.changes[first_change_index..];
         if let Some(ObservationMismatch { key, reason }) = self
             .input
             .observations
@@ -395,7 +410,7 @@ impl<'a> OriginSearch<'_, 'a> {
             let keys: Vec<_> = std::iter::once(key..key + 1).collect();
             let reason = format!(
                 "{reason}{}",
-                self.describe_last_changes(&keys, first_change)
+                self.describe_last_changes(&keys, first_change_index)
             );
             return Err(Contradiction { reason, keys });
         }
@@ -405,10 +420,10 @@ impl<'a> OriginSearch<'_, 'a> {
 
     /// Compares all reads at this revision with the state.
     fn check_reads_at(&mut self, revision: u64) -> Result<(), Contradiction> {
-        let first = self
+        let start = self
             .reads
             .partition_point(|(read_revision, _)| *read_revision < revision);
-        for position in first..self.reads.len() {
+        for position in start..self.reads.len() {
             let (read_revision, index) = self.reads[position];
             if read_revision > revision {
                 break;
@@ -418,6 +433,7 @@ impl<'a> OriginSearch<'_, 'a> {
         Ok(())
     }
 
+    /// Compares the response of the operation at `index` in the history with the state.
     fn check_read(&mut self, index: usize, revision: u64) -> Result<(), Contradiction> {
         let record = &self.input.history[index];
         let (Some(call), Some(response)) = (
@@ -430,12 +446,12 @@ impl<'a> OriginSearch<'_, 'a> {
             };
         };
 
-        let first_change = self.store.changes.len();
+        let first_change_index = self.store.changes.len();
         let difference = self
             .store
             .execute(&call, revision)
             .find_difference(&response, self.input.key_index);
-        self.store.undo(first_change);
+        self.store.roll_back_to(first_change_index);
 
         match difference {
             Some(difference) => Err(self.response_contradiction(
@@ -444,7 +460,7 @@ impl<'a> OriginSearch<'_, 'a> {
                 difference,
                 "after",
                 revision,
-                first_change,
+                first_change_index,
             )),
             None => Ok(()),
         }
@@ -465,10 +481,10 @@ impl<'a> OriginSearch<'_, 'a> {
                 fencing_token,
             } => {
                 let lock_keys = key_index.ids(KeySpan::Prefix(&format!("{lock}/")));
-                let is_first = !self.input.checks_lock_order
+                let is_in_order = !self.input.checks_lock_order
                     || self.store.oldest_create_revision(lock_keys.clone()) == Some(fencing_token);
                 (
-                    self.store.create_revision(key) == fencing_token && is_first,
+                    self.store.create_revision(key) == fencing_token && is_in_order,
                     vec![lock_keys],
                 )
             }
@@ -503,7 +519,7 @@ impl<'a> OriginSearch<'_, 'a> {
         difference: Difference,
         before_or_after: &str,
         revision: u64,
-        first_change: usize,
+        first_change_index: usize,
     ) -> Contradiction {
         let keys = match difference.key {
             Some(id) => std::iter::once(id..id + 1).collect(),
@@ -512,18 +528,22 @@ impl<'a> OriginSearch<'_, 'a> {
         let reason = format!(
             "{before_or_after} revision {revision}, {}, but the response differs:\n{record}{}",
             difference.text,
-            self.describe_last_changes(&keys, first_change)
+            self.describe_last_changes(&keys, first_change_index)
         );
         Contradiction { reason, keys }
     }
 
     /// Checks the reads of revisions before the first one of the history, at which no key may
     /// exist.
-    fn check_reads_before(&mut self, first: u64) -> Result<(), Contradiction> {
+    fn check_reads_before(&mut self, first_revision: u64) -> Result<(), Contradiction> {
         let count = self
             .reads
-            .partition_point(|(read_revision, _)| *read_revision < first);
-        (0..count).try_for_each(|position| self.check_read(self.reads[position].1, first - 1))
+            .partition_point(|(read_revision, _)| *read_revision < first_revision);
+        for position in 0..count {
+            let (_, history_index) = self.reads[position];
+            self.check_read(history_index, first_revision - 1)?;
+        }
+        Ok(())
     }
 
     /// Chooses an origin for an unclaimed revision.
@@ -547,24 +567,31 @@ impl<'a> OriginSearch<'_, 'a> {
         }
 
         origins.retain(|origin| !self.used_origins.contains(origin));
+        // `try_origins` starts at the end, so the most likely origin must come last.
         origins.reverse();
-        let first_change = self.store.changes.len();
-        self.try_origins(revision, first_change, origins)
+        let first_change_index = self.store.changes.len();
+        self.try_origins(revision, first_change_index, origins)
     }
 
-    /// Takes the first origin, starting from the end, that is consistent with what clients saw.
+    /// Applies the last of `alternatives` that is consistent with what clients saw, and saves the
+    /// untried ones for backtracking.
     fn try_origins(
         &mut self,
         revision: u64,
-        first_change: usize,
+        first_change_index: usize,
         mut alternatives: Vec<RevisionOrigin>,
     ) -> Result<(), Contradiction> {
         let mut last_mismatch = None;
         while let Some(origin) = alternatives.pop() {
-            if self.apply_origin(origin, revision, first_change) {
-                match self.check_observations(revision, first_change) {
+            if self.apply_origin(origin, revision, first_change_index) {
+                match self.check_observations(revision, first_change_index) {
                     Ok(()) => {
-                        self.prune_alternatives(origin, revision, first_change, &mut alternatives);
+                        self.prune_alternatives(
+                            origin,
+                            revision,
+                            first_change_index,
+                            &mut alternatives,
+                        );
                         self.chosen_origins.push((revision, origin));
                         if origin.is_single_use() {
                             self.used_origins.insert(origin);
@@ -572,7 +599,7 @@ impl<'a> OriginSearch<'_, 'a> {
                         if !alternatives.is_empty() {
                             self.choices.push(ChoicePoint {
                                 revision,
-                                first_change,
+                                first_change_index,
                                 alternatives,
                             });
                         }
@@ -581,7 +608,7 @@ impl<'a> OriginSearch<'_, 'a> {
                     Err(contradiction) => last_mismatch = Some(contradiction),
                 }
             }
-            self.store.undo(first_change);
+            self.store.roll_back_to(first_change_index);
         }
 
         let mut contradiction = self.no_origin_contradiction(revision);
@@ -597,18 +624,24 @@ impl<'a> OriginSearch<'_, 'a> {
 
     /// Applies the changes of `origin` as `revision`. Returns whether they include everything that
     /// clients saw of it.
-    fn apply_origin(&mut self, origin: RevisionOrigin, revision: u64, first_change: usize) -> bool {
+    fn apply_origin(
+        &mut self,
+        origin: RevisionOrigin,
+        revision: u64,
+        first_change_index: usize,
+    ) -> bool {
         self.origins.apply(origin, revision, &mut self.store);
         let observed_changes = self
             .observed_changes
             .get(&revision)
             .map_or(&[][..], Vec::as_slice);
-        let has_changed = self.store.changes.len() > first_change
+        // A revision must change something. An outside client changes keys that the model lacks.
+        let has_changed = self.store.changes.len() > first_change_index
             || matches!(origin, RevisionOrigin::OutsideClient(_));
         has_changed
             && origins::includes_observed_changes(
                 &self.store,
-                first_change,
+                first_change_index,
                 observed_changes,
                 self.input.key_index,
             )
@@ -620,15 +653,16 @@ impl<'a> OriginSearch<'_, 'a> {
         &mut self,
         chosen: RevisionOrigin,
         revision: u64,
-        first_change: usize,
+        first_change_index: usize,
         alternatives: &mut Vec<RevisionOrigin>,
     ) {
-        let chosen_changes = self.store.take_undone_changes(first_change);
+        let chosen_changes = self.store.roll_back_and_take_changes(first_change_index);
         alternatives.retain(|&other| {
-            let is_possible = self.apply_origin(other, revision, first_change);
-            let is_same = self.store.changes[first_change..] == chosen_changes[..];
-            self.store.undo(first_change);
-            is_possible && !(is_same && self.origins.can_replace(chosen, other))
+            let is_possible = self.apply_origin(other, revision, first_change_index);
+            let makes_same_changes = self.store.changes[first_change_index..] == chosen_changes[..];
+            self.store.roll_back_to(first_change_index);
+            let is_equivalent = makes_same_changes && self.origins.can_replace(chosen, other);
+            is_possible && !is_equivalent
         });
         self.origins.apply(chosen, revision, &mut self.store);
     }
@@ -653,9 +687,13 @@ impl<'a> OriginSearch<'_, 'a> {
             }
 
             let is_relevant = self.affects_contradiction(&choice);
-            self.store.undo(choice.first_change);
+            self.store.roll_back_to(choice.first_change_index);
             if is_relevant {
-                match self.try_origins(choice.revision, choice.first_change, choice.alternatives) {
+                match self.try_origins(
+                    choice.revision,
+                    choice.first_change_index,
+                    choice.alternatives,
+                ) {
                     Ok(()) => return Ok(choice.revision),
                     Err(contradiction) => self.record_contradiction(choice.revision, contradiction),
                 }
@@ -674,18 +712,17 @@ impl<'a> OriginSearch<'_, 'a> {
     /// Whether a choice affects keys with contradictions.
     fn affects_contradiction(&self, choice: &ChoicePoint) -> bool {
         // If no client saw the revision, its other origins can change any key.
-        if !self.observed_changes.contains_key(&choice.revision)
-            || self.contradicted_groups.contains(&None)
+        if !self.observed_changes.contains_key(&choice.revision) || self.are_all_groups_contradicted
         {
             return true;
         }
 
-        self.store.changes[choice.first_change..]
+        self.store.changes[choice.first_change_index..]
             .iter()
             .take_while(|change| change.revision == choice.revision)
             .any(|change| {
                 self.contradicted_groups
-                    .contains(&Some(self.key_groups.group(change.key)))
+                    .contains(&self.key_groups.group_id(change.key))
             })
     }
 
@@ -715,19 +752,20 @@ impl<'a> OriginSearch<'_, 'a> {
         Contradiction { reason, keys }
     }
 
-    /// Describes the last changes of some of these keys before the change number `before`, for
-    /// explanations.
-    fn describe_last_changes(&self, keys: &[Range<KeyId>], before: usize) -> String {
-        const SHOWN_MAX: usize = 4;
+    /// Describes the last changes of some of these keys among the store's first `change_count`
+    /// changes, for explanations.
+    fn describe_last_changes(&self, keys: &[Range<KeyId>], change_count: usize) -> String {
+        const SHOWN_KEYS_MAX: usize = 4;
         let key_index = self.input.key_index;
         let mut text = String::new();
-        let mut shown = HashSet::new();
+        let mut shown_keys = HashSet::new();
 
-        for change in self.store.changes[..before].iter().rev() {
-            if shown.len() == SHOWN_MAX {
+        for change in self.store.changes[..change_count].iter().rev() {
+            if shown_keys.len() == SHOWN_KEYS_MAX {
                 break;
             }
-            if !keys.iter().any(|keys| keys.contains(&change.key)) || !shown.insert(change.key) {
+            if !keys.iter().any(|keys| keys.contains(&change.key)) || !shown_keys.insert(change.key)
+            {
                 continue;
             }
 

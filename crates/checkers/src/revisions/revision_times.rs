@@ -1,12 +1,13 @@
 //! What the responses show about revisions before anything is replayed: which operation created
-//! each one, and when clients knew of it.
+//! each one, and when clients knew of it. A revision is *known* once any client has received a
+//! response with that revision or a later one.
 
 use std::collections::HashMap;
 
 use crate::call::{CallResponse, KvCall};
 use crate::history::{Event, KeyValue, OpReply, Record, Reply};
 
-/// A time at which a client knew that a revision existed.
+/// A revision, paired with a time in nanoseconds since the run began.
 struct TimedRevision {
     at_ns: u64,
     revision: u64,
@@ -58,11 +59,11 @@ impl RevisionTimes {
     /// The latest revision that can have existed at a time: writes that began later have larger
     /// ones. `u64::MAX` if no acknowledged write began later.
     pub(crate) fn max_revision_at(&self, time_ns: u64) -> u64 {
-        let later = self
+        let next_write = self
             .write_starts
             .partition_point(|write| write.at_ns <= time_ns);
         self.write_starts
-            .get(later)
+            .get(next_write)
             .map_or(u64::MAX, |write| write.revision - 1)
     }
 
@@ -94,6 +95,8 @@ impl RevisionTimes {
     }
 }
 
+/// The start times of acknowledged writes, in order, each with the lowest revision of the writes
+/// that began then or later.
 fn collect_write_starts(history: &[Record]) -> Vec<TimedRevision> {
     let writes = history.iter().filter(|record| {
         CallResponse::from_record(record).is_some_and(|response| response.has_written())
@@ -116,8 +119,8 @@ fn collect_write_starts(history: &[Record]) -> Vec<TimedRevision> {
     starts
 }
 
-/// The acknowledged write that created each revision. Returns an error if two writes have the same
-/// revision.
+/// For each revision of an acknowledged write, the index of that write in the history. Returns an
+/// error if two writes have the same revision.
 pub(super) fn writers_by_revision(history: &[Record]) -> Result<HashMap<u64, usize>, String> {
     let mut writers: HashMap<u64, usize> = HashMap::new();
     for (index, record) in history.iter().enumerate() {
@@ -171,17 +174,17 @@ pub(super) fn check_real_time_order(
             return Err(format!(
                 "revision {known_before} was known before the start of an operation that returned {}:\n{}\n{record}",
                 answer.revision,
-                describe_witness(history, record.start_ns, revision_min)
+                describe_earlier_response(history, record.start_ns, revision_min)
             ));
         }
     }
     Ok(checked)
 }
 
-/// An operation that proves that a revision was known before a time. For a write, `revision_min` is
-/// one more than the known revision, so a witness may be one below it.
-fn describe_witness(history: &[Record], before_ns: u64, revision_min: u64) -> String {
-    let witnesses = history.iter().filter(|record| {
+/// Describes an operation that returned a revision of at least `revision_min - 1` before a time.
+/// The offset is needed because `revision_min` for a write is one more than the known revision.
+fn describe_earlier_response(history: &[Record], before_ns: u64, revision_min: u64) -> String {
+    let earlier_responses = history.iter().filter(|record| {
         record.answer().is_some_and(|answer| match &answer.reply {
             Reply::Watch { responses, .. } => responses.iter().any(|response| {
                 response.at_ns < before_ns && response.revision + 1 >= revision_min
@@ -190,7 +193,7 @@ fn describe_witness(history: &[Record], before_ns: u64, revision_min: u64) -> St
         })
     });
 
-    witnesses
+    earlier_responses
         .max_by_key(|record| record.answer().map(|answer| answer.revision))
         .map_or_else(String::new, ToString::to_string)
 }
@@ -204,7 +207,7 @@ pub(super) struct ObservedChange<'a> {
 }
 
 /// The changes that clients saw at revisions which no acknowledged write created.
-pub(super) fn unclaimed_changes<'a>(
+pub(super) fn changes_without_acknowledged_write<'a>(
     history: &'a [Record],
     writers: &HashMap<u64, usize>,
 ) -> HashMap<u64, Vec<ObservedChange<'a>>> {

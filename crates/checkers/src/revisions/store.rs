@@ -26,7 +26,7 @@ pub(crate) struct KeyChange<'a> {
     pub(crate) after: Option<KeyState<'a>>,
 }
 
-/// The result of a call.
+/// The result that the model computes for a KV operation.
 pub(super) struct CallResult<'a> {
     succeeded: bool,
     results: Vec<OpResult<'a>>,
@@ -34,14 +34,15 @@ pub(super) struct CallResult<'a> {
 
 /// A difference between the result and the response that a client received.
 pub(super) struct Difference {
+    /// What the model expected, for explanations.
     pub(super) text: String,
     /// The affected key, if it is a single one.
     pub(super) key: Option<KeyId>,
 }
 
 impl Difference {
-    fn new(text: String, key: Option<KeyId>) -> Difference {
-        Difference { text, key }
+    fn without_key(text: String) -> Difference {
+        Difference { text, key: None }
     }
 }
 
@@ -131,13 +132,13 @@ impl<'a> ModelStore<'a> {
             version: before.map_or(0, |before| before.version) + 1,
             lease,
         };
-        self.set(id, Some(after), revision);
+        self.change_key(id, Some(after), revision);
     }
 
     pub(super) fn delete(&mut self, span: KeySpan<'_>, revision: u64) -> u64 {
         let existing = self.read(span);
         for (id, _) in &existing {
-            self.set(*id, None, revision);
+            self.change_key(*id, None, revision);
         }
         existing.len() as u64
     }
@@ -145,7 +146,7 @@ impl<'a> ModelStore<'a> {
     /// Deletes all keys that are attached to a lease.
     pub(super) fn end_lease(&mut self, lease: i64, revision: u64) {
         for id in self.attached_keys(lease) {
-            self.set(id, None, revision);
+            self.change_key(id, None, revision);
         }
     }
 
@@ -156,7 +157,7 @@ impl<'a> ModelStore<'a> {
             .collect()
     }
 
-    /// The oldest creation revision of the existing ones of these keys.
+    /// The lowest creation revision among those of `keys` that exist.
     pub(super) fn oldest_create_revision(&self, keys: Range<KeyId>) -> Option<u64> {
         let existing = keys.filter_map(|id| self.states[id as usize]);
         existing.map(|state| state.create_revision).min()
@@ -177,7 +178,7 @@ impl<'a> ModelStore<'a> {
             .is_none_or(|id| self.states[id as usize].is_none())
     }
 
-    /// The leases that `key`, or any key, is attached to.
+    /// The lease that `key` is attached to, or the leases of all keys if `key` is `None`.
     pub(super) fn attached_leases(&self, key: Option<&str>) -> BTreeSet<i64> {
         let ids = match key {
             Some(key) => self.key_index.ids(KeySpan::Key(key)),
@@ -187,7 +188,8 @@ impl<'a> ModelStore<'a> {
             .collect()
     }
 
-    fn set(&mut self, key: KeyId, after: Option<KeyState<'a>>, revision: u64) {
+    /// Gives a key the state `after`, or deletes it if that is `None`, and logs the change.
+    fn change_key(&mut self, key: KeyId, after: Option<KeyState<'a>>, revision: u64) {
         let before = std::mem::replace(&mut self.states[key as usize], after);
         self.changes.push(KeyChange {
             revision,
@@ -197,19 +199,19 @@ impl<'a> ModelStore<'a> {
         });
     }
 
-    /// Undoes all changes except the first `keep` ones.
-    pub(super) fn undo(&mut self, keep: usize) {
-        while self.changes.len() > keep {
+    /// Undoes all changes except the first `change_count` ones.
+    pub(super) fn roll_back_to(&mut self, change_count: usize) {
+        while self.changes.len() > change_count {
             if let Some(change) = self.changes.pop() {
                 self.states[change.key as usize] = change.before;
             }
         }
     }
 
-    /// Like [`ModelStore::undo`], and returns the undone changes.
-    pub(super) fn take_undone_changes(&mut self, keep: usize) -> Vec<KeyChange<'a>> {
-        let undone = self.changes[keep..].to_vec();
-        self.undo(keep);
+    /// Like [`ModelStore::roll_back_to`], and returns the undone changes.
+    pub(super) fn roll_back_and_take_changes(&mut self, change_count: usize) -> Vec<KeyChange<'a>> {
+        let undone = self.changes[change_count..].to_vec();
+        self.roll_back_to(change_count);
         undone
     }
 }
@@ -223,13 +225,13 @@ impl CallResult<'_> {
     ) -> Option<Difference> {
         if self.succeeded != response.succeeded {
             let outcome = if self.succeeded { "succeed" } else { "fail" };
-            return Some(Difference::new(format!("the compares {outcome}"), None));
+            return Some(Difference::without_key(format!("the compares {outcome}")));
         }
         if self.results.len() != response.results.len() {
-            return Some(Difference::new(
-                format!("the executed branch has {} operations", self.results.len()),
-                None,
-            ));
+            return Some(Difference::without_key(format!(
+                "the executed branch has {} operations",
+                self.results.len()
+            )));
         }
 
         self.results
@@ -257,7 +259,8 @@ impl OpResult<'_> {
                 return find_read_difference(kvs, actual, key_index);
             }
             (OpResult::Kvs(kvs), OpResponse::Elements(actual)) => {
-                // Names include the prefix of the set, elements do not.
+                // A set stores each element as the value of a key that consists of the set's prefix
+                // and the element.
                 let is_same_set = kvs.len() == actual.len()
                     && kvs.iter().zip(*actual).all(|((id, state), element)| {
                         state.value == element && key_index.key(*id).ends_with(element.as_str())
@@ -269,7 +272,7 @@ impl OpResult<'_> {
             }
             _ => "another type of response was expected".into(),
         };
-        Some(Difference::new(text, None))
+        Some(Difference::without_key(text))
     }
 }
 
@@ -278,6 +281,11 @@ fn find_read_difference(
     actual: &[KeyValue],
     key_index: &KeyIndex,
 ) -> Option<Difference> {
+    let unexpected_key = |kv: &KeyValue| Difference {
+        text: format!("there was no {}", kv.key),
+        key: key_index.id(&kv.key),
+    };
+
     let mut actual = actual.iter().peekable();
     for (id, state) in expected {
         let name = key_index.key(*id);
@@ -287,22 +295,17 @@ fn find_read_difference(
         if let Some(kv) = kv
             && *kv.key != *name
         {
-            return Some(Difference::new(
-                format!("there was no {}", kv.key),
-                key_index.id(&kv.key),
-            ));
+            return Some(unexpected_key(kv));
         }
         if !kv.is_some_and(|kv| state.matches(name, kv)) {
-            return Some(Difference::new(
-                format!("there was {}", state.describe(name)),
-                Some(*id),
-            ));
+            return Some(Difference {
+                text: format!("there was {}", state.describe(name)),
+                key: Some(*id),
+            });
         }
     }
 
-    actual
-        .next()
-        .map(|kv| Difference::new(format!("there was no {}", kv.key), key_index.id(&kv.key)))
+    actual.next().map(unexpected_key)
 }
 
 impl KeyState<'_> {

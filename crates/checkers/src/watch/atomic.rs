@@ -1,5 +1,5 @@
-//! Atomic: all events of a revision arrive in one response. (`reliable` checks that none is
-//! missing.)
+//! Atomic: all events of a revision arrive in one response. The `reliable` module checks that none
+//! is missing.
 
 use std::collections::HashMap;
 

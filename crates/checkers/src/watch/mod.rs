@@ -37,10 +37,10 @@ pub(crate) fn check(
         .iter()
         .map(|session| session.events().count() as u64)
         .sum();
-    let check_all = |find_violation: fn(&WatchSession<'_>) -> Option<String>| {
+    let check_each_session = |find_violation: fn(&WatchSession<'_>) -> Option<String>| {
         for session in &sessions {
             if let Some(problem) = find_violation(session) {
-                return violation(session, &problem);
+                return violation_verdict(session, &problem);
             }
         }
         Verdict::Ok
@@ -49,15 +49,15 @@ pub(crate) fn check(
     [
         (
             "ordered: events arrive in revision order",
-            check_all(ordered::find_violation),
+            check_each_session(ordered::find_violation),
         ),
         (
             "unique: no event arrives twice",
-            check_all(unique::find_violation),
+            check_each_session(unique::find_violation),
         ),
         (
             "atomic: the events of a revision arrive together",
-            check_all(atomic::find_violation),
+            check_each_session(atomic::find_violation),
         ),
         (
             "reliable: no event is missing or invented",
@@ -69,7 +69,7 @@ pub(crate) fn check(
         ),
         (
             "bookmarkable: only newer events follow a progress notification",
-            check_all(bookmarkable::find_violation),
+            check_each_session(bookmarkable::find_violation),
         ),
     ]
     .map(|(guarantee, verdict)| Check {
@@ -81,7 +81,7 @@ pub(crate) fn check(
     .into()
 }
 
-fn violation(session: &WatchSession<'_>, problem: &str) -> Verdict {
+fn violation_verdict(session: &WatchSession<'_>, problem: &str) -> Verdict {
     Verdict::Violation {
         explanation: format!("{problem}\n{}", session.record),
     }
@@ -107,17 +107,19 @@ fn check_reliable(
     });
     match problem {
         None => Verdict::Ok,
-        // The origin of revisions that no client saw was guessed, and the guess may be wrong.
-        Some((session, problem)) if replay.guess_count > 0 => Verdict::Undecided {
+        // The replay had to guess which operation created some revisions that no client saw, so the
+        // expected events may be wrong.
+        Some((session, problem)) if replay.ambiguous_revision_count > 0 => Verdict::Undecided {
             why: format!(
                 "{} revisions have more than one possible explanation; with the assumed one:\n{problem}\n{}",
-                replay.guess_count, session.record
+                replay.ambiguous_revision_count, session.record
             ),
         },
-        Some((session, problem)) => violation(session, &problem),
+        Some((session, problem)) => violation_verdict(session, &problem),
     }
 }
 
+/// Checks each session, and that consecutive sessions of a resumed watch leave no gap.
 fn check_resumable(sessions: &[WatchSession<'_>]) -> Verdict {
     let mut watches: BTreeMap<u64, Vec<&WatchSession<'_>>> = BTreeMap::new();
     for session in sessions {
@@ -128,12 +130,12 @@ fn check_resumable(sessions: &[WatchSession<'_>]) -> Verdict {
         sessions.sort_unstable_by_key(|session| session.record.start_ns);
         for session in sessions.iter() {
             if let Some(problem) = resumable::find_violation(session) {
-                return violation(session, &problem);
+                return violation_verdict(session, &problem);
             }
         }
         for pair in sessions.windows(2) {
             if let Some(problem) = resumable::find_gap(pair[0], pair[1]) {
-                return violation(pair[1], &problem);
+                return violation_verdict(pair[1], &problem);
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Reliable: a watch delivers every change between its first and its last revision, with correct
-//! content. The previous state may be missing if it was compacted.
+//! content. The previous state may be missing if it was compacted. The expected changes come from
+//! replaying the history on a model of the store.
 
 use crate::watch_session::WatchSession;
 use crate::{
@@ -15,10 +16,10 @@ pub(super) fn find_violation(
 ) -> Option<String> {
     // The changes that the watch should have delivered.
     let last_revision = session.fully_delivered_revision();
-    let first = replay
+    let first_index = replay
         .changes
         .partition_point(|change| change.revision < session.start_revision);
-    let mut changes: Vec<&KeyChange<'_>> = replay.changes[first..]
+    let mut changes: Vec<&KeyChange<'_>> = replay.changes[first_index..]
         .iter()
         .take_while(|change| change.revision <= last_revision)
         .filter(|change| session.key_ids.contains(&change.key))
@@ -31,22 +32,24 @@ pub(super) fn find_violation(
         .iter()
         .flat_map(|response| response.events.iter().map(|event| (response.at_ns, event)))
         .map(|(at_ns, event)| DeliveredEvent {
-            position: (event.revision(), key_index.id(event.key())),
+            revision_and_key: (event.revision(), key_index.id(event.key())),
             event,
             requires_prev_kv: session.prev_kv && !session.may_be_compacted(event.revision(), at_ns),
         })
         .collect();
-    events.sort_by_key(|delivered| delivered.position);
-    // `unique` checks for duplicates.
-    events.dedup_by_key(|delivered| delivered.position);
+    events.sort_by_key(|delivered| delivered.revision_and_key);
+    // The `unique` module checks for duplicates.
+    events.dedup_by_key(|delivered| delivered.revision_and_key);
 
+    // Both lists are sorted, so the next event must match each change. A later event means that one
+    // is missing, and an earlier event has no change.
     let mut events = events.into_iter().peekable();
     for change in changes {
-        let position = (change.revision, Some(change.key));
-        let delivered = events.next_if(|delivered| delivered.position <= position);
+        let revision_and_key = (change.revision, Some(change.key));
+        let delivered = events.next_if(|delivered| delivered.revision_and_key <= revision_and_key);
         match delivered {
             None => return Some(format!("missing: {}", describe_change(change, key_index))),
-            Some(delivered) if delivered.position != position => {
+            Some(delivered) if delivered.revision_and_key != revision_and_key => {
                 return Some(describe_spurious_event(session, delivered.event));
             }
             Some(delivered)
@@ -73,8 +76,8 @@ pub(super) fn find_violation(
 
 /// A received event.
 struct DeliveredEvent<'a> {
-    /// The event's revision and key.
-    position: (u64, Option<KeyId>),
+    /// The key is `None` if it has no ID in the history's key index.
+    revision_and_key: (u64, Option<KeyId>),
     event: &'a Event,
     /// Whether the event must contain the previous state.
     requires_prev_kv: bool,

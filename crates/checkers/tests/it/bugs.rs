@@ -1,10 +1,10 @@
-//! Each known bug of the simulated store is found by the checker for it.
+//! Each deliberate bug of the simulated store is found by the corresponding checker.
 
 use quorate_checkers::{Settings, Verdict, check, history};
 
 use crate::simulated::{Bug, Plan, run};
 
-/// Most of these runs contain the bug.
+/// Bugs occur at random, so each is simulated with several seeds. It must occur with most of them.
 const SEEDS: std::ops::Range<u64> = 0..6;
 
 /// Simulates runs with a bug. In each run in which it occurs, every one of `expected_checkers`,
@@ -65,7 +65,7 @@ fn write_applied_twice_is_detected() {
 
 #[test]
 fn executed_write_reported_as_failed_is_detected() {
-    assert_detected(Bug::FailureExecuted, &["strictly serializable"]);
+    assert_detected(Bug::FailedWriteExecuted, &["strictly serializable"]);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn torn_transaction_is_detected() {
 
 #[test]
 fn skipped_comparison_is_detected() {
-    assert_detected(Bug::NoCompare, &["registers", "strictly serializable"]);
+    assert_detected(Bug::SkippedCompare, &["registers", "strictly serializable"]);
 }
 
 #[test]
@@ -88,37 +88,38 @@ fn read_that_mixes_two_states_is_detected() {
 
 #[test]
 fn two_lock_owners_are_detected() {
-    assert_detected(Bug::TwoOwners, &["locks"]);
+    assert_detected(Bug::TwoLockOwners, &["locks"]);
 }
 
 #[test]
 fn early_lease_expiry_is_detected() {
-    assert_detected(Bug::EarlyLease, &["leases"]);
+    assert_detected(Bug::EarlyLeaseExpiry, &["leases"]);
 }
 
 #[test]
 fn lost_set_element_is_detected() {
-    assert_detected(Bug::LostElement, &["sets"]);
+    assert_detected(Bug::LostSetElement, &["sets"]);
 }
 
 /// An attempt to acquire a lock can only have created revision 3 if it began before clients knew of
 /// that revision. Without this rule, a long history has too many possibilities to check.
 #[test]
 fn revision_is_not_attributed_to_a_later_lock_attempt() {
+    // The put of revision 2 runs from 20 to 25 ns, and that of revision 4 from 40 to 45 ns.
     let put = |revision: u64| {
         format!(
             r#"{{"client":1,"endpoint":"n0","start_ns":{revision}0,"end_ns":{revision}5,"request":{{"put":{{"key":"r/0","value":"{revision}"}}}},"outcome":{{"ok":{{"revision":{revision},"reply":"put"}}}}}}"#
         )
     };
-    let lock = |start_ns: u64| {
+    let lock_attempt_with_unknown_outcome = |start_ns: u64| {
         format!(
             r#"{{"client":2,"endpoint":"n0","start_ns":{start_ns},"end_ns":90,"request":{{"lock_acquire":{{"name":"k/0","lease":7}}}},"outcome":{{"unknown":"lost"}}}}"#
         )
     };
 
     // Clients know of revision 3 from 45 ns on, when the put of revision 4 ends.
-    for (start_ns, is_possible) in [(30, true), (60, false)] {
-        let lines = [put(2), lock(start_ns), put(4)].join("\n");
+    for (start_ns, can_create_revision_3) in [(30, true), (60, false)] {
+        let lines = [put(2), lock_attempt_with_unknown_outcome(start_ns), put(4)].join("\n");
         let history = history::read(lines.as_bytes()).expect("the lines are a valid history");
         let report = check(&history, &Settings::default());
         let serializability = report
@@ -127,7 +128,7 @@ fn revision_is_not_attributed_to_a_later_lock_attempt() {
             .find(|check| check.checker.contains("strictly"));
         assert_eq!(
             serializability.map(|check| check.verdict == Verdict::Ok),
-            Some(is_possible),
+            Some(can_create_revision_3),
             "{report}"
         );
     }

@@ -1,7 +1,6 @@
 //! After one change to a correct history, the checker for that property reports it.
 //!
-//! `run` produces the correct history by simulating clients of a model store. Its watch 0 covers
-//! all keys, and its watch 3 is interrupted and resumed.
+//! `run` produces the correct history by simulating clients of a model store.
 
 use quorate_checkers::history::*;
 use quorate_checkers::{Settings, Verdict, check};
@@ -9,8 +8,13 @@ use quorate_checkers::{Settings, Verdict, check};
 use crate::simulated::{Plan, Random, run};
 
 const SEEDS: std::ops::Range<u64> = 0..4;
+/// The ID of the simulated watch that covers all keys.
+const GLOBAL_WATCH: u64 = 0;
+/// The ID of a simulated watch that is interrupted and resumed.
+const RESUMED_WATCH: u64 = 3;
 
-/// Applies `mutate` to several histories, and expects the checker `checker` to find it in each.
+/// Applies `mutate` to several histories, and expects a checker whose name contains `checker` to
+/// detect it in each.
 fn assert_detected(checker: &str, mutate: impl Fn(&mut Vec<Record>, &mut Random)) {
     for seed in SEEDS {
         let mut history = run(&Plan::new(seed)).history;
@@ -39,7 +43,10 @@ fn assert_watch_mutation_detected(
                 .iter_mut()
                 .find_map(|record| match (&record.request, &mut record.outcome) {
                     (
-                        Request::Watch { watch: 0, .. },
+                        Request::Watch {
+                            watch: GLOBAL_WATCH,
+                            ..
+                        },
                         Outcome::Ok(Answer {
                             reply: Reply::Watch { responses, .. },
                             ..
@@ -159,11 +166,11 @@ fn revision_split_across_responses_is_detected() {
 fn premature_progress_notification_is_detected() {
     assert_watch_mutation_detected("bookmarkable", |responses, random| {
         let index = pick_response_with_events(responses, random);
-        let ahead = WatchResponse {
+        let early_progress = WatchResponse {
             events: Vec::new(),
             ..responses[index].clone()
         };
-        responses.insert(index, ahead);
+        responses.insert(index, early_progress);
     });
 }
 
@@ -174,7 +181,7 @@ fn event_before_start_revision_is_detected() {
             .iter_mut()
             .find_map(|record| match &mut record.request {
                 Request::Watch {
-                    watch: 0,
+                    watch: GLOBAL_WATCH,
                     start_revision,
                     ..
                 } => Some(start_revision),
@@ -188,11 +195,16 @@ fn event_before_start_revision_is_detected() {
 #[test]
 fn watch_resumed_at_wrong_revision_is_detected() {
     assert_detected("resumable", |history, _| {
-        let mut parts = history
-            .iter_mut()
-            .filter(|record| matches!(record.request, Request::Watch { watch: 3, .. }));
-        let _ = parts.next();
-        let second = parts.next().expect("the watch has several records");
+        let mut watch_records = history.iter_mut().filter(|record| {
+            matches!(
+                record.request,
+                Request::Watch {
+                    watch: RESUMED_WATCH,
+                    ..
+                }
+            )
+        });
+        let second = watch_records.nth(1).expect("the watch has several records");
         let Request::Watch {
             start_revision: Some(start),
             ..
@@ -204,9 +216,16 @@ fn watch_resumed_at_wrong_revision_is_detected() {
     });
 }
 
-/// Replaces the result of one read with that of an older read of the same key. The revision in the
-/// response is replaced too if `use_old_revision` is set.
-fn make_read_stale(history: &mut [Record], random: &mut Random, use_old_revision: bool) {
+/// The revision that the response to a stale read reports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReportedRevision {
+    Old,
+    Current,
+}
+
+/// Replaces the result of one read with that of an older read of the same key.
+fn make_read_stale(history: &mut [Record], random: &mut Random, revision: ReportedRevision) {
+    // The indexes of the reads of a single key that found it.
     let reads: Vec<usize> = (0..history.len())
         .filter(|&index| {
             matches!(&history[index].request, Request::Read { keys: Keys::Key(_), .. })
@@ -233,7 +252,7 @@ fn make_read_stale(history: &mut [Record], random: &mut Random, use_old_revision
         panic!("both were answered");
     };
     new.reply = old.reply;
-    if use_old_revision {
+    if revision == ReportedRevision::Old {
         new.revision = old.revision;
     }
 }
@@ -241,20 +260,20 @@ fn make_read_stale(history: &mut [Record], random: &mut Random, use_old_revision
 #[test]
 fn stale_read_with_old_revision_is_detected() {
     assert_detected("strictly serializable", |history, random| {
-        make_read_stale(history, random, true)
+        make_read_stale(history, random, ReportedRevision::Old)
     });
     assert_detected("registers", |history, random| {
-        make_read_stale(history, random, true)
+        make_read_stale(history, random, ReportedRevision::Old)
     });
 }
 
 #[test]
 fn stale_read_with_current_revision_is_detected() {
     assert_detected("strictly serializable", |history, random| {
-        make_read_stale(history, random, false)
+        make_read_stale(history, random, ReportedRevision::Current)
     });
     assert_detected("registers", |history, random| {
-        make_read_stale(history, random, false)
+        make_read_stale(history, random, ReportedRevision::Current)
     });
 }
 
@@ -288,6 +307,7 @@ fn early_lease_expiry_is_detected() {
             })
             .expect("a lease is granted");
 
+        // Immediately after the grant, a renewal reports that the lease does not exist.
         history.push(Record {
             client: 1,
             endpoint: "n1".into(),

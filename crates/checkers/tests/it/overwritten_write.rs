@@ -1,6 +1,6 @@
-//! A history from the simulation in which two puts of `r/0` time out, and both take effect. Only
-//! the key's version, read 22 revisions later, shows the first one. No client watches, and clients
-//! outside the history create most revisions.
+//! A history from the simulation in which two puts of `r/0` time out, and both take effect. The
+//! only evidence of the first put is the key's version, which a client reads 22 revisions later. No
+//! client watches, and clients outside the history create most revisions.
 
 use quorate_checkers::{Report, Settings, Verdict, check, history};
 
@@ -27,8 +27,9 @@ fn an_unacknowledged_write_explains_a_version() {
 
 #[test]
 fn a_version_that_no_write_explains_is_a_violation() {
-    // Without the locks and leases, the search is short enough to rule out every explanation.
-    let registers = HISTORY.lines().filter(|line| line.contains(r#""r/"#));
+    // Only operations on the keys under `r/` are kept. Without those on locks and leases, the
+    // checker's search is short enough to rule out every explanation.
+    let key_operations = HISTORY.lines().filter(|line| line.contains(r#""r/"#));
     // `1-5` is the value of the first put. Without it, the model reaches only version 3 where a
     // client read version 4.
     let without_first_put: Vec<_> = registers

@@ -6,9 +6,9 @@
 use quorate_checkers::history::*;
 
 use super::random::Random;
-use super::store::{Bug, Lease, Store};
+use super::store::{Bug, Lease, NS_PER_S, Store};
 
-const NS_PER_S: u64 = 1_000_000_000;
+const NO_LEASE: Option<i64> = None;
 /// How often a bug occurs, out of 1000 opportunities.
 const BUG_RATE_PER_MILLE: u64 = 30;
 /// The rate for bugs that have few opportunities in a run.
@@ -23,7 +23,7 @@ const MIXED_READ_LAG_REVISIONS: u64 = 15;
 impl Store {
     /// Whether the bug occurs now.
     fn should_inject(&mut self, bug: Bug, random: &mut Random) -> bool {
-        let per_mille = if bug == Bug::MixedRead || bug == Bug::TwoOwners {
+        let per_mille = if bug == Bug::MixedRead || bug == Bug::TwoLockOwners {
             HIGH_BUG_RATE_PER_MILLE
         } else {
             BUG_RATE_PER_MILLE
@@ -53,11 +53,14 @@ impl Store {
                 Reply::Put
             }
             Request::SetAdd { set, element } => {
-                if self.should_inject(Bug::LostElement, random) {
+                if self.should_inject(Bug::LostSetElement, random) {
                     // The addition is acknowledged with a new revision, but nothing is stored.
                     self.revision += 1;
                 } else {
-                    self.write(vec![put(&format!("{set}{element}"), element, None)], random);
+                    self.write(
+                        vec![put(&format!("{set}{element}"), element, NO_LEASE)],
+                        random,
+                    );
                 }
                 Reply::SetAdd
             }
@@ -72,17 +75,18 @@ impl Store {
                 expected,
                 value,
             } => {
-                let condition = expected.clone().map_or(Test::Version(0), Test::Value);
+                let key_is_absent = Test::Version(0);
+                let condition = expected.clone().map_or(key_is_absent, Test::Value);
                 let mut txn = Txn {
                     compares: vec![Compare {
                         key: key.clone(),
                         is: condition,
                     }],
-                    then: vec![put(key, value, None)],
+                    then: vec![put(key, value, NO_LEASE)],
                     otherwise: Vec::new(),
                 };
                 if !self.evaluate_compare(&txn.compares[0])
-                    && self.should_inject(Bug::NoCompare, random)
+                    && self.should_inject(Bug::SkippedCompare, random)
                 {
                     txn.compares.clear();
                 }
@@ -125,8 +129,9 @@ impl Store {
             _ => unreachable!("clients do not send this request"),
         };
 
+        // A lost write is acknowledged with the revision that it had before it was undone.
         Some(Answer {
-            revision: self.lost_revision.take().unwrap_or(self.revision),
+            revision: self.lost_write_revision.take().unwrap_or(self.revision),
             reply,
         })
     }
@@ -144,7 +149,7 @@ impl Store {
             if self.should_inject(Bug::DoubleApply, random) {
                 reply = self.apply_txn(&txn);
             } else if self.should_inject(Bug::LostWrite, random) {
-                self.lost_revision = Some(self.revision);
+                self.lost_write_revision = Some(self.revision);
                 self.undo_last_revision();
             }
         }
@@ -152,17 +157,18 @@ impl Store {
     }
 
     fn execute_txn(&mut self, txn: &Txn, random: &mut Random) -> Reply {
-        let puts = txn
+        let put_count = txn
             .then
             .iter()
             .filter(|op| matches!(op, Op::Put { .. }))
             .count();
-        if puts == 2 && self.should_inject(Bug::TornTxn, random) {
-            let half = Txn {
+        // A torn transaction executes only the first of its two puts, but reports both.
+        if put_count == 2 && self.should_inject(Bug::TornTxn, random) {
+            let first_put_only = Txn {
                 then: txn.then[..1].to_vec(),
                 ..txn.clone()
             };
-            let mut reply = self.apply_txn(&half);
+            let mut reply = self.apply_txn(&first_put_only);
             if reply.succeeded {
                 reply.results = vec![OpReply::Put; 2];
             }
@@ -186,6 +192,7 @@ impl Store {
             revision = revision.saturating_sub(LAG_REVISIONS).max(1);
         }
 
+        // A read that names a revision returns the state at that one.
         let read_revision = request.as_of().unwrap_or(revision);
         let mut kvs = if read_revision == self.revision {
             Store::read(&self.current, &keys)
@@ -193,16 +200,17 @@ impl Store {
             Store::read(&self.state_at(read_revision), &keys)
         };
 
+        // `Bug::MixedRead` takes the first key from an older state, if that key has changed since.
         if request.is_serializable() && kvs.len() > 1 {
-            let older = Store::read(
+            let older_kvs = Store::read(
                 &self.state_at(revision.saturating_sub(MIXED_READ_LAG_REVISIONS).max(1)),
                 &keys,
             );
-            let differs = older
+            let has_first_key_changed = older_kvs
                 .iter()
                 .any(|older| older.key == kvs[0].key && *older != kvs[0]);
-            if differs && self.should_inject(Bug::MixedRead, random) {
-                kvs[0] = older[0].clone();
+            if has_first_key_changed && self.should_inject(Bug::MixedRead, random) {
+                kvs[0] = older_kvs[0].clone();
             }
         }
 
@@ -237,7 +245,7 @@ impl Store {
         let is_first = contenders
             .iter()
             .all(|other| other.create_revision >= create_revision);
-        if !is_first && !self.should_inject(Bug::TwoOwners, random) {
+        if !is_first && !self.should_inject(Bug::TwoLockOwners, random) {
             return None;
         }
         Some(Answer {

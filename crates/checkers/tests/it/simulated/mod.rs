@@ -17,20 +17,25 @@ use store::Store;
 const TICK_NS_MAX: u64 = 2_000_000;
 const NODES: u32 = 3;
 
-/// What clients do.
+/// The parameters of a simulated run.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) operations: usize,
     pub(crate) clients: u32,
+    /// The number of keys that clients read and write individually.
     pub(crate) keys: u64,
+    /// The number of sets to which clients add elements, each as a key under the set's prefix.
     pub(crate) sets: u64,
+    /// The share of requests that fail without being executed.
     pub(crate) failed_per_mille: u64,
+    /// The share of the other requests whose outcome the client does not learn.
     pub(crate) unknown_per_mille: u64,
-    /// Whether clients also use locks, leases, and reads of old states.
-    pub(crate) uses_all_features: bool,
+    /// Whether clients also use locks, leases, reads of old states and resumed watches.
+    pub(crate) uses_advanced_requests: bool,
     /// Whether there is a watch over all keys from the first revision on.
     pub(crate) has_global_watch: bool,
+    /// A deliberate bug of the store, which the checkers must detect.
     pub(crate) bug: Bug,
 }
 
@@ -44,7 +49,7 @@ impl Plan {
             sets: 2,
             failed_per_mille: 20,
             unknown_per_mille: 30,
-            uses_all_features: true,
+            uses_advanced_requests: true,
             has_global_watch: true,
             bug: Bug::None,
         }
@@ -117,7 +122,7 @@ pub(crate) fn run(plan: &Plan) -> Run {
     while simulation.history.len() < plan.operations {
         simulation.tick();
         let index = simulation.random.below(u64::from(plan.clients)) as usize;
-        simulation.advance(&mut clients[index]);
+        simulation.advance_client(&mut clients[index]);
     }
 
     for client in clients {
@@ -140,11 +145,11 @@ impl Simulation {
     }
 
     /// Lets a client take its next step: send a request, have it executed, or receive the response.
-    fn advance(&mut self, client: &mut Client) {
+    fn advance_client(&mut self, client: &mut Client) {
         let now_ns = self.store.now_ns;
         client.state = match std::mem::replace(&mut client.state, ClientState::Idle) {
             ClientState::Idle => self.start_request(client),
-            ClientState::Requesting(record, planned) => self.serve(record, planned),
+            ClientState::Requesting(record, planned_outcome) => self.serve(record, planned_outcome),
             ClientState::ResponseReady(mut record) => {
                 record.end_ns = now_ns;
                 client.handle_response(&record);
@@ -156,7 +161,7 @@ impl Simulation {
 
     fn start_request(&mut self, client: &Client) -> ClientState {
         let request = self.next_request(client);
-        let planned = if self.random.chance_per_mille(self.plan.failed_per_mille) {
+        let planned_outcome = if self.random.chance_per_mille(self.plan.failed_per_mille) {
             PlannedOutcome::NotExecuted
         } else if self.random.chance_per_mille(self.plan.unknown_per_mille) {
             PlannedOutcome::Unknown
@@ -177,26 +182,28 @@ impl Simulation {
             // `serve` replaces this, unless the request is planned to fail.
             outcome: Outcome::Failed("no leader".into()),
         };
-        ClientState::Requesting(record, planned)
+        ClientState::Requesting(record, planned_outcome)
     }
 
-    fn serve(&mut self, mut record: Record, planned: PlannedOutcome) -> ClientState {
-        match planned {
+    /// Gives a request its planned outcome, or leaves it waiting if it needs a lock that is held.
+    fn serve(&mut self, mut record: Record, planned_outcome: PlannedOutcome) -> ClientState {
+        match planned_outcome {
             PlannedOutcome::Executed => match self.store.execute(&record.request, &mut self.random)
             {
                 Some(response) => record.outcome = Outcome::Ok(response),
+                // The store returns `None` for a put with a missing lease, or for a lock request.
                 None if matches!(record.request, Request::Put { .. }) => {
                     record.outcome = Outcome::Failed("requested lease not found".into());
                 }
-                // A lock: the client waits, or gives up at some point because its lease may have
-                // ended.
+                // The client keeps waiting for the lock, but gives up eventually, because its lease
+                // may have ended.
                 None if self.random.chance_per_mille(990) => {
                     return ClientState::Requesting(record, PlannedOutcome::Executed);
                 }
                 None => record.outcome = Outcome::Unknown("gave up".into()),
             },
             PlannedOutcome::NotExecuted => {
-                if self.plan.bug == Bug::FailureExecuted
+                if self.plan.bug == Bug::FailedWriteExecuted
                     && matches!(record.request, Request::Put { .. })
                 {
                     self.store.bug_occurrences += 1;

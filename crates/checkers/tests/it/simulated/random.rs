@@ -15,10 +15,12 @@ impl Random {
         word ^ (word >> 31)
     }
 
+    /// A number in `0..end`.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.next() % end
     }
 
+    /// True with a probability of `per_mille` / 1000.
     pub(crate) fn chance_per_mille(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }

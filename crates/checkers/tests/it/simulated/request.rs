@@ -1,15 +1,21 @@
 //! Generates the requests of clients.
 //!
-//! Keys below `r/` are single registers. Those below `s/` belong to sets, below `t/` to
-//! transactions, and below `l/` to leases.
+//! Keys under `r/` are read and written individually. Those under `s/` are elements of sets, those
+//! under `t/` are written by transactions, and those under `l/` are attached to leases.
 
 use quorate_checkers::history::*;
 
 use super::{Client, Simulation};
 
+const TXN_KEY_COUNT: u64 = 3;
+const LEASED_KEY_COUNT: u64 = 3;
+const LOCK_COUNT: u64 = 3;
+/// Lease IDs are above this arbitrary number.
+const LEASE_ID_BASE: i64 = 0x1000;
+
 impl Simulation {
     pub(super) fn next_request(&mut self, client: &Client) -> Request {
-        if self.plan.uses_all_features && self.random.chance_per_mille(350) {
+        if self.plan.uses_advanced_requests && self.random.chance_per_mille(350) {
             return self.lease_or_lock_request(client);
         }
 
@@ -41,9 +47,9 @@ impl Simulation {
             },
             92..94 => Request::SetRead {
                 set: format!("s/{}/", self.random.below(self.plan.sets)),
-                serializable: self.plan.uses_all_features && self.random.chance_per_mille(500),
+                serializable: self.plan.uses_advanced_requests && self.random.chance_per_mille(500),
             },
-            _ if self.plan.uses_all_features => self.stale_or_historical_read(),
+            _ if self.plan.uses_advanced_requests => self.stale_or_historical_read(),
             _ => Request::Read {
                 keys: Keys::Prefix("t/".into()),
                 serializable: false,
@@ -52,6 +58,7 @@ impl Simulation {
         }
     }
 
+    /// A serializable read, or a read at a random past revision.
     fn stale_or_historical_read(&mut self) -> Request {
         let is_historical = self.random.chance_per_mille(300);
         Request::Read {
@@ -91,10 +98,11 @@ impl Simulation {
     /// A transaction on two keys that only transactions use.
     fn random_txn(&mut self) -> Txn {
         let key = |index| format!("t/{index}");
-        let first = self.random.below(3);
-        let second = self.random.below(3);
+        let first = self.random.below(TXN_KEY_COUNT);
+        let second = self.random.below(TXN_KEY_COUNT);
 
         let current = self.store.current.get(&key(first));
+        // Compare the value, the modification revision or the version, chosen at random.
         let condition = match (self.random.below(3), current) {
             (0, Some(kv)) => Test::Value(kv.value.clone()),
             (1, Some(kv)) => Test::ModRevision(kv.mod_revision),
@@ -141,19 +149,21 @@ impl Simulation {
         let Some(lease) = client.lease else {
             self.value_counter += 1;
             return Request::LeaseGrant {
-                lease: 0x1000 + self.value_counter as i64,
+                lease: LEASE_ID_BASE + self.value_counter as i64,
                 ttl_s: 1,
             };
         };
 
+        // Each range is the share of a kind of request, in tenths.
         match (&client.held_lock, self.random.below(10)) {
             (_, 0..4) => Request::LeaseKeepAlive { lease },
             (_, 4) => Request::Put {
-                key: format!("l/{}", self.random.below(3)),
+                key: format!("l/{}", self.random.below(LEASED_KEY_COUNT)),
                 value: self.next_value(),
                 lease: Some(lease),
             },
             (Some(_), 5) => Request::LeaseRevoke { lease },
+            // A write that succeeds only while the client still holds the lock.
             (Some(lock), 6..8) => Request::Txn(Txn {
                 compares: vec![Compare {
                     key: lock.key.clone(),
@@ -171,7 +181,7 @@ impl Simulation {
                 key: lock.key.clone(),
             },
             (None, _) => Request::LockAcquire {
-                name: format!("lock{}", self.random.below(3)),
+                name: format!("lock{}", self.random.below(LOCK_COUNT)),
                 lease: Some(lease),
             },
         }

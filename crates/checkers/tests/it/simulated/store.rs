@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use quorate_checkers::history::*;
 
+pub(super) const NS_PER_S: u64 = 1_000_000_000;
+
 /// The bugs that can be enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bug {
@@ -16,19 +18,19 @@ pub(crate) enum Bug {
     /// A write takes effect twice.
     DoubleApply,
     /// A write is executed, but reported as failed.
-    FailureExecuted,
+    FailedWriteExecuted,
     /// Only the first of two puts in a transaction is executed.
     TornTxn,
     /// Compare-and-set does not compare.
-    NoCompare,
+    SkippedCompare,
     /// A serializable read of several keys mixes two states.
     MixedRead,
     /// A lock is granted while another client holds it.
-    TwoOwners,
+    TwoLockOwners,
     /// A lease ends after half its TTL.
-    EarlyLease,
+    EarlyLeaseExpiry,
     /// An acknowledged element of a set is missing.
-    LostElement,
+    LostSetElement,
 }
 
 /// A revision and its events.
@@ -45,13 +47,14 @@ pub(crate) struct Lease {
 
 pub(crate) struct Store {
     pub(crate) revision: u64,
+    /// The current state of each key.
     pub(crate) current: BTreeMap<String, KeyValue>,
     pub(crate) commits: Vec<Commit>,
     pub(crate) leases: BTreeMap<i64, Lease>,
     pub(crate) now_ns: u64,
     pub(crate) bug: Bug,
-    /// The revision of a lost write, for its response.
-    pub(crate) lost_revision: Option<u64>,
+    /// The revision with which to acknowledge a write that `Bug::LostWrite` has just undone.
+    pub(crate) lost_write_revision: Option<u64>,
     /// How often the bug occurred.
     pub(crate) bug_occurrences: u64,
 }
@@ -65,7 +68,7 @@ impl Store {
             leases: BTreeMap::new(),
             now_ns: 0,
             bug,
-            lost_revision: None,
+            lost_write_revision: None,
             bug_occurrences: 0,
         }
     }
@@ -183,7 +186,8 @@ impl Store {
             .collect();
 
         for lease in expired {
-            if self.leases[&lease].expires_at_ns > self.now_ns {
+            let is_early = self.leases[&lease].expires_at_ns > self.now_ns;
+            if is_early {
                 self.bug_occurrences += 1;
             }
             self.revoke_lease(lease);
@@ -192,8 +196,8 @@ impl Store {
 
     fn is_expired(&self, lease: &Lease) -> bool {
         // With the bug, a lease expires half of its TTL too early.
-        let early_ns = if self.bug == Bug::EarlyLease {
-            lease.ttl_s * 500_000_000
+        let early_ns = if self.bug == Bug::EarlyLeaseExpiry {
+            lease.ttl_s * NS_PER_S / 2
         } else {
             0
         };
@@ -202,7 +206,7 @@ impl Store {
 
     pub(crate) fn revoke_lease(&mut self, lease: i64) {
         self.leases.remove(&lease);
-        let attached: Vec<String> = self
+        let attached_keys: Vec<String> = self
             .current
             .values()
             .filter(|kv| kv.lease == Some(lease))
@@ -210,7 +214,7 @@ impl Store {
             .collect();
 
         let revision = self.revision + 1;
-        let events = attached
+        let events = attached_keys
             .iter()
             .map(|key| self.delete(key, revision))
             .collect();

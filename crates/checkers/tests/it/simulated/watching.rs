@@ -8,16 +8,17 @@ use super::{NODES, Plan};
 
 /// The maximum delay of an event.
 const DELAY_NS_MAX: u64 = 3_000_000;
-/// The numbers of the watches that break and resume. The watch over all keys has number 0.
+/// The numbers of the watches that are interrupted and resumed. Watch 0 covers all keys.
 const RESUMING_WATCHES: std::ops::Range<u64> = 1..6;
 /// How often each of these watches is opened, at most.
 const RECORDS_PER_WATCH_MAX: usize = 3;
-/// The most revisions that such a watch covers before it breaks.
+/// The most revisions that such a watch covers before it is interrupted.
 const REVISIONS_PER_RECORD_MAX: u64 = 100;
 /// Watches get client IDs from here on, above those of the other clients.
 const FIRST_WATCH_CLIENT_ID: u32 = 100;
 
-/// A watch over all keys, and some watches that start at a random revision, break and resume.
+/// A watch over all keys, and some watches that start at a random revision and are resumed after
+/// interruptions. A watch has one record for each time that it is opened.
 pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) -> Vec<Record> {
     let mut records = Vec::new();
     if plan.has_global_watch {
@@ -31,7 +32,7 @@ pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) 
             random,
         ));
     }
-    if !plan.uses_all_features {
+    if !plan.uses_advanced_requests {
         return records;
     }
 
@@ -51,13 +52,14 @@ pub(super) fn generate_watches(plan: &Plan, store: &Store, random: &mut Random) 
                 break;
             };
             // A watch that has received nothing resumes at the same revision.
-            start_revision = last_delivered_revision(&record).max(start_revision - 1) + 1;
+            start_revision = start_revision.max(last_delivered_revision(&record) + 1);
             records.push(record);
         }
     }
     records
 }
 
+/// The revision of a watch's last event or progress notification; 0 if it received none.
 fn last_delivered_revision(record: &Record) -> u64 {
     let Some(Answer {
         reply: Reply::Watch { responses, .. },
@@ -116,6 +118,7 @@ fn watch_record(
                 events,
             });
         } else if pending.is_empty() && random.chance_per_mille(100) {
+            // A response without events is a progress notification.
             responses.push(WatchResponse {
                 at_ns,
                 revision,
