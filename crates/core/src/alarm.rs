@@ -19,11 +19,13 @@ pub(crate) struct Alarms(BTreeMap<(u64, AlarmKind), bool>);
 
 impl Alarms {
     pub(crate) fn iter(&self) -> impl Iterator<Item = Alarm> {
-        self.0.iter().map(|(&(member_id, kind), &by_itself)| Alarm {
-            member_id,
-            kind,
-            by_itself,
-        })
+        self.0
+            .iter()
+            .map(|(&(member_id, kind), &is_automatic)| Alarm {
+                member_id,
+                kind,
+                by_itself: is_automatic,
+            })
     }
 
     pub(crate) fn metadata(&self) -> impl Iterator<Item = MetadataEntry> {
@@ -58,7 +60,7 @@ impl Alarms {
             return Err(Error::TooManyAlarms);
         }
 
-        let was_raised_by_client = self.0.get(&key) == Some(&false);
+        let was_raised_by_client = self.0.get(&key).is_some_and(|&is_automatic| !is_automatic);
         if was_raised_by_client {
             alarm.by_itself = false;
         }
@@ -72,9 +74,12 @@ impl Alarms {
 
     /// Returns the cleared alarm; `None` if it was not raised.
     fn clear(&mut self, alarm: Alarm, effects: &mut Effects) -> Option<Alarm> {
-        let by_itself = self.0.remove(&(alarm.member_id, alarm.kind))?;
+        let is_automatic = self.0.remove(&(alarm.member_id, alarm.kind))?;
         effects.remove_metadata(&MetadataKey::Alarm(alarm.member_id, alarm.kind));
-        Some(Alarm { by_itself, ..alarm })
+        Some(Alarm {
+            by_itself: is_automatic,
+            ..alarm
+        })
     }
 
     /// Rejects commands that the raised alarms forbid.
@@ -83,7 +88,7 @@ impl Alarms {
             return Ok(());
         }
 
-        let is_raised = |kind| self.0.keys().any(|(_, raised)| *raised == kind);
+        let is_raised = |kind| self.0.keys().any(|(_, raised_kind)| *raised_kind == kind);
         if is_raised(AlarmKind::Corrupt) && command.changes_data() {
             return Err(Error::Corrupt);
         }
@@ -106,8 +111,8 @@ impl Command {
             })
         }
 
-        // `bare` is the command without the wrapper that names its caller.
-        match self.bare() {
+        let without_caller = self.bare();
+        match without_caller {
             Command::Put(_) | Command::LeaseGrant(_) => true,
             // A standby cluster grows by copying revisions from its primary. The exception is the
             // change with which a forced promotion skips revision numbers (`is_era_start`): it
@@ -121,8 +126,9 @@ impl Command {
     /// Whether it lets a client change keys, their history, or which leases exist. Expiry is not
     /// included: leases still expire.
     fn changes_data(&self) -> bool {
+        let without_caller = self.bare();
         matches!(
-            self.bare(),
+            without_caller,
             Command::Put(_)
                 | Command::DeleteRange(_)
                 | Command::Txn(_)
@@ -168,13 +174,13 @@ mod tests {
         state: &mut State,
         member_id: u64,
         kind: AlarmKind,
-        by_itself: bool,
+        is_automatic: bool,
         raise: bool,
     ) -> Option<Alarm> {
         let alarm = Alarm {
             member_id,
             kind,
-            by_itself,
+            by_itself: is_automatic,
         };
         match apply(state, Command::Alarm(AlarmChange { alarm, raise })) {
             Ok(Response::Alarm { alarm }) => alarm,
@@ -269,6 +275,7 @@ mod tests {
             assert_eq!(apply(&mut state, command), Err(Error::Corrupt));
         }
 
+        // Lease renewals are still accepted.
         let renew = LeaseRenew {
             ids: vec![1],
             now_ms: 2,
@@ -280,14 +287,15 @@ mod tests {
     #[test]
     fn alarm_raised_by_a_client_never_becomes_automatic() {
         let mut state = State::new();
-        let raise = |state: &mut State, by_itself| {
-            change_alarm(state, 7, AlarmKind::NoSpace, by_itself, RAISE).unwrap()
+        let raise = |state: &mut State, is_automatic| {
+            change_alarm(state, 7, AlarmKind::NoSpace, is_automatic, RAISE).unwrap()
         };
 
         assert!(raise(&mut state, BY_MEMBER).by_itself);
         assert!(!raise(&mut state, BY_CLIENT).by_itself);
         assert!(!raise(&mut state, BY_MEMBER).by_itself);
 
+        // Clearing another member's alarm, or another kind, leaves this one raised.
         assert_eq!(
             change_alarm(&mut state, 8, AlarmKind::NoSpace, BY_CLIENT, CLEAR),
             None
@@ -313,6 +321,7 @@ mod tests {
         };
         let over_limit = Command::Alarm(AlarmChange { alarm, raise: true });
         assert_eq!(apply(&mut state, over_limit), Err(Error::TooManyAlarms));
+        // An alarm that is already raised does not count again.
         assert!(change_alarm(&mut state, 3, AlarmKind::NoSpace, BY_CLIENT, RAISE).is_some());
     }
 

@@ -3,7 +3,7 @@
 //! `Command::As` wraps a command with its caller. A *standby* is a cluster that replicates another
 //! one, and rejects the writes of clients.
 
-use crate::auth::ChangedPart;
+use crate::auth::ChangedAuthEntry;
 use crate::lease_grants::Grantor;
 use crate::quota::{QUOTA_ROLE, QuotaChange, QuotaTable, names_quota_role};
 use crate::txn::{self, TxnBranch};
@@ -13,7 +13,8 @@ use crate::{
     MetadataKey, Outcome, Request, Response, State, Txn, Values,
 };
 
-/// Whether prefix quotas apply to a command. Its log entry decides, so that all members agree.
+/// Whether prefix quotas apply to a command. The mode is stored in the command's log entry, so that
+/// all members agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuotaMode {
     Ignore,
@@ -63,7 +64,7 @@ impl State {
 
         let result = match command {
             // A change of a quota is encoded as a change of the role `QUOTA_ROLE`. Without
-            // `Enforce`, it must be applied as one, as a release without quotas would do.
+            // `Enforce`, it is applied to that role, as a release without quotas would do.
             Command::Auth(change) => match (mode, QuotaChange::from_command(command)) {
                 (QuotaMode::Enforce, Some(change)) => self.change_quota(change, effects),
                 _ => self.apply_auth(change, effects),
@@ -110,24 +111,25 @@ impl State {
         })
     }
 
-    /// Applies a [`crate::internals::LogCommand::RevokeLeases`]. A lease is spared if one of its
-    /// keys was written after the revision `keys_until`. With `None`, any key spares it.
+    /// Applies a [`crate::internals::LogCommand::RevokeLeases`]. A lease is not revoked if one of
+    /// its keys was written after `max_key_revision`. With `None`, only leases without keys are
+    /// revoked.
     pub(crate) fn apply_revocation<V: Values>(
         &mut self,
         values: &V,
         caller: &Caller,
         ids: &[i64],
-        keys_until: Option<i64>,
+        max_key_revision: Option<i64>,
         effects: &mut Effects,
     ) -> Outcome {
         // An alarm, or being a standby, forbids revoking these leases whenever it forbids revoking
         // a single lease, so the checks use a placeholder `LeaseRevoke`.
-        let single = Command::LeaseRevoke(LeaseRevoke::default());
+        let placeholder = Command::LeaseRevoke(LeaseRevoke::default());
         let result = self
             .authorize(caller, Request::Admin)
-            .and_then(|()| self.alarms.check(&single))
-            .and_then(|()| self.check_standby(&single))
-            .map(|()| self.revoke_leases(values, ids, keys_until, effects));
+            .and_then(|()| self.alarms.check(&placeholder))
+            .and_then(|()| self.check_standby(&placeholder))
+            .map(|()| self.revoke_leases(values, ids, max_key_revision, effects));
 
         Outcome {
             revision: self.revision,
@@ -176,10 +178,11 @@ impl State {
     /// # Errors
     /// If the caller lacks permission.
     pub fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<(), Error> {
+        // Some requests for a lease need permission for every key that is attached to it.
         Ok(self
             .auth
-            .check_with_lease_coverage(caller, request, |lease, permitted| {
-                permitted.covers_keys(|from| self.leases.first_key_from(lease, from))
+            .check_with_lease_coverage(caller, request, |lease, permitted_keys| {
+                permitted_keys.covers_keys(|from| self.leases.first_key_from(lease, from))
             })?)
     }
 
@@ -213,8 +216,8 @@ impl State {
         command: &AuthCommand,
         effects: &mut Effects,
     ) -> Result<Response, Error> {
-        let changed = self.auth.apply(command)?;
-        self.store_auth(changed, effects);
+        let changed_entries = self.auth.apply(command)?;
+        self.add_auth_effects(changed_entries, effects);
         if names_quota_role(command) {
             self.quotas = QuotaTable::from_auth(&self.auth);
         }
@@ -231,19 +234,19 @@ impl State {
             .apply_change(change)
             .map_err(|_| AuthError::InvalidManagement)?;
 
-        let changed = self
+        let changed_entries = self
             .auth
             .replace_role(QUOTA_ROLE, self.quotas.to_permissions());
-        self.store_auth(changed, effects);
+        self.add_auth_effects(changed_entries, effects);
         Ok(Response::Auth)
     }
 
     /// Adds the changed users, roles and settings to `effects`, or their removal if they are gone.
-    fn store_auth(&self, changed: Vec<ChangedPart>, effects: &mut Effects) {
-        for part in changed {
-            match self.auth.metadata_entry(&part) {
+    fn add_auth_effects(&self, changed_entries: Vec<ChangedAuthEntry>, effects: &mut Effects) {
+        for changed_entry in changed_entries {
+            match self.auth.metadata_entry(&changed_entry) {
                 Some(entry) => effects.set_metadata(&MetadataEntry::Auth(entry)),
-                None => effects.remove_metadata(&MetadataKey::Auth(part.into_key())),
+                None => effects.remove_metadata(&MetadataKey::Auth(changed_entry.into_key())),
             }
         }
     }

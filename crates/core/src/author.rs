@@ -21,8 +21,8 @@ use crate::{
 /// The maximum size of encoded authors.
 const ENCODED_BYTES_MAX: u64 = 64 << 20;
 
-/// Who wrote a revision. Every write has one on every node, so names of a usual length need no
-/// allocation.
+/// Who wrote a revision. Every node creates one for every write, so the strings are
+/// `CompactString`s, which do not allocate for names of a usual length.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Author {
@@ -33,12 +33,12 @@ pub enum Author {
         /// The client's address, as given to [`Command::sent`].
         address: CompactString,
     },
-    /// Nobody: a lease has expired, and its keys were deleted.
+    /// The expiry of a lease, which deleted its keys.
     Expiry {
         /// The ID of the lease.
         lease: i64,
     },
-    /// A node by itself, such as when it removes a client that has gone from the queue of a lock.
+    /// A node acting on its own, for example to remove a disconnected client from a lock's queue.
     Node,
 }
 
@@ -63,12 +63,12 @@ pub struct Authorship {
     pub author: Author,
 }
 
-/// The encoding of authorships. Each author is spelled out once.
+/// The encoding of authorships. Each distinct author is stored once.
 #[derive(Serialize, Deserialize)]
 struct EncodedGroup<A> {
     authors: Vec<A>,
-    /// For each revision: how much its number and its time differ from those before, and the
-    /// position of its author.
+    /// For each revision: the differences of its number and of its time from those of the previous
+    /// revision, and the index of its author in `authors`.
     steps: Vec<(i64, i64, usize)>,
 }
 
@@ -88,7 +88,7 @@ impl Authorship {
         let mut author_indexes = BTreeMap::new();
         let mut previous_revision = 0;
         let mut previous_ms = 0;
-        let mut steps = Vec::with_capacity(authorships.len());
+        let mut deltas = Vec::with_capacity(authorships.len());
 
         for authorship in authorships {
             let author_index = *author_indexes.entry(&authorship.author).or_insert_with(|| {
@@ -96,7 +96,7 @@ impl Authorship {
                 authors.len() - 1
             });
             let elapsed_ms = authorship.unix_ms.wrapping_sub(previous_ms).cast_signed();
-            steps.push((
+            deltas.push((
                 authorship.revision - previous_revision,
                 elapsed_ms,
                 author_index,
@@ -105,27 +105,32 @@ impl Authorship {
             previous_ms = authorship.unix_ms;
         }
 
-        let encoded = bincode_options().serialize(&EncodedGroup { authors, steps });
+        let encoded = bincode_options().serialize(&EncodedGroup {
+            authors,
+            steps: deltas,
+        });
         encoded.expect("a group of authors is small")
     }
 
     /// Decodes the result of [`Authorship::encode`]. `None` if it is invalid, or the revisions are
     /// not in order.
     pub fn decode(bytes: &[u8]) -> Option<Vec<Authorship>> {
-        let EncodedGroup::<Author> { authors, steps } =
-            decode_limited(bytes, ENCODED_BYTES_MAX).ok()?;
+        let EncodedGroup::<Author> {
+            authors,
+            steps: deltas,
+        } = decode_limited(bytes, ENCODED_BYTES_MAX).ok()?;
         let names_fit = authors.iter().all(|author| match author {
             Author::Client { user, address } => user.len().max(address.len()) <= NAME_BYTES_MAX,
             Author::Expiry { .. } | Author::Node => true,
         });
-        if steps.len() > Authorship::GROUP_REVISIONS as usize || !names_fit {
+        if deltas.len() > Authorship::GROUP_REVISIONS as usize || !names_fit {
             return None;
         }
 
         let mut revision = 0_i64;
         let mut unix_ms = 0_u64;
         let mut authorships = Vec::new();
-        for (revision_delta, elapsed_ms, author_index) in steps {
+        for (revision_delta, elapsed_ms, author_index) in deltas {
             if revision_delta <= 0 {
                 return None;
             }
@@ -150,9 +155,10 @@ impl Command {
     /// Attaches the caller, like [`Command::by`]. A command that can change keys, leases or users
     /// also gets its [`Origin`]: the time and the address of its request.
     ///
-    /// The time and address travel as a second caller inside the first, with the address as the
-    /// name and the time as the revision. Releases without authors ignore an inner caller, so a
-    /// cluster can be upgraded, and rolled back, with such entries in its log.
+    /// The time and address are encoded as a second `Command::As` inside the first, with the
+    /// address as the user name and the time as the auth revision. Releases that do not record
+    /// authors ignore an inner caller, so a cluster can be upgraded, and rolled back, with such
+    /// entries in its log.
     pub fn sent(self, caller: Caller, unix_ms: u64, address: String) -> Command {
         let can_have_origin = match &self {
             Command::Put(_) | Command::DeleteRange(_) | Command::Auth(_) => true,
@@ -202,11 +208,15 @@ impl Command {
     pub fn set_time(&mut self, unix_ms: u64) {
         if let Command::As { command, .. } = self
             && let Command::As {
-                caller: Caller::User { revision, .. },
+                caller:
+                    Caller::User {
+                        revision: origin_ms,
+                        ..
+                    },
                 ..
             } = &mut **command
         {
-            *revision = unix_ms;
+            *origin_ms = unix_ms;
         }
     }
 }
@@ -220,7 +230,8 @@ fn nesting_depth(txn: &Txn) -> usize {
     depths.max().unwrap_or(0)
 }
 
-/// What must be known before a command is applied, to tell the authors of its revisions afterwards.
+/// Data that is captured before a command is applied, to determine the authors of its revisions
+/// afterwards.
 #[derive(Debug)]
 pub struct Attribution<'a> {
     command: &'a Command,
@@ -299,6 +310,9 @@ mod tests {
     use super::*;
     use crate::{Effects, KeyValue, LeaseExpire, LeaseGrant, Put, Revision, Values};
 
+    const NO_LEASE: i64 = 0;
+
+    /// A store whose values are never read.
     struct NoValues;
 
     impl Values for NoValues {
@@ -343,26 +357,38 @@ mod tests {
     #[test]
     fn only_a_write_with_an_origin_has_an_author() {
         let mut state = State::new();
+        let sent_ms = 7;
         let mut send = |command: Command, caller| {
-            apply_and_attribute(&mut state, &command.sent(caller, 7, "10.0.0.1".into()))
+            apply_and_attribute(
+                &mut state,
+                &command.sent(caller, sent_ms, "10.0.0.1".into()),
+            )
         };
         let user = |name: String| Caller::User { name, revision: 1 };
 
-        assert_eq!(send(put("a", 0), Caller::Anonymous), [(2, 7, client(""))]);
         assert_eq!(
-            send(put("a", 0), user("ada".into())),
-            [(3, 7, client("ada"))]
+            send(put("a", NO_LEASE), Caller::Anonymous),
+            [(2, sent_ms, client(""))]
         );
-        assert_eq!(send(put("a", 0), Caller::Node), [(4, 7, Author::Node)]);
+        assert_eq!(
+            send(put("a", NO_LEASE), user("ada".into())),
+            [(3, sent_ms, client("ada"))]
+        );
+        assert_eq!(
+            send(put("a", NO_LEASE), Caller::Node),
+            [(4, sent_ms, Author::Node)]
+        );
 
         // Each `€` takes three bytes, so 85 of them fit into `NAME_BYTES_MAX`.
-        let long_name = send(put("a", 0), user("€".repeat(100)));
-        assert_eq!(long_name, [(5, 7, client(&"€".repeat(85)))]);
+        let long_name = send(put("a", NO_LEASE), user("€".repeat(100)));
+        assert_eq!(long_name, [(5, sent_ms, client(&"€".repeat(85)))]);
 
+        // A rejected put and an empty transaction write no revision.
         assert_eq!(send(put("no such lease", 9), Caller::Anonymous), []);
         assert_eq!(send(Command::Txn(Txn::default()), Caller::Anonymous), []);
+        // This command has a caller, but no origin.
         assert_eq!(
-            apply_and_attribute(&mut state, &put("a", 0).by(user("ada".into()))),
+            apply_and_attribute(&mut state, &put("a", NO_LEASE).by(user("ada".into()))),
             []
         );
     }
@@ -382,22 +408,27 @@ mod tests {
             apply_and_attribute(&mut state, &put(key, lease));
         }
 
+        // Lease 2 has no keys and lease 3 is not due, so only 4 and 1 write a revision.
+        let sent_ms = 9;
         let expire = Command::LeaseExpire(LeaseExpire {
             ids: vec![4, 3, 2, 1, 4],
             now_ms: 6_000,
         });
         assert_eq!(
-            apply_and_attribute(&mut state, &expire.sent(Caller::Node, 9, String::new())),
+            apply_and_attribute(
+                &mut state,
+                &expire.sent(Caller::Node, sent_ms, String::new())
+            ),
             [
-                (5, 9, Author::Expiry { lease: 4 }),
-                (6, 9, Author::Expiry { lease: 1 })
+                (5, sent_ms, Author::Expiry { lease: 4 }),
+                (6, sent_ms, Author::Expiry { lease: 1 })
             ]
         );
     }
 
     #[test]
     fn origin_is_not_mistaken_for_the_caller() {
-        let mut command = put("a", 0).sent(Caller::Anonymous, 7, "root".into());
+        let mut command = put("a", NO_LEASE).sent(Caller::Anonymous, 7, "root".into());
         command.set_time(8);
 
         assert_eq!(
@@ -407,7 +438,7 @@ mod tests {
                 address: "root"
             })
         );
-        assert_eq!(command.split(), (&Caller::Anonymous, &put("a", 0)));
+        assert_eq!(command.split(), (&Caller::Anonymous, &put("a", NO_LEASE)));
     }
 
     #[test]
@@ -421,9 +452,9 @@ mod tests {
         let authorships: Vec<Authorship> = authors
             .into_iter()
             .zip(0_u8..)
-            .map(|(author, step)| Authorship {
-                revision: 2 + i64::from(step),
-                unix_ms: 100 - u64::from(step),
+            .map(|(author, index)| Authorship {
+                revision: 2 + i64::from(index),
+                unix_ms: 100 - u64::from(index),
                 author,
             })
             .collect();
@@ -436,12 +467,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn authorships_round_trip(steps in prop::collection::vec((1..1000_i64, any::<u64>(), "[ab]{0,2}"), 0..256)) {
+        fn authorships_round_trip(samples in prop::collection::vec((1..1000_i64, any::<u64>(), "[ab]{0,2}"), 0..256)) {
             let mut revision = 1;
-            let authorships: Vec<Authorship> = steps
+            let authorships: Vec<Authorship> = samples
                 .into_iter()
-                .map(|(step, unix_ms, user)| {
-                    revision += step;
+                .map(|(revision_delta, unix_ms, user)| {
+                    revision += revision_delta;
                     Authorship { revision, unix_ms, author: client(&user) }
                 })
                 .collect();

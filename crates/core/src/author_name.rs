@@ -2,7 +2,7 @@
 
 use compact_str::CompactString;
 
-/// An author keeps this many bytes of a user's name.
+/// The maximum length of a recorded user name or address.
 pub(crate) const NAME_BYTES_MAX: usize = 256;
 
 /// Truncates to at most [`NAME_BYTES_MAX`] bytes, at a character boundary.

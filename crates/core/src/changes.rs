@@ -1,8 +1,8 @@
 //! The stream of changes, which archives store and standbys follow.
 //!
 //! Keys have their history in the store. Leases, users and roles have none, so their changes are
-//! noted as [`MetadataStep`]s when they are applied. Whoever reads the stream folds those into
-//! [`SharedMetadata`], and takes the records as they are.
+//! recorded as [`MetadataStep`]s when they are applied. A reader of the stream applies those steps
+//! to its [`SharedMetadata`], and copies the records of keys unchanged.
 //!
 //! A standby is a cluster that replicates another one, its source, and `Copied` is one batch of
 //! data for it. A `LeaseTerm` is the TTL and expiry of a lease, and is unrelated to Raft's terms.
@@ -22,14 +22,13 @@ use crate::{
 /// The start time of every lease that is passed to another cluster. The real time is of no use
 /// there, because each cluster has its own clock.
 const PLACEHOLDER_NOW_MS: u64 = 0;
-/// Stands for the secret of tokens, which never leaves its cluster.
+/// Replaces the secret for signing tokens, which must never leave its cluster.
 const PLACEHOLDER_SECRET: Secret = Secret([0; 32]);
-/// The maximum size of encoded changes. One revision can delete all keys, and the quota can be
-/// raised at will, so only the memory of a node has limited what is in archives. A tighter limit
-/// could make one unreadable.
+/// The maximum size of encoded changes. It is practically unlimited, because a single revision can
+/// delete all keys of a store of any size. A lower limit could make an existing archive unreadable.
 const CHANGES_BYTES_MAX: u64 = 1 << 40;
 
-/// A place in the stream of a cluster.
+/// A position in a cluster's stream of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// The last revision before it.
@@ -53,7 +52,7 @@ pub struct MetadataStep {
     entries: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// The entry as another cluster gets it; `None` if it belongs to this cluster alone.
+/// Prepares an entry for another cluster; `None` if it is only meaningful in this one.
 fn to_shared_entry(mut entry: MetadataEntry) -> Option<MetadataEntry> {
     match &mut entry {
         MetadataEntry::Lease { term, .. } => *term = LeaseTerm::new(term.ttl_s, PLACEHOLDER_NOW_MS),
@@ -72,10 +71,10 @@ impl MetadataStep {
     /// The step of a command that has made these changes; `None` if none of them matters to another
     /// cluster.
     pub fn of(at: Position, command: &Command, changes: &[MetadataChange]) -> Option<MetadataStep> {
-        // Renewals only change expiry times, and neither those nor alarms are passed on. `bare`
-        // unwraps a command from its caller and its `origin`, the time and address of the request.
+        // Renewals only change expiry times, and neither those nor alarms are passed on.
+        let without_caller = command.bare();
         if changes.is_empty()
-            || matches!(command.bare(), Command::LeaseRenew(_) | Command::Alarm(_))
+            || matches!(without_caller, Command::LeaseRenew(_) | Command::Alarm(_))
         {
             return None;
         }
@@ -92,9 +91,10 @@ impl MetadataStep {
             Some((key.clone(), Some(entry.to_bytes())))
         });
 
+        let request_ms = command.origin().map_or(0, |origin| origin.unix_ms);
         let step = MetadataStep {
             at,
-            unix_ms: command.origin().map_or(0, |origin| origin.unix_ms),
+            unix_ms: request_ms,
             is_complete: false,
             entries: entries.collect(),
         };
@@ -115,7 +115,7 @@ impl MetadataStep {
         }
     }
 
-    /// About how much memory it takes.
+    /// The approximate size of the step in memory.
     pub fn bytes(&self) -> usize {
         let entry_sizes = self.entries.iter().map(|(key, value)| {
             2 * size_of::<Bytes>() + key.len() + value.as_ref().map_or(0, Bytes::len)
@@ -134,8 +134,8 @@ pub struct Changes {
     pub from: Position,
     /// Where the changes end.
     pub to: Position,
-    /// The time of the revision of `from`, if it is known. It tells two histories with the same
-    /// numbers apart.
+    /// The time of the revision of `from`, if it is known. It distinguishes two histories that
+    /// have the same revision numbers.
     pub from_ms: Option<u64>,
     /// When the changes were read, in milliseconds since 1970.
     pub read_ms: u64,
@@ -183,7 +183,7 @@ impl Changes {
         self.to.revision >= self.newest
     }
 
-    /// The time of one of their revisions, or of the one before them.
+    /// The time of a revision in these changes, or of the revision of `from`.
     pub fn time_of(&self, revision: i64) -> Option<u64> {
         match self
             .authors
@@ -211,8 +211,8 @@ impl Changes {
             .retain(|step| step.at.index > position.index && step.at.revision >= position.revision);
     }
 
-    /// Removes what came after a revision, or after a time in milliseconds since 1970. Returns
-    /// whether there was anything.
+    /// Removes the changes after `revision` and those after `unix_ms`, a time in milliseconds since
+    /// 1970. Returns whether any were removed.
     pub fn end_at(&mut self, revision: i64, unix_ms: u64) -> bool {
         // A revision without a recorded time may have been written as late as `read_ms`, the time
         // at which the changes were read.
@@ -262,7 +262,7 @@ impl Changes {
         let auth_after = standby_metadata.auth(secret);
 
         // A standby adds the lease of each key that it copies, even one that has begun and ended
-        // within these changes. It then needs the list of leases to remove that lease again.
+        // within these changes. It then needs the full list of leases to remove that lease again.
         let needs_leases = leases_after != leases_before
             || self.records.iter().any(|(_, record)| match record {
                 Record::Put(kv) => kv.lease != 0 && !leases_after.contains_key(&kv.lease),
@@ -331,6 +331,8 @@ impl SharedMetadata {
     /// If they contain invalid metadata.
     pub fn apply(&mut self, changes: &Changes) -> Result<(), UnreadableMetadata> {
         let mut steps = changes.metadata.iter().peekable();
+        // Steps and records are interleaved in revision order, so that a later step can remove a
+        // lease that was added for a record.
         for (at, record) in &changes.records {
             while let Some(step) = steps.next_if(|step| step.at.revision < at.main) {
                 self.apply_step(step)?;
@@ -450,6 +452,8 @@ mod tests {
         let mut parts = Parts::default();
         let key = Bytes::from(vec![b'k'; Parts::TARGET_BYTES / 2]);
 
+        // A part reaches its target size with the first record of revision 3, but ends only with
+        // the last.
         let mut complete = Vec::new();
         for (main, sub) in [(2, 0), (3, 0), (3, 1), (3, 2), (4, 0), (5, 0)] {
             let record = Record::Delete { key: key.clone() };
@@ -466,9 +470,10 @@ mod tests {
 
     #[test]
     fn the_secret_of_tokens_stays_in_its_cluster() {
+        let (source_secret, standby_secret) = (Secret([7; 32]), Secret([9; 32]));
         let entry = MetadataEntry::Auth(AuthMetadata::Settings(crate::Settings {
             revision: 2,
-            secret: Some(Secret([7; 32])),
+            secret: Some(source_secret),
             valid_from: 2,
         }));
         let change = MetadataChange {
@@ -486,13 +491,18 @@ mod tests {
             ..Changes::default()
         };
 
-        assert!(!changes.to_bytes().windows(32).any(|bytes| bytes == [7; 32]));
+        assert!(
+            !changes
+                .to_bytes()
+                .windows(32)
+                .any(|bytes| bytes == source_secret.0)
+        );
 
         let (copied, _) = changes
-            .into_copy(SharedMetadata::default(), Secret([9; 32]))
+            .into_copy(SharedMetadata::default(), standby_secret)
             .unwrap();
         assert!(
-            matches!(&copied.auth.unwrap()[..], [AuthMetadata::Settings(settings)] if settings.secret == Some(Secret([9; 32])))
+            matches!(&copied.auth.unwrap()[..], [AuthMetadata::Settings(settings)] if settings.secret == Some(standby_secret))
         );
     }
 }

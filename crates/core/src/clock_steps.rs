@@ -1,10 +1,13 @@
 //! Interprets the timestamps of revisions after a clock has stepped back.
 //!
-//! A revision keeps the time that its leader's clock showed. Forcing that past the previous one
-//! would let one fast clock spoil all later times, and would hide that anything was wrong. Instead,
-//! readers record each step back. The steps give *monotonic* times, which never go back, and the
-//! revisions whose times are ambiguous: either the clock before a step was fast, or the one after
-//! it was slow. Only a time that is still in the future tells which.
+//! A revision keeps the time that its leader's clock showed, even if that is earlier than the time
+//! of the previous revision. Forcing times to increase would let one fast clock distort all later
+//! times, and would hide the problem. Instead, readers record each step back, and use the steps to
+//! compute *monotonic* times, which never decrease.
+//!
+//! Times near a step are ambiguous: either the clock before it was fast, or the one after it was
+//! slow. The exception is a *correction*, a step from a time that is still in the reader's future,
+//! which proves that the earlier clock was fast.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +19,7 @@ const FUTURE_TOLERANCE_MS: u64 = 60_000;
 /// Beyond this many steps, the oldest are merged, which makes more times ambiguous.
 const STEPS_MAX: usize = 32;
 
-/// A clock has gone back.
+/// A backward jump in the times of consecutive revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockStep {
     /// The first revision after it.
@@ -91,13 +94,13 @@ impl ClockSteps {
         }
     }
 
-    /// The time of a revision, moved just so far that times do not go back at a step.
+    /// The time of a revision, adjusted as little as possible so that times never decrease.
     pub fn monotonic_time_ms(&self, time: RevisionTime, now_ms: u64) -> u64 {
         let (revision, unix_ms) = time;
         // The change of a lease or a user is listed under the next revision, so it can be on either
         // side of a step at that revision. If its time is in the future, it came from the fast
         // clock before the step.
-        let is_before = |step: &ClockStep| {
+        let precedes_step = |step: &ClockStep| {
             revision < step.revision
                 || (revision == step.revision
                     && unix_ms > now_ms.saturating_add(FUTURE_TOLERANCE_MS))
@@ -106,14 +109,14 @@ impl ClockSteps {
         // A time before a correction came from a fast clock, so it is lowered.
         let mut adjusted_ms = unix_ms;
         for step in &self.steps {
-            if step.was_correction(now_ms) && is_before(step) {
+            if step.was_correction(now_ms) && precedes_step(step) {
                 adjusted_ms = adjusted_ms.min(step.to_ms);
             }
         }
 
         // A time after any other step is raised to the latest time before that step.
         for step in &self.steps {
-            if !step.was_correction(now_ms) && !is_before(step) {
+            if !step.was_correction(now_ms) && !precedes_step(step) {
                 adjusted_ms = adjusted_ms.max(step.from_ms);
             }
         }
@@ -130,6 +133,7 @@ impl ClockSteps {
         now_ms: u64,
     ) -> Option<ClockStep> {
         self.steps.iter().copied().find(|step| {
+            // The clock showed this time both before and after the step.
             let occurred_twice =
                 !step.was_correction(now_ms) && (step.to_ms..=step.from_ms).contains(&unix_ms);
             occurred_twice
@@ -171,7 +175,7 @@ mod tests {
         START_MS + 10_000 * revision.unsigned_abs()
     }
 
-    /// The revision of a time; `None` if that is ambiguous.
+    /// The revision that was current at `unix_ms`; `None` if that is ambiguous.
     fn revision_at(times: &[RevisionTime], unix_ms: u64, now_ms: u64) -> Option<i64> {
         let mut clock = ClockSteps::default();
         times.iter().for_each(|time| clock.observe(*time));
@@ -193,6 +197,7 @@ mod tests {
         {
             return None;
         }
+        // Revisions start at 1, so the index of the next one is the number of the current one.
         Some(next as i64)
     }
 
@@ -204,24 +209,28 @@ mod tests {
             error_ms in prop_oneof![Just(-HOUR_MS), Just(HOUR_MS), Just(-9000 * HOUR_MS), Just(9000 * HOUR_MS)],
             revision in 1..=1000_i64,
         ) {
-            let found = revision_at(&skewed_times(first..first + count, error_ms), true_time_ms(revision) + 5_000, true_time_ms(1001));
+            let times = skewed_times(first..first + count, error_ms);
+            let halfway_to_next_ms = true_time_ms(revision) + 5_000;
+            let now_ms = true_time_ms(1001);
+            let found = revision_at(&times, halfway_to_next_ms, now_ms);
             prop_assert!(found.is_none_or(|found| found == revision), "{:?}", found);
         }
     }
 
     #[test]
     fn a_wrong_clock_does_not_spoil_later_times() {
+        let now_ms = true_time_ms(1001);
         for error_ms in [-9000 * HOUR_MS, -HOUR_MS, HOUR_MS, 9000 * HOUR_MS] {
             let times = skewed_times(900..910, error_ms);
             for revision in [910, 911, 1000] {
                 assert_eq!(
-                    revision_at(&times, true_time_ms(revision) + 1, true_time_ms(1001)),
+                    revision_at(&times, true_time_ms(revision) + 1, now_ms),
                     Some(revision),
                     "{error_ms}"
                 );
             }
             assert_eq!(
-                revision_at(&times, true_time_ms(905), true_time_ms(1001)),
+                revision_at(&times, true_time_ms(905), now_ms),
                 None,
                 "{error_ms}"
             );
@@ -232,16 +241,19 @@ mod tests {
     fn a_clock_that_keeps_stepping_takes_bounded_memory() {
         let mut clock = ClockSteps::default();
         for revision in 0..1000 {
-            clock.observe((
-                revision,
-                true_time_ms(revision) + revision.unsigned_abs() % 2 * 60_000,
-            ));
+            // Every other revision is a minute ahead, so the clock steps back after each of them.
+            let error_ms = if revision % 2 == 1 { 60_000 } else { 0 };
+            clock.observe((revision, true_time_ms(revision) + error_ms));
         }
 
         assert_eq!(clock.steps.len(), STEPS_MAX);
+
+        // An early time is still ambiguous, although its step was merged with others.
+        let no_neighbours = [None; 2];
+        let now_ms = true_time_ms(2000);
         assert!(
             clock
-                .find_ambiguous_step(true_time_ms(3), [None; 2], true_time_ms(2000))
+                .find_ambiguous_step(true_time_ms(3), no_neighbours, now_ms)
                 .is_some()
         );
     }

@@ -65,8 +65,9 @@ impl Command {
         let Command::As { caller, command } = self else {
             return (&Caller::Anonymous, self);
         };
-        // A nested `As` carries the client's address and the time, see `Command::sent`.
-        (caller, command.split().1)
+        // A nested `As` is not a caller: `Command::sent` uses it to store the client's address and
+        // the time of the request.
+        (caller, command.bare())
     }
 
     /// Whether the command has a field for the cluster clock, which only a leader can fill in.
@@ -77,7 +78,7 @@ impl Command {
         )
     }
 
-    /// Sets the timestamp of the command to the cluster clock, if it has one.
+    /// Sets the command's `now_ms` field, if it has one, to the time of the cluster clock.
     pub fn stamp(&mut self, clock_ms: u64) {
         match self {
             Command::As { command, .. } => command.stamp(clock_ms),
@@ -90,7 +91,8 @@ impl Command {
 
     /// The command without its caller.
     pub fn bare(&self) -> &Command {
-        self.split().1
+        let (_caller, command) = self.split();
+        command
     }
 }
 

@@ -1,13 +1,14 @@
-//! Applies the changes of a standby.
+//! Applies the commands that make a cluster a standby, copy data to it, and promote it.
 //!
 //! A standby accepts no writes from clients. It only applies batches of another cluster's data
 //! (`Copied`), which keep their revisions. So a client cannot tell the clusters apart after the
 //! promotion. Leases do not expire in the meantime, because the other cluster decides when they
 //! end.
 //!
-//! `quorate migrate` makes etcd reject writes with its own alarm CORRUPT, which is an entry of
-//! etcd's log: every write is either before it, and copied, or rejected. A standby that passed
-//! writes on to etcd would avoid the pause, but two places would then decide on a write.
+//! When the other cluster is etcd, `quorate migrate` stops its writes by raising etcd's CORRUPT
+//! alarm. The alarm is an entry in etcd's log, so every write either precedes it and is copied, or
+//! is rejected. Forwarding writes from the standby to etcd would avoid this pause, but both
+//! clusters would then decide the outcome of a write.
 //!
 //! The `Source` is the cluster that is copied, and a *cutover* is an attempt to take over from it.
 //! A *redirect* sets a new source, which can also stop a primary's writes. A former primary has
@@ -26,6 +27,8 @@ use crate::{
 /// The TTL of a lease that is only known from a key, in seconds. The last batch before the
 /// promotion corrects it.
 pub(crate) const UNKNOWN_TTL_S: i64 = 60;
+/// The value of [`Source::cutover`] while no cutover is in progress.
+const NO_CUTOVER: u64 = 0;
 
 impl State {
     /// The cluster that this one copies, if it is a standby.
@@ -89,8 +92,8 @@ impl State {
                 };
                 self.set_source(Some(source), effects);
             }
-            // `Abandon` may be retried too. A `cutover` of 0 means that none is in progress.
-            StandbyChange::Abandon { .. } if source.cutover == 0 => {}
+            // `Abandon`, which cancels a cutover, may be retried too.
+            StandbyChange::Abandon { .. } if source.cutover == NO_CUTOVER => {}
             StandbyChange::Abandon { id } | StandbyChange::Promote { id, .. }
                 if *id != source.cutover =>
             {
@@ -98,7 +101,7 @@ impl State {
             }
             StandbyChange::Abandon { .. } => {
                 let source = Source {
-                    cutover: 0,
+                    cutover: NO_CUTOVER,
                     ..source
                 };
                 self.set_source(Some(source), effects);
@@ -113,26 +116,28 @@ impl State {
 
     /// Sets a new source, see [`StandbyChange::redirect`]. A cutover in progress is kept.
     fn redirect(&mut self, new_source: Source, effects: &mut Effects) -> Result<Response, Error> {
-        // Such a source names the successor for which this cluster must stop its writes.
+        // The new source can be this cluster's successor: one that is about to take over from it,
+        // or has done so by force. This cluster must then stop accepting writes.
         let stops_writes = new_source.awaits_successor() || new_source.has_diverged();
-        let cutover = match (self.source, stops_writes) {
-            (None, true) => 0,
-            (None, false) if self.is_unused() => 0,
+        let cutover = match self.source {
+            None if stops_writes || self.is_unused() => NO_CUTOVER,
             // The command was addressed to a standby, but this cluster has since been promoted.
-            (None, false) => return Err(StandbyError::NotStandby.into()),
+            None => return Err(StandbyError::NotStandby.into()),
             // A diverged cluster may have writes that its successor lacks, so it cannot follow any
             // source.
-            (Some(source), _) if source.has_diverged() => {
+            Some(source) if source.has_diverged() => {
                 return Err(StandbyError::OtherCutover.into());
             }
-            // A cluster stops its writes for only one successor, and for none while it is taking
-            // over itself.
-            (Some(source), true)
-                if source.cluster_id != new_source.cluster_id || source.cutover != 0 =>
+            // A cluster that already has a source accepts only that cluster as its successor, and
+            // none while its own cutover is in progress.
+            Some(source)
+                if stops_writes
+                    && (source.cluster_id != new_source.cluster_id
+                        || source.cutover != NO_CUTOVER) =>
             {
                 return Err(StandbyError::OtherCutover.into());
             }
-            (Some(source), _) => source.cutover,
+            Some(source) => source.cutover,
         };
 
         self.set_source(
@@ -156,10 +161,10 @@ impl State {
     /// Applies a batch from the source, skipping the revisions that this cluster already has. An
     /// invalid batch changes nothing.
     fn apply_copy(&mut self, copied: &Copied, effects: &mut Effects) -> Result<(), Error> {
-        let already_applied = copied
+        let applied_count = copied
             .records
             .partition_point(|(at, _)| at.main <= self.revision);
-        let records = &copied.records[already_applied..];
+        let records = &copied.records[applied_count..];
 
         let has_zero_lease_id = copied
             .leases
@@ -186,8 +191,9 @@ impl State {
             {
                 self.leases.upsert(kv.lease, UNKNOWN_TTL_S, effects);
             }
+            let without_value = record.head();
             let (key, entry) =
-                restore::history_entry(*at, record.head()).expect("the records were checked");
+                restore::history_entry(*at, without_value).expect("the records were checked");
             self.index.restore(key, entry);
             self.leases.apply_record(record);
             effects.records.push((*at, record.clone()));
@@ -212,6 +218,7 @@ impl State {
         Ok(())
     }
 
+    /// Replaces all users, roles and authentication settings.
     fn replace_auth(&mut self, entries: &[AuthMetadata], effects: &mut Effects) {
         for old_entry in self.auth.metadata().map(MetadataEntry::Auth) {
             effects.remove_metadata(&old_entry.key());
@@ -237,16 +244,17 @@ impl State {
     }
 }
 
-/// Whether these records can follow a revision.
+/// Whether these records are well formed, in order, and newer than `revision`.
 fn are_valid_records(revision: i64, records: &[(Revision, Record)]) -> bool {
-    let mut last = Revision {
+    // The highest sub-revision forces the first record into a later main revision.
+    let mut previous = Revision {
         main: revision,
         sub: i64::MAX,
     };
 
     records.iter().all(|(at, record)| {
-        let is_in_order = last < *at && at.main <= REVISION_MAX;
-        last = *at;
+        let is_in_order = previous < *at && at.main <= REVISION_MAX;
+        previous = *at;
         let is_consistent = match record {
             Record::Put(kv) => kv.mod_revision == at.main,
             Record::Delete { .. } => true,

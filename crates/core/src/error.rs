@@ -63,8 +63,7 @@ pub enum Error {
     /// Transactions are nested deeper than [`crate::NESTING_MAX`] allows.
     #[error("quorate: transactions are nested too deeply")]
     NestedTooDeep,
-    // A standby is a cluster that replicates another one.
-    /// An error about a standby.
+    /// An error about a standby, a cluster that replicates another one.
     #[error(transparent)]
     Standby(#[from] StandbyError),
 }

@@ -8,10 +8,10 @@
 use crate::history::KeyHistory;
 use crate::key::Key;
 
-/// A put or a deletion: 32 bytes in a list that grows by half.
+/// A put or a deletion in a key's history: 32 bytes, plus 50% for the list's spare capacity.
 const WRITE_BYTES: u64 = 48;
-/// A lease: two entries in the table of leases, and one each in the store's engine and among the
-/// leader's renewals.
+/// A lease: two entries in the table of leases, one in the storage engine, and one in the leader's
+/// table of renewals.
 pub(crate) const LEASE_BYTES: u64 = 224;
 /// The first B-tree node of a lease's set of keys. It is allocated when the first key is attached.
 pub(crate) const LEASE_SET_BYTES: u64 = 288;
@@ -25,12 +25,12 @@ const KEY_ALLOCATION_BYTES: usize = 32;
 /// The memory of a key in the index, with its writes. A fifth is added to the key's length, because
 /// the pages of the index have spare capacity, and inner pages repeat some keys.
 ///
-/// A key of which only the deletion is left counts half. A compaction keeps the deletions of its
-/// own revision, and a full store makes no later revision: otherwise, deleting all keys and
-/// compacting would leave it full forever.
+/// A key whose history consists only of its deletion counts half, so that deleting all keys and
+/// compacting frees quota. A compaction keeps the deletions at the compacted revision, and a full
+/// store accepts no put that would allow a later compaction, so it would otherwise stay full.
 pub(crate) fn indexed_key_bytes(key_bytes: usize, history: &KeyHistory) -> u64 {
-    let page_bytes = key_bytes as u64 * 6 / 5;
-    let bytes = INDEX_ENTRY_BYTES + page_bytes + history.len() as u64 * WRITE_BYTES;
+    let key_in_pages_bytes = key_bytes as u64 * 6 / 5;
+    let bytes = INDEX_ENTRY_BYTES + key_in_pages_bytes + history.len() as u64 * WRITE_BYTES;
 
     let is_only_deletion = history.len() == 1 && history.current_put().is_none();
     if is_only_deletion { bytes / 2 } else { bytes }
@@ -49,8 +49,8 @@ pub(crate) fn update_history<T>(
     result
 }
 
-/// What a key takes in addition while it is attached to a lease: two entries, which share a copy of
-/// a long key.
+/// The additional memory of a key while it is attached to a lease. Its two entries share one
+/// allocation if the key is too long to be stored inline.
 pub(crate) fn attached_key_bytes(key: &[u8]) -> u64 {
     let copy_bytes = if key.len() > Key::INLINE_BYTES {
         KEY_ALLOCATION_BYTES + key.len()

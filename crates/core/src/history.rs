@@ -139,7 +139,8 @@ impl KeyHistory {
         self.count_while(|at| at.main <= main)
     }
 
-    /// A compaction below this revision leaves nothing to sweep.
+    /// The lowest revision at which a compaction can turn one of these writes into garbage;
+    /// `i64::MAX` if there is only one put.
     pub(crate) fn first_garbage_revision(&self) -> i64 {
         let first = self.older.first().unwrap_or(&self.latest);
         if first.is_deletion() {
@@ -229,7 +230,7 @@ impl KeyHistory {
         self.get(index)?.as_put()
     }
 
-    /// Whether the write at `revision` exists and is still needed, see [`KeyHistory::sweep`].
+    /// Whether the write at `revision` exists and survives a compaction at `compacted`.
     pub(crate) fn is_retained(&self, revision: Revision, compacted: i64) -> bool {
         let i = self.count_while(|at| at < revision);
         self.get(i)
@@ -237,8 +238,8 @@ impl KeyHistory {
             && i >= self.first_retained_index(compacted)
     }
 
-    /// The needed writes at or below the revision `main`, newest first, each with the needed put
-    /// that it replaced.
+    /// The writes at or below the revision `main` that survive a compaction at `compacted`, newest
+    /// first. Each comes with the put that it replaced, if that survives too.
     pub(crate) fn retained_writes_through(
         &self,
         main: i64,
@@ -269,12 +270,9 @@ impl KeyHistory {
         let is_superseded = self
             .get(first_uncompacted)
             .is_some_and(|entry| entry.main_revision == compacted);
+        let is_put = |index: usize| self.get(index).is_some_and(|entry| !entry.is_deletion());
         match first_uncompacted.checked_sub(1) {
-            Some(last)
-                if !is_superseded && self.get(last).is_some_and(|entry| !entry.is_deletion()) =>
-            {
-                last
-            }
+            Some(last_compacted) if !is_superseded && is_put(last_compacted) => last_compacted,
             _ => first_uncompacted,
         }
     }
@@ -306,14 +304,32 @@ mod tests {
         Revision { main, sub }
     }
 
-    /// put 3, put 5, delete 7, and at 9: put, delete, put.
+    fn put(revision: Revision, create_revision: i64, version: i64) -> HistoryEntry {
+        let key_and_value_bytes = 2;
+        HistoryEntry::put(revision, create_revision, version, key_and_value_bytes)
+    }
+
+    /// The put that creates the key.
+    fn creation(revision: Revision) -> HistoryEntry {
+        let version = 1;
+        put(revision, revision.main, version)
+    }
+
+    fn deletion(revision: Revision) -> HistoryEntry {
+        let key_bytes = 1;
+        HistoryEntry::deletion(revision, key_bytes)
+    }
+
+    /// A key that is created at revision 3, updated at 5 and deleted at 7. A transaction at 9
+    /// creates it, deletes it and creates it again.
     fn sample_history() -> KeyHistory {
-        let mut history = KeyHistory::new(HistoryEntry::put(at(3, 0), 3, 1, 2));
-        history.push(HistoryEntry::put(at(5, 1), 3, 2, 2));
-        history.push(HistoryEntry::deletion(at(7, 0), 1));
-        history.push(HistoryEntry::put(at(9, 0), 9, 1, 2));
-        history.push(HistoryEntry::deletion(at(9, 1), 1));
-        history.push(HistoryEntry::put(at(9, 2), 9, 1, 2));
+        let mut history = KeyHistory::new(creation(at(3, 0)));
+        let (create_revision, version) = (3, 2);
+        history.push(put(at(5, 1), create_revision, version));
+        history.push(deletion(at(7, 0)));
+        history.push(creation(at(9, 0)));
+        history.push(deletion(at(9, 1)));
+        history.push(creation(at(9, 2)));
         history
     }
 
@@ -365,6 +381,7 @@ mod tests {
             let has_writes = after.sweep(compacted, |entry| dropped.push(entry.revision()));
             assert!(has_writes);
 
+            // Each write is either retained or dropped.
             for i in 0..before.len() {
                 let revision = before.get(i).unwrap().revision();
                 assert_ne!(
@@ -374,6 +391,7 @@ mod tests {
                 );
             }
 
+            // Reads from the compacted revision on are unaffected.
             for main in compacted.max(0)..12 {
                 assert_eq!(
                     before.visible_put_at(main),
@@ -386,14 +404,11 @@ mod tests {
 
     #[test]
     fn deletion_is_swept_only_below_the_compacted_revision() {
-        let mut history = KeyHistory::new(HistoryEntry::put(at(3, 0), 3, 1, 2));
-        history.push(HistoryEntry::deletion(at(4, 0), 1));
+        let mut history = KeyHistory::new(creation(at(3, 0)));
+        history.push(deletion(at(4, 0)));
 
         assert!(history.sweep(4, |entry| assert_eq!(entry.main_revision(), 3)));
-        assert_eq!(
-            history,
-            KeyHistory::new(HistoryEntry::deletion(at(4, 0), 1))
-        );
+        assert_eq!(history, KeyHistory::new(deletion(at(4, 0))));
 
         let mut dropped = 0;
         assert!(!history.sweep(5, |_| dropped += 1));
@@ -409,9 +424,6 @@ mod tests {
         }
 
         assert!(!history.pop());
-        assert_eq!(
-            history,
-            KeyHistory::new(HistoryEntry::put(at(3, 0), 3, 1, 2))
-        );
+        assert_eq!(history, KeyHistory::new(creation(at(3, 0))));
     }
 }

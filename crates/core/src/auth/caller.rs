@@ -13,8 +13,8 @@ pub enum Caller {
     User {
         /// The user's name.
         name: String,
-        /// The auth revision at which it authenticated. A later change of the user's credentials
-        /// invalidates it.
+        /// The revision of the users and roles when the client authenticated. If the user's
+        /// credentials have changed since, its requests are rejected.
         revision: u64,
     },
 }

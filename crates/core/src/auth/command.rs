@@ -141,6 +141,7 @@ pub struct PasswordHash(pub String);
 impl PasswordHash {
     /// Whether it was made with bcrypt, the only kind of hash that etcd knows.
     pub fn is_bcrypt(&self) -> bool {
+        // The versions of bcrypt have the prefixes `$2a$`, `$2b$` and so on.
         self.0.starts_with("$2")
     }
 }

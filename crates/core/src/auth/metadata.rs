@@ -1,8 +1,9 @@
-//! Users, roles and settings as replicated metadata.
+//! Converts users, roles and authentication settings to metadata entries, the form in which the
+//! store persists them.
 
 use serde::{Deserialize, Serialize};
 
-use super::users::{ChangedPart, Role, Settings};
+use super::users::{ChangedAuthEntry, Role, Settings};
 use super::{Auth, Permission, User};
 
 /// A user, a role or the authentication settings.
@@ -49,7 +50,8 @@ impl AuthMetadata {
 }
 
 impl AuthMetadataKey {
-    /// Encodes the key, preserving the order. `MetadataKey::to_bytes` adds a prefix.
+    /// Encodes the key as a byte for the variant, followed by the name. The encoding sorts like the
+    /// keys. `MetadataKey::to_bytes` adds a prefix.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         match self {
             AuthMetadataKey::Settings => vec![1],
@@ -94,22 +96,26 @@ impl Auth {
         settings.into_iter().chain(users).chain(roles)
     }
 
-    /// The current metadata entry of a changed part; `None` if the part was removed.
-    pub(crate) fn metadata_entry(&self, part: &ChangedPart) -> Option<AuthMetadata> {
-        match part {
-            ChangedPart::Settings => Some(AuthMetadata::Settings(self.settings.clone())),
-            ChangedPart::User(name) => self.users.get(name).map(|user| user_metadata(name, user)),
-            ChangedPart::Role(name) => self.roles.get(name).map(|role| role_metadata(name, role)),
+    /// The current state of an entry that a command changed; `None` if it was removed.
+    pub(crate) fn metadata_entry(&self, changed: &ChangedAuthEntry) -> Option<AuthMetadata> {
+        match changed {
+            ChangedAuthEntry::Settings => Some(AuthMetadata::Settings(self.settings.clone())),
+            ChangedAuthEntry::User(name) => {
+                self.users.get(name).map(|user| user_metadata(name, user))
+            }
+            ChangedAuthEntry::Role(name) => {
+                self.roles.get(name).map(|role| role_metadata(name, role))
+            }
         }
     }
 }
 
-impl ChangedPart {
+impl ChangedAuthEntry {
     pub(crate) fn into_key(self) -> AuthMetadataKey {
         match self {
-            ChangedPart::Settings => AuthMetadataKey::Settings,
-            ChangedPart::User(name) => AuthMetadataKey::User(name),
-            ChangedPart::Role(name) => AuthMetadataKey::Role(name),
+            ChangedAuthEntry::Settings => AuthMetadataKey::Settings,
+            ChangedAuthEntry::User(name) => AuthMetadataKey::User(name),
+            ChangedAuthEntry::Role(name) => AuthMetadataKey::Role(name),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Users, roles and permissions, against which `permissions` checks requests.
+//! Users, roles and permissions. The `permissions` module checks requests against them.
 //!
 //! The rules are etcd's: users have roles, roles have permissions for ranges of keys, and the role
 //! `root` has all permissions. All of it is replicated state, which only [`AuthCommand`]s in the
@@ -10,8 +10,8 @@
 //! that it reads.
 //!
 //! A transaction cannot do anything that its operations would not be allowed to do on their own.
-//! The caller of this crate checks passwords and tokens; the state only contains what is needed for
-//! that ([`PasswordHash`], [`Secret`]).
+//! The node, outside this crate, checks passwords and tokens; the state only contains what is
+//! needed for that ([`PasswordHash`], [`Secret`]).
 
 mod caller;
 mod command;
@@ -28,4 +28,4 @@ pub use metadata::{AuthMetadata, AuthMetadataKey};
 pub(crate) use ranges::RangeSet;
 pub(crate) use restore::AuthRestorer;
 pub use users::{Auth, Settings, User};
-pub(crate) use users::{ChangedPart, UserAccess};
+pub(crate) use users::{ChangedAuthEntry, UserAccess};

@@ -37,7 +37,7 @@ impl Interval {
     }
 }
 
-/// Compares the ends of intervals. No end is the greatest.
+/// Compares the ends of intervals. `None`, an unbounded end, is greater than any key.
 fn compare_ends(a: Option<&Bytes>, b: Option<&Bytes>) -> Ordering {
     match (a, b) {
         (Some(a), Some(b)) => a.cmp(b),
@@ -93,8 +93,8 @@ impl RangeSet {
     }
 
     /// Whether all keys of a sorted collection are in the set. `first_key_from` returns the
-    /// collection's first key that is not less than its argument. It is called once for each
-    /// interval with keys, however many those are.
+    /// collection's first key that is not less than its argument. It is called once per interval
+    /// that contains such keys, rather than once per key.
     pub(crate) fn covers_keys<'a>(
         &self,
         first_key_from: impl Fn(&[u8]) -> Option<&'a [u8]>,
@@ -142,8 +142,8 @@ mod tests {
         (key(), prop_oneof![Just(Vec::new()), Just(vec![0]), key()])
     }
 
-    /// All keys at which membership can change. Between two consecutive ones, it is the same as at
-    /// the first.
+    /// All keys at which one of the ranges can begin or end. Testing these is enough, because any
+    /// other key is in the same ranges as the closest boundary key before it.
     fn boundary_keys<'a>(
         ranges: impl IntoIterator<Item = &'a (Vec<u8>, Vec<u8>)>,
     ) -> BTreeSet<Vec<u8>> {

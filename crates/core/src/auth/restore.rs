@@ -22,14 +22,17 @@ impl AuthRestorer {
                 self.users.insert(name, user);
             }
             AuthMetadata::Role { name, permissions } => {
-                let role = permissions.into_iter().map(|p| (p.range, p.kind)).collect();
+                let role = permissions
+                    .into_iter()
+                    .map(|permission| (permission.range, permission.kind))
+                    .collect();
                 self.roles.insert(name, role);
             }
         }
     }
 
-    /// Builds the [`Auth`]. The settings are stored from the first change of users or roles on, so
-    /// without them the result is the initial state.
+    /// Builds the [`Auth`]. Every change of users or roles also stores the settings. If there are
+    /// none, nothing was ever changed, and the result is the initial state.
     pub(crate) fn finish(self) -> Auth {
         match self.settings {
             Some(settings) => Auth::from_parts(settings, self.users, self.roles),

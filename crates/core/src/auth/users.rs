@@ -19,7 +19,7 @@ const USER_ROLES_MAX: usize = 4096;
 const ROLE_PERMISSIONS_MAX: usize = 65_536;
 const ROLE_BYTES_MAX: usize = 4 << 20;
 
-fn check_name(name: &str) -> Result<(), AuthError> {
+fn check_name_length(name: &str) -> Result<(), AuthError> {
     if name.len() > NAME_BYTES_MAX {
         return Err(AuthError::InvalidManagement);
     }
@@ -68,13 +68,15 @@ pub(super) type Role = BTreeMap<PermissionRange, super::PermissionKind>;
 pub(crate) struct UserAccess {
     /// Whether the user has all permissions.
     pub(crate) root: bool,
+    /// The keys that the user may read.
     pub(crate) read: RangeSet,
+    /// The keys that the user may write.
     pub(crate) write: RangeSet,
 }
 
-/// A part of the state that a command changed, by name.
+/// Identifies an entry that a command changed, and that must therefore be stored again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ChangedPart {
+pub(crate) enum ChangedAuthEntry {
     Settings,
     User(String),
     Role(String),
@@ -112,7 +114,7 @@ impl Auth {
 
         let names: Vec<String> = auth.users.keys().cloned().collect();
         for name in &names {
-            auth.refresh_access(name);
+            auth.recompute_access(name);
         }
         auth
     }
@@ -132,7 +134,7 @@ impl Auth {
         self.settings.secret.as_ref()
     }
 
-    /// See [`Settings::valid_from`].
+    /// Tokens issued before this auth revision are invalid.
     pub(crate) fn valid_from(&self) -> u64 {
         self.settings.valid_from
     }
@@ -191,11 +193,14 @@ impl Auth {
         self.access.get(name)
     }
 
-    /// Applies a change and returns the parts that it affected.
+    /// Applies a change and returns the entries that it affected.
     ///
     /// # Errors
     /// Why the change was rejected. The state is unchanged then.
-    pub(crate) fn apply(&mut self, command: &AuthCommand) -> Result<Vec<ChangedPart>, AuthError> {
+    pub(crate) fn apply(
+        &mut self,
+        command: &AuthCommand,
+    ) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         let mut changed = match command {
             AuthCommand::Enable { secret } => return self.enable(*secret),
             AuthCommand::Disable if !self.is_enabled() => return Ok(Vec::new()),
@@ -222,13 +227,13 @@ impl Auth {
 
         if !changed.is_empty() {
             self.settings.revision += 1;
-            changed.push(ChangedPart::Settings);
+            changed.push(ChangedAuthEntry::Settings);
         }
         Ok(changed)
     }
 
     /// As in etcd, this does not increment the auth revision.
-    fn enable(&mut self, secret: Secret) -> Result<Vec<ChangedPart>, AuthError> {
+    fn enable(&mut self, secret: Secret) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         if self.is_enabled() {
             return Ok(Vec::new());
         }
@@ -239,15 +244,15 @@ impl Auth {
         }
 
         self.settings.secret = Some(secret);
-        Ok(vec![ChangedPart::Settings])
+        Ok(vec![ChangedAuthEntry::Settings])
     }
 
-    fn disable(&mut self) -> Vec<ChangedPart> {
+    fn disable(&mut self) -> Vec<ChangedAuthEntry> {
         self.settings.secret = None;
         // Existing tokens must stay invalid if authentication is enabled again. `apply` increments
         // the revision to this value afterwards.
         self.settings.valid_from = self.settings.revision + 1;
-        vec![ChangedPart::Settings]
+        vec![ChangedAuthEntry::Settings]
     }
 
     fn add_user(
@@ -255,11 +260,11 @@ impl Auth {
         name: &str,
         password: Option<PasswordHash>,
         no_password: bool,
-    ) -> Result<Vec<ChangedPart>, AuthError> {
+    ) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         if name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
-        check_name(name)?;
+        check_name_length(name)?;
         if self.users.contains_key(name) {
             return Err(AuthError::UserExists);
         }
@@ -275,7 +280,7 @@ impl Auth {
         Ok(self.finish_user_change(name))
     }
 
-    fn delete_user(&mut self, name: &str) -> Result<Vec<ChangedPart>, AuthError> {
+    fn delete_user(&mut self, name: &str) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         if self.is_enabled() && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
@@ -289,7 +294,7 @@ impl Auth {
         &mut self,
         name: &str,
         password: Option<PasswordHash>,
-    ) -> Result<Vec<ChangedPart>, AuthError> {
+    ) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         // The auth revision of this change. Tokens from earlier revisions become invalid.
         let revision = self.settings.revision + 1;
         let user = self.user_mut(name)?;
@@ -303,18 +308,23 @@ impl Auth {
     /// Replaces the hash `old` with another hash of the same password, unless the user's hash has
     /// changed meanwhile. The password stays the same, so this does not increment the auth
     /// revision.
-    fn rehash(&mut self, name: &str, old: &PasswordHash, new: &PasswordHash) -> Vec<ChangedPart> {
+    fn rehash(
+        &mut self,
+        name: &str,
+        old: &PasswordHash,
+        new: &PasswordHash,
+    ) -> Vec<ChangedAuthEntry> {
         match self.users.get_mut(name) {
             Some(user) if user.password.as_ref() == Some(old) => {
                 user.password = Some(new.clone());
-                vec![ChangedPart::User(name.to_owned())]
+                vec![ChangedAuthEntry::User(name.to_owned())]
             }
             _ => Vec::new(),
         }
     }
 
     /// The role `root` need not exist: its name alone gives it all permissions.
-    fn grant_role(&mut self, user: &str, role: &str) -> Result<Vec<ChangedPart>, AuthError> {
+    fn grant_role(&mut self, user: &str, role: &str) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         let role_exists = role == ROOT || self.roles.contains_key(role);
         let roles = &mut self.user_mut(user)?.roles;
         if !role_exists {
@@ -331,7 +341,7 @@ impl Auth {
         Ok(self.finish_user_change(user))
     }
 
-    fn revoke_role(&mut self, user: &str, role: &str) -> Result<Vec<ChangedPart>, AuthError> {
+    fn revoke_role(&mut self, user: &str, role: &str) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         if self.is_enabled() && user == ROOT && role == ROOT {
             return Err(AuthError::InvalidManagement);
         }
@@ -341,11 +351,11 @@ impl Auth {
         Ok(self.finish_user_change(user))
     }
 
-    fn add_role(&mut self, name: &str) -> Result<Vec<ChangedPart>, AuthError> {
+    fn add_role(&mut self, name: &str) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
-        check_name(name)?;
+        check_name_length(name)?;
         if self.roles.contains_key(name) {
             return Err(AuthError::RoleExists);
         }
@@ -354,13 +364,13 @@ impl Auth {
         Ok(self.finish_role_change(name))
     }
 
-    fn delete_role(&mut self, name: &str) -> Result<Vec<ChangedPart>, AuthError> {
+    fn delete_role(&mut self, name: &str) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         if self.is_enabled() && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
 
-        let mut changed = vec![ChangedPart::Role(name.to_owned())];
+        let mut changed = vec![ChangedAuthEntry::Role(name.to_owned())];
         for user in self.users_with_role(name) {
             self.user_mut(&user)?.roles.remove(name);
             changed.append(&mut self.finish_user_change(&user));
@@ -368,13 +378,13 @@ impl Auth {
         Ok(changed)
     }
 
-    /// Rejects an empty range, and the empty key, which no request can contain, as etcd has done
-    /// since 3.5.3.
+    /// Like etcd since 3.5.3, this rejects a range that is empty or starts with the empty key,
+    /// which no request can contain.
     fn grant_permission(
         &mut self,
         role: &str,
         permission: Option<&Permission>,
-    ) -> Result<Vec<ChangedPart>, AuthError> {
+    ) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         let Permission { kind, range } = permission.ok_or(AuthError::PermissionNotGiven)?;
         if range.key.is_empty() || range.keys() == crate::KeyRange::Nothing {
             return Err(AuthError::InvalidManagement);
@@ -397,7 +407,7 @@ impl Auth {
         &mut self,
         role: &str,
         range: &PermissionRange,
-    ) -> Result<Vec<ChangedPart>, AuthError> {
+    ) -> Result<Vec<ChangedAuthEntry>, AuthError> {
         let removed = self.role_mut(role)?.remove(range);
         removed.ok_or(AuthError::PermissionNotGranted)?;
         Ok(self.finish_role_change(role))
@@ -408,7 +418,7 @@ impl Auth {
         &mut self,
         name: &str,
         permissions: Vec<Permission>,
-    ) -> Vec<ChangedPart> {
+    ) -> Vec<ChangedAuthEntry> {
         let mut changed = if permissions.is_empty() {
             self.delete_role(name).unwrap_or_default()
         } else {
@@ -420,7 +430,7 @@ impl Auth {
         };
 
         self.settings.revision += 1;
-        changed.push(ChangedPart::Settings);
+        changed.push(ChangedAuthEntry::Settings);
         changed
     }
 
@@ -440,22 +450,22 @@ impl Auth {
             .collect()
     }
 
-    /// Recomputes the permissions of a user that has changed, and returns the part to store.
-    fn finish_user_change(&mut self, name: &str) -> Vec<ChangedPart> {
-        self.refresh_access(name);
-        vec![ChangedPart::User(name.to_owned())]
+    /// Recomputes the permissions of a user that has changed, and returns the entry to store.
+    fn finish_user_change(&mut self, name: &str) -> Vec<ChangedAuthEntry> {
+        self.recompute_access(name);
+        vec![ChangedAuthEntry::User(name.to_owned())]
     }
 
-    /// Recomputes the permissions of all users of a changed role, and returns the part to store.
-    fn finish_role_change(&mut self, name: &str) -> Vec<ChangedPart> {
+    /// Recomputes the permissions of all users of a changed role, and returns the entry to store.
+    fn finish_role_change(&mut self, name: &str) -> Vec<ChangedAuthEntry> {
         for user in self.users_with_role(name) {
-            self.refresh_access(&user);
+            self.recompute_access(&user);
         }
-        vec![ChangedPart::Role(name.to_owned())]
+        vec![ChangedAuthEntry::Role(name.to_owned())]
     }
 
     /// Recomputes the permissions of a user.
-    fn refresh_access(&mut self, name: &str) {
+    fn recompute_access(&mut self, name: &str) {
         let Some(user) = self.users.get(name) else {
             self.access.remove(name);
             return;
