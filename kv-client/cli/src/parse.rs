@@ -1,4 +1,4 @@
-//! Parses a command line, also in the order in which guides write a restore.
+//! Parses a command line. The flags of `snapshot restore` may also precede the subcommand.
 
 use std::{any::TypeId, ffi::OsString, path::PathBuf};
 
@@ -20,8 +20,8 @@ impl Cli {
         Cli::from_arg_matches(&parse_with_warnings(&parser, arguments)?)
     }
 
-    /// For `arguments` that [`Cli::read`] has rejected: if they are a restore, keeps nodes from
-    /// starting on its empty directory.
+    /// For `arguments` that [`Cli::read`] has rejected: if they are a `snapshot restore`, marks
+    /// its data directory as unfinished, so that no node starts an empty cluster there.
     pub fn mark_rejected_restore(arguments: &[OsString]) {
         let parser = rejected::make_lenient(Cli::parser(CLIENT_PROGRAM));
         if let Ok(matches) = parse_in_either_order(&parser, arguments, &mut Vec::new()) {
@@ -46,17 +46,22 @@ pub(super) fn parse_with_warnings(
     })
 }
 
-/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide
-/// puts `--data-dir` there.
+/// Parses `arguments` as given or, if a flag is unknown there, with `snapshot restore` moved to the
+/// front. etcdutl accepts flags before the subcommand, and Kubernetes' guide puts `--data-dir`
+/// there.
 fn parse_in_either_order(
     parser: &clap::Command,
     arguments: &[OsString],
     warnings: &mut Vec<String>,
 ) -> Result<ArgMatches, clap::Error> {
     let mut try_parse = |arguments: &[OsString]| {
-        settings::matches(parser.clone(), arguments, is_setting, &mut |warning| {
-            warnings.push(warning)
-        })
+        let mut on_warning = |warning| warnings.push(warning);
+        settings::matches(
+            parser.clone(),
+            arguments,
+            should_trim_value,
+            &mut on_warning,
+        )
     };
 
     try_parse(arguments).or_else(|error| match move_restore_to_front(arguments) {
@@ -70,7 +75,7 @@ fn parse_in_either_order(
 /// Whether stray spaces and quotes around a flag's value are removed. They are if the flag has an
 /// environment variable, or takes a list or a path. Other flags may take keys and values, in which
 /// every character counts.
-fn is_setting(arg: &Arg) -> bool {
+fn should_trim_value(arg: &Arg) -> bool {
     arg.get_env().is_some()
         || arg.get_value_delimiter().is_some()
         || arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()

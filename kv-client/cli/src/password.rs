@@ -13,7 +13,7 @@ use super::lines::{LineSource, SharedStdin};
 const PASSWORD_BYTES_MAX: usize = 4096;
 /// The longest password from a terminal, in bytes. Linux drops the rest of a line after 4095 bytes,
 /// so a line of that length may have been cut.
-const TERMINAL_BYTES_MAX: usize = 4094;
+const TERMINAL_PASSWORD_BYTES_MAX: usize = 4094;
 
 /// Prompts for a password at the terminal.
 pub(super) fn prompt_for_login(question: &str) -> Result<String, Failure> {
@@ -69,7 +69,8 @@ pub(super) fn read_file(file: &Path) -> Result<String, Failure> {
 /// Reads a line of standard input.
 pub(super) fn read_line() -> Result<String, Failure> {
     if SharedStdin::is_repl_script() {
-        // Only the first line of a script shows its encoding, which `SharedStdin` remembers.
+        // The script may be UTF-16. `SharedStdin` detected the encoding at its first line, so it
+        // must decode this line too.
         let line = SharedStdin
             .next_line()
             .map_err(read_failure)?
@@ -79,7 +80,7 @@ pub(super) fn read_line() -> Result<String, Failure> {
 
     let mut input = io::stdin().lock();
     let bytes_max = if input.is_terminal() {
-        TERMINAL_BYTES_MAX
+        TERMINAL_PASSWORD_BYTES_MAX
     } else {
         PASSWORD_BYTES_MAX
     };

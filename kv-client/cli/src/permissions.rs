@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kv_client::{Client, Config, internals::ZERO_KEY, prefix_end};
-use kv_process::words::list;
+use kv_process::words::list as join_with_and;
 use kv_proto::{
     authpb::{Permission, permission::Type},
     etcdserverpb::{
@@ -14,7 +14,7 @@ use kv_proto::{
 use super::{hint_command::key_arguments, text};
 
 /// Number of permissions that a hint names.
-const NAMED_MAX: usize = 3;
+const LISTED_PERMISSIONS_MAX: usize = 3;
 
 /// Access to a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ pub(super) struct KeyAccess {
 #[derive(Debug, Default)]
 pub(super) struct RequiredPermissions {
     accesses: Vec<KeyAccess>,
-    /// Whether it uses a lease, whose other keys count as well.
+    /// Whether a put attaches a lease, which requires write permission for all keys of the lease.
     has_lease: bool,
 }
 
@@ -39,8 +39,8 @@ impl RequiredPermissions {
         required
     }
 
-    /// For the queue of a lock or an election.
-    pub(super) fn for_queue(name: &[u8], access: Type) -> RequiredPermissions {
+    /// For a lock or an election, whose participants each have a key under `name/`.
+    pub(super) fn for_lock_or_election(name: &[u8], access: Type) -> RequiredPermissions {
         let prefix = Bytes::from([name, b"/"].concat());
         RequiredPermissions::for_keys(access, prefix.clone(), prefix_end(&prefix))
     }
@@ -99,8 +99,8 @@ impl RequiredPermissions {
         }
     }
 
-    /// A hint that names the missing permissions. It leaves out those that the user has, as far as
-    /// they can be read.
+    /// A hint that names the missing permissions. If the user's permissions can be fetched, those
+    /// that the user already has are omitted.
     pub(super) async fn into_hint(mut self, config: Config) -> String {
         // If only one permission is required, that is the missing one.
         if self.accesses.len() > 1 || self.has_lease {
@@ -121,11 +121,14 @@ impl RequiredPermissions {
         let mut descriptions: Vec<String> = self
             .accesses
             .iter()
-            .take(NAMED_MAX)
+            .take(LISTED_PERMISSIONS_MAX)
             .map(KeyAccess::describe)
             .collect();
-        if self.accesses.len() > NAMED_MAX {
-            descriptions.push(format!("{} more", self.accesses.len() - NAMED_MAX));
+        if self.accesses.len() > LISTED_PERMISSIONS_MAX {
+            descriptions.push(format!(
+                "{} more",
+                self.accesses.len() - LISTED_PERMISSIONS_MAX
+            ));
         }
         if self.has_lease {
             descriptions.push("write permission for all keys of the lease".to_owned());
@@ -134,12 +137,12 @@ impl RequiredPermissions {
         match self.accesses.first() {
             Some(first) => format!(
                 "this needs {}; as root: role grant-permission ROLE {}",
-                list(&descriptions),
+                join_with_and(&descriptions),
                 first.grant_arguments()
             ),
             None if self.has_lease => format!(
                 "this needs {}; `lease timetolive ID --keys` lists them",
-                list(&descriptions)
+                join_with_and(&descriptions)
             ),
             // The request was denied, but the user now has everything that it requires.
             None => "the user's permissions have just changed; try again".to_owned(),
@@ -164,15 +167,15 @@ async fn fetch_user_permissions(config: Config) -> Option<Vec<Permission>> {
 
 impl KeyAccess {
     fn is_covered_by(&self, permission: &Permission) -> bool {
-        let first = &permission.key[..];
-        let end = &permission.range_end[..];
+        let granted_start = &permission.key[..];
+        let granted_end = &permission.range_end[..];
         // An empty range end selects a single key, and `ZERO_KEY` all keys from the first one on.
         let covers_keys = match &self.range_end[..] {
-            _ if self.key < first => false,
-            _ if end == ZERO_KEY => true,
-            [] => self.key == first || self.key < end,
+            _ if self.key < granted_start => false,
+            _ if granted_end == ZERO_KEY => true,
+            [] => self.key == granted_start || self.key < granted_end,
             ZERO_KEY => false,
-            required_end => required_end <= end,
+            required_end => required_end <= granted_end,
         };
 
         covers_keys && [self.access, Type::Readwrite].contains(&permission.perm_type())

@@ -12,7 +12,8 @@ use tokio::process::Command;
 use super::exit::{Exit, Failure};
 use super::interrupts::Interrupts;
 
-/// The program's name in the texts of this crate. It is replaced by that of the running program.
+/// The program's name as written in this crate's help texts. The name of the running binary
+/// replaces it before they are printed.
 pub(super) const CLIENT_PROGRAM: &str = "kv-client";
 
 /// The name under which the client behaves like etcd's.
@@ -59,7 +60,7 @@ impl Program {
         Some(Program::new(name, args))
     }
 
-    /// Runs a command line in the shell.
+    /// A shell that will run `line`.
     pub(super) fn from_shell_line(line: &OsString) -> Program {
         Program {
             words: vec!["/bin/sh".into(), "-c".into(), line.clone()],
@@ -79,9 +80,9 @@ impl Program {
 
     /// Like `run`, but forwards a stop signal to the program, and waits until it has exited.
     ///
-    /// With `as_group`, the program's descendants are signalled and killed with it, because they do
-    /// the work of a script. They get a separate process group, which signals from a terminal do
-    /// not reach.
+    /// With `as_group`, the program's descendants are signalled and killed with it, because a shell
+    /// script does its work in child processes. They get a separate process group, which signals
+    /// from a terminal do not reach.
     pub(super) async fn run_forwarding_signals<const N: usize>(
         &self,
         variables: [EnvVariable; N],
@@ -115,7 +116,7 @@ impl Program {
         };
 
         if let Some(group) = group {
-            // Processes that the program has left behind may continue.
+            // The program has exited, so its background processes are no longer killed on drop.
             group.release();
         }
         self.exit_code(status, &variables)
@@ -201,8 +202,9 @@ mod tests {
         let line = format!("(echo; exec sleep 600) >{} & wait", path.display());
         let script = Program::from_shell_line(&line.into());
         let mut interrupts = Interrupts::listen().unwrap();
+        let as_group = true;
         tokio::select! {
-            code = script.run_forwarding_signals([], &mut interrupts, true) => panic!("ended: {code:?}"),
+            code = script.run_forwarding_signals([], &mut interrupts, as_group) => panic!("ended: {code:?}"),
             started = pipe.read_u8() => assert_eq!(started.unwrap(), b'\n'),
         }
 

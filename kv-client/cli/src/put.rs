@@ -55,7 +55,6 @@ impl Session {
                 "warning: {source} is empty, so {} now has an empty value",
                 quoted(&args.key)
             );
-            // Prints the command that reverses this write.
             let range_end = b"";
             self.offer_undo(response.header.as_ref(), &args.key, range_end)
                 .await;
@@ -71,7 +70,10 @@ impl Session {
         let client = &self.client;
         let Some(expected) = extra.expected_revision() else {
             return Ok(match extra.ttl_s {
-                Some(ttl_s) => client.put_with_ttl(request, ttl_s).await?.0,
+                Some(ttl_s) => {
+                    let (response, _lease_id) = client.put_with_ttl(request, ttl_s).await?;
+                    response
+                }
                 None => client.put(request).await?,
             });
         };
@@ -158,6 +160,7 @@ async fn put_with_ttl_if_unchanged(
     ttl_s: i64,
     expected: i64,
 ) -> Result<PutOutcome, Error> {
+    // A TTL is implemented as a lease that is granted for this put alone.
     let lease = grant_implicit_lease(client, &put.key, ttl_s).await?;
     let outcome = put_if_unchanged(client, PutRequest { lease, ..put }, expected).await;
 

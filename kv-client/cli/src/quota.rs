@@ -6,7 +6,7 @@ use clap::{ArgGroup, Subcommand};
 use kv_client::internals::{list_quotas, remove_quota, set_quota};
 use kv_process::{
     errln,
-    plain::{self, plain},
+    plain::{json as escape_json_controls, plain as escape_controls},
 };
 use kv_proto::internals::quotas::{QuotaEntry, QuotaLimits};
 use serde_json::{Value, json};
@@ -83,7 +83,7 @@ impl Session {
                 remove_quota(&self.client, prefix).await?;
                 print(match self.write_out {
                     Some(WriteOut::Json) => format_json(&json!({"prefix": prefix})),
-                    _ => format!("Quota of {} removed\n", plain(prefix)),
+                    _ => format!("Quota of {} removed\n", escape_controls(prefix)),
                 })?;
                 Ok(Exit::Ok)
             }
@@ -112,7 +112,7 @@ fn warn_if_full(quota: &QuotaEntry) {
 }
 
 fn format_json(json: &Value) -> String {
-    plain::json(&json.to_string()) + "\n"
+    escape_json_controls(&json.to_string()) + "\n"
 }
 
 fn format_table(quotas: &[QuotaEntry]) -> String {
@@ -133,7 +133,7 @@ fn format_lines(quotas: &[QuotaEntry]) -> String {
 
 fn quota_cells(quota: &QuotaEntry, format_size: fn(u64) -> String) -> [String; 6] {
     [
-        plain(&quota.prefix),
+        escape_controls(&quota.prefix),
         format_size(quota.bytes),
         quota.bytes_max.map_or(NO_LIMIT.to_owned(), format_size),
         quota.keys.to_string(),

@@ -76,7 +76,7 @@ fn print_warning(deletion: &DeleteRangeRequest, key_count: Option<usize>) {
     );
 }
 
-/// Leaves time to cancel, if somebody is watching.
+/// Gives the user time to press Ctrl-C, if standard error is a terminal.
 pub(crate) async fn pause_for_cancel() {
     if std::io::stderr().is_terminal() {
         errln!(

@@ -148,21 +148,24 @@ mod tests {
         let key = Bytes::from_static(b"k");
         let end = Bytes::from_static(b"m");
         let text = |(key, end): (Bytes, Bytes)| format!("{key:?} {end:?}");
+        let without_flags = |range_end: Option<&Bytes>| {
+            let (prefix, from_key) = (false, false);
+            text(key_bounds(&key, range_end, prefix, from_key))
+        };
+        let with_prefix = |key: &Bytes| {
+            let (range_end, prefix, from_key) = (None, true, false);
+            text(key_bounds(key, range_end, prefix, from_key))
+        };
+        let with_from_key = |key: &Bytes| {
+            let (range_end, prefix, from_key) = (None, false, true);
+            text(key_bounds(key, range_end, prefix, from_key))
+        };
 
-        assert_eq!(text(key_bounds(&key, None, false, false)), r#"b"k" b"""#);
-        assert_eq!(
-            text(key_bounds(&key, Some(&end), false, false)),
-            r#"b"k" b"m""#
-        );
-        assert_eq!(text(key_bounds(&key, None, true, false)), r#"b"k" b"l""#);
-        assert_eq!(text(key_bounds(&key, None, false, true)), r#"b"k" b"\0""#);
-        assert_eq!(
-            text(key_bounds(&Bytes::new(), None, true, false)),
-            r#"b"\0" b"\0""#
-        );
-        assert_eq!(
-            text(key_bounds(&Bytes::new(), None, false, true)),
-            r#"b"\0" b"\0""#
-        );
+        assert_eq!(without_flags(None), r#"b"k" b"""#);
+        assert_eq!(without_flags(Some(&end)), r#"b"k" b"m""#);
+        assert_eq!(with_prefix(&key), r#"b"k" b"l""#);
+        assert_eq!(with_from_key(&key), r#"b"k" b"\0""#);
+        assert_eq!(with_prefix(&Bytes::new()), r#"b"\0" b"\0""#);
+        assert_eq!(with_from_key(&Bytes::new()), r#"b"\0" b"\0""#);
     }
 }

@@ -1,4 +1,4 @@
-//! `recover`: runs the command of a node, because a client cannot read a node's log and store.
+//! `recover`: delegates to `quorate recover`, because a client cannot read a node's log and store.
 
 use std::env;
 use std::ffi::OsString;

@@ -23,7 +23,7 @@ use super::{
     bench::BenchCommand,
     commands::CommandResult,
     exit::{Exit, Failure},
-    global::Global,
+    global::{Global, GlobalArgs},
     help::{concise::with_concise_help, suggestions::with_safe_suggestions},
     lines::{LineSource, SharedStdin},
     words::{self, shell},
@@ -47,7 +47,8 @@ pub(super) async fn run(global: &Global, execute: ExecuteFn) -> CommandResult {
     }
 }
 
-/// Runs what is typed. The exit code is 0, because all errors have been seen.
+/// Runs the commands typed at the terminal. The exit code is 0, because the user has already seen
+/// each error.
 async fn run_interactive(
     interpreter: &CommandInterpreter,
     global: &Global,
@@ -114,8 +115,8 @@ async fn run_script(
         match interpreter.run_line(&line, global, execute).await {
             LineResult::Quit => break,
             LineResult::Finished(Exit::Ok) => {}
-            // The requests of an invalid transaction would otherwise run as commands, whatever its
-            // compares say.
+            // `txn` reads its requests from the following lines. If the script continued, they
+            // would run as separate commands, regardless of the transaction's compares.
             LineResult::Finished(Exit::Usage) if is_transaction(interpreter, &line) => {
                 return Err(script_failure(
                     "the script ends at this invalid transaction".to_owned(),
@@ -134,7 +135,7 @@ async fn run_script(
 /// Whether a line is the command `txn`, or an invalid attempt at it.
 fn is_transaction(interpreter: &CommandInterpreter, line: &str) -> bool {
     match interpreter.parse_line(line) {
-        ParsedLine::Command(line) => matches!(line.action, Some(Action::Txn(_))),
+        ParsedLine::Command(cli) => matches!(cli.action, Some(Action::Txn(_))),
         _ => line.split_whitespace().next() == Some("txn"),
     }
 }
@@ -196,13 +197,13 @@ impl CommandInterpreter {
             .and_then(|matches| Cli::from_arg_matches(&matches));
 
         match parsed {
-            Ok(line) if has_ambiguous_value(&line, &words) => {
+            Ok(cli) if has_ambiguous_value(&cli, &words) => {
                 ParsedLine::Invalid(AMBIGUOUS_VALUE_MESSAGE.to_owned())
             }
-            Ok(line) if matches!(line.action, Some(Action::Bench(BenchAction::Kube(_)))) => {
+            Ok(cli) if matches!(cli.action, Some(Action::Bench(BenchAction::Kube(_)))) => {
                 ParsedLine::Invalid("bench kube does not run at the prompt".to_owned())
             }
-            Ok(line) => ParsedLine::Command(Box::new(line)),
+            Ok(cli) => ParsedLine::Command(Box::new(cli)),
             Err(error) => ParsedLine::Usage(with_safe_suggestions(error, &self.parser, &arguments)),
         }
     }
@@ -211,8 +212,8 @@ impl CommandInterpreter {
         match self.parse_line(line) {
             ParsedLine::Empty => LineResult::Finished(Exit::Ok),
             ParsedLine::Quit => LineResult::Quit,
-            ParsedLine::Command(line) => {
-                LineResult::Finished(run_command(*line, global, execute).await)
+            ParsedLine::Command(cli) => {
+                LineResult::Finished(run_command(*cli, global, execute).await)
             }
             ParsedLine::Invalid(reason) => {
                 errln!("error: {reason}{}", words::suspicious_char_note(line));
@@ -251,11 +252,11 @@ fn has_ambiguous_value(cli: &Cli, words: &[shell::Word]) -> bool {
 /// Runs one command. An interrupt ends it, unless the command has to clean up and handles
 /// interrupts itself.
 async fn run_command(mut cli: Cli, global: &Global, execute: ExecuteFn) -> Exit {
-    // `released` has the global flags that are in the public API. The same user keeps the password
-    // with which the prompt was started.
-    let options = &mut cli.global.released;
-    if options.password.is_none() && options.user == global.user {
-        options.password.clone_from(&global.password);
+    // A command reuses the password that the prompt was started with, unless it names another user
+    // or password.
+    let command_flags: &mut GlobalArgs = &mut cli.global.released;
+    if command_flags.password.is_none() && command_flags.user == global.user {
+        command_flags.password.clone_from(&global.password);
         cli.global.is_password_from_file = global.is_password_from_file;
     }
 
@@ -309,9 +310,11 @@ pub(crate) struct CommandCompleter(pub(crate) clap::Command);
 impl CommandCompleter {
     /// The possible completions of the last word in a line.
     pub(crate) fn candidates(&self, line: &str) -> Vec<String> {
-        let mut command = &self.0;
-        let (before, last) = line.rsplit_once(char::is_whitespace).unwrap_or(("", line));
-        for word in before.split_whitespace() {
+        let CommandCompleter(root_command) = self;
+        let mut command = root_command;
+        let (complete_words, partial_word) =
+            line.rsplit_once(char::is_whitespace).unwrap_or(("", line));
+        for word in complete_words.split_whitespace() {
             if let Some(subcommand) = command.find_subcommand(word) {
                 command = subcommand;
             }
@@ -323,17 +326,21 @@ impl CommandCompleter {
         let flags = command
             .get_arguments()
             .chain(
-                self.0
+                root_command
                     .get_arguments()
                     .filter(|argument| argument.is_global_set()),
             )
             .flat_map(|argument| argument.get_long_and_visible_aliases().unwrap_or_default())
             .map(|long| format!("--{long}"));
 
-        let mut candidates: Vec<String> = if last.starts_with('-') {
-            flags.filter(|name| name.starts_with(last)).collect()
+        let mut candidates: Vec<String> = if partial_word.starts_with('-') {
+            flags
+                .filter(|name| name.starts_with(partial_word))
+                .collect()
         } else {
-            names.filter(|name| name.starts_with(last)).collect()
+            names
+                .filter(|name| name.starts_with(partial_word))
+                .collect()
         };
         candidates.sort();
         candidates.dedup();

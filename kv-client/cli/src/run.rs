@@ -1,8 +1,9 @@
 //! Runs the command that the arguments select, and returns its exit code.
 //!
 //! `Global` holds the flags that all commands share. `Caller` says where a command was entered,
-//! such as in a shell or at the prompt of `repl`. A command's `extra` has the flags that its
-//! released `args` type lacks. `Action::Rewrite` covers commands such as undo, revert and import.
+//! such as in a shell or at the prompt of `repl`. Published types cannot grow, so flags added
+//! later are in a command's `extra`, and an action's `Basic` variant wraps the published
+//! subcommands. `Action::Rewrite` covers undo, revert, export and import.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -63,11 +64,11 @@ pub fn print_completion(shell: clap_complete::Shell, command: clap::Command) {
 
 /// Runs a line of `repl`. If the lines come from a script, hints are written for a shell rather
 /// than for the prompt, because that is where they will be used.
-fn run_repl_line(line: Cli) -> LocalBoxFuture<'static, Exit> {
+fn run_repl_line(cli: Cli) -> LocalBoxFuture<'static, Exit> {
     if std::io::stdin().is_terminal() {
-        run_and_report(line, Caller::Prompt)
+        run_and_report(cli, Caller::Prompt)
     } else {
-        run_and_report(line, Caller::Shell)
+        run_and_report(cli, Caller::Shell)
     }
 }
 
@@ -77,6 +78,7 @@ pub(crate) fn run_and_report(
     caller: Caller,
 ) -> LocalBoxFuture<'static, Exit> {
     Box::pin(async move {
+        // `resolve` determines the endpoints and reads the password.
         let outcome = match global.resolve().await {
             Ok(()) => dispatch(&global, action.as_ref(), caller).await,
             Err(failure) => {
@@ -118,7 +120,8 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
             args.to_get_args().range.request(),
         )),
         Action::Edit(args) => {
-            RequiredPermissions::for_keys(Type::Readwrite, args.key.clone(), Default::default())
+            let no_range_end = Default::default();
+            RequiredPermissions::for_keys(Type::Readwrite, args.key.clone(), no_range_end)
         }
         Action::Put { args, extra } if extra.expected_revision().is_some() => {
             // A conditional put also needs permission to read the key. So does a put with
@@ -144,11 +147,15 @@ async fn missing_permission_hint(global: &Global, action: &Action) -> Option<Str
             );
             RequiredPermissions::for_keys(Type::Read, key, range_end)
         }
-        Action::Lock(args) => RequiredPermissions::for_queue(&args.name, Type::Readwrite),
-        Action::Elect(args) if args.listen => {
-            RequiredPermissions::for_queue(&args.name, Type::Read)
+        Action::Lock(args) => {
+            RequiredPermissions::for_lock_or_election(&args.name, Type::Readwrite)
         }
-        Action::Elect(args) => RequiredPermissions::for_queue(&args.name, Type::Readwrite),
+        Action::Elect(args) if args.listen => {
+            RequiredPermissions::for_lock_or_election(&args.name, Type::Read)
+        }
+        Action::Elect(args) => {
+            RequiredPermissions::for_lock_or_election(&args.name, Type::Readwrite)
+        }
         Action::Lease(LeaseAction::Basic(_)) => {
             return Some("renewing or revoking a lease needs write permission for all its keys, and listing needs read permission".to_owned());
         }
@@ -188,7 +195,7 @@ impl Global {
         self.client_at_endpoints()
     }
 
-    /// Like `client`, but ignores the flags that change the endpoints.
+    /// Like `client`, but uses `--endpoints` as given, without resolving them from other flags.
     pub(crate) fn client_at_endpoints(&mut self) -> Result<Client, Exit> {
         self.resolve_password()
             .map_err(|failure| print_failure(self, failure))?;
@@ -348,7 +355,10 @@ async fn dispatch_in_session(global: &Global, command: &Action, caller: Caller) 
 
 async fn run_endpoint_command(session: &Session, command: EndpointAction) -> CommandResult {
     match command {
-        EndpointAction::Status(args) => session.status(args, WriteOut::Simple).await,
+        EndpointAction::Status(args) => {
+            let default_format = WriteOut::Simple;
+            session.status(args, default_format).await
+        }
         EndpointAction::Health(args) => session.health(args).await,
         EndpointAction::HashKv { rev, endpoints } => {
             session

@@ -1,8 +1,8 @@
 //! Reads the text of a transaction: compares, success requests and failure requests, each part
 //! ended by an empty line.
 //!
-//! The grammar is that of etcdctl: a script that it reads without dropping or splitting text
-//! results in the same request. Errors contain the line number.
+//! The grammar is that of etcdctl: a script results in the same request as there, unless etcdctl
+//! would silently drop or split some of its text. Errors contain the line number.
 
 mod compare;
 mod request;
@@ -27,6 +27,7 @@ const MESSAGE_CHARS_MAX: usize = 300;
 #[derive(Clone, Debug, Default)]
 pub(super) struct TxnScript {
     pub(super) request: TxnRequest,
+    /// The output options, such as `--keys-only`, of each request in the branch.
     pub(super) success_views: Vec<RangeView>,
     pub(super) failure_views: Vec<RangeView>,
     /// The deletions of both branches that have a range end, but not `--range`.
@@ -61,7 +62,7 @@ pub(super) enum LineError {
     #[error("the transaction has more than the limit of {LINES_MAX} lines")]
     TooManyLines,
     #[error("text after the failure requests; a transaction has three parts")]
-    FourthPart,
+    TextAfterLastPart,
     #[error(transparent)]
     Word(#[from] WordError),
     #[error(r#"expected a compare such as mod("key") > "0""#)]
@@ -69,7 +70,7 @@ pub(super) enum LineError {
     #[error("unknown operator {0:?}, use one of = != > <")]
     UnknownOperator(String),
     #[error("unexpected text after the compare: {0:?}")]
-    AfterCompare(String),
+    TextAfterCompare(String),
     #[error("{target} must be compared with a number, not with {text:?}")]
     NotANumber { target: String, text: String },
     #[error("unknown compare {0:?}, use version, create, mod, value or lease")]
@@ -82,10 +83,11 @@ pub(super) enum LineError {
     #[error(
         "quotes in the middle of a word do not protect a space, so this would be a range: quote the entire key"
     )]
-    SplitQuotes,
+    SpaceInInnerQuotes,
 }
 
 impl LineError {
+    /// `line` is only searched for suspicious characters to mention, so it may be empty.
     fn at_line(self, number: usize, line: &str) -> ScriptError {
         ScriptError::Line {
             number,
@@ -102,7 +104,7 @@ enum TxnPart {
     Failure,
 }
 
-/// The parts, and the questions for them.
+/// The parts in input order, each with its interactive prompt.
 const PARTS: [(TxnPart, &str); 3] = [
     (TxnPart::Compares, "compares:"),
     (TxnPart::Success, "success requests (get, put, del):"),
@@ -176,7 +178,7 @@ impl TxnScript {
     }
 }
 
-/// Lines, counted and limited.
+/// Numbers the lines, and enforces the limits on their count and total size.
 struct LineReader<'a> {
     lines: &'a mut dyn LineSource,
     /// The number of the last line read, starting with 1.
@@ -207,14 +209,14 @@ impl LineReader<'_> {
         Ok(Some(line))
     }
 
-    /// Checks that only empty lines follow. One empty line too many shifts all parts, and etcdctl
-    /// then drops the last one.
+    /// Checks that only empty lines follow. A stray empty line moves the last requests into a
+    /// fourth part, which etcdctl silently ignores.
     fn expect_end(&mut self) -> Result<(), ScriptError> {
         while !self.lines.is_finished()
             && let Some(line) = self.next_line()?
         {
             if !line.trim().is_empty() {
-                return Err(LineError::FourthPart.at_line(self.line_number, ""));
+                return Err(LineError::TextAfterLastPart.at_line(self.line_number, ""));
             }
         }
         Ok(())

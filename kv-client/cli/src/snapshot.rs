@@ -54,6 +54,7 @@ pub enum SnapshotCommand {
 #[derive(Clone, Debug, Subcommand)]
 #[expect(clippy::large_enum_variant, reason = "there is only one")]
 pub(crate) enum SnapshotAction {
+    // The subcommands whose enum is in the published API, and so cannot get new variants.
     #[command(flatten)]
     Basic(SnapshotCommand),
     /// Delete old backups, but never the last one with writes that the cluster has lost
@@ -77,26 +78,26 @@ pub(super) async fn run(global: &Global, action: &SnapshotAction) -> CommandResu
 /// The backup in a file or at a URL, decrypted and unpacked, but not checked yet. `None` for a URL
 /// without an object, such as that of an archive. Prints a warning if the backup is marked as
 /// incomplete.
-pub(super) async fn open_plain_backup(
+pub(super) async fn open_decoded_backup(
     file: &Path,
     read_flags: &ReadFlags,
 ) -> Result<Option<File>, Failure> {
-    let source = match remote::open(file, read_flags, &std::env::temp_dir()).await? {
+    let source = match remote::fetch(file, read_flags, &std::env::temp_dir()).await? {
         remote::BackupLocation::Local => source::BackupSource::open(file)?,
         remote::BackupLocation::TempCopy(copy) => source::BackupSource::from_file(Ok(copy), file)?,
         remote::BackupLocation::Archive(_) => return Ok(None),
     };
-    let plain = source.into_plain_file().map_err(suggest_tmpdir)?;
+    let decoded = source.into_plain_file().map_err(suggest_tmpdir)?;
 
     // Errors are ignored here, because the caller checks the whole file and explains any damage.
-    if let Ok(Backup::Etcd(database)) = plain
+    if let Ok(Backup::Etcd(database)) = decoded
         .try_clone()
         .map_err(Into::into)
         .and_then(Backup::of_file)
     {
         print_origin_warning(&BackupOrigin::from_database(&database).unwrap_or_default());
     }
-    Ok(Some(plain))
+    Ok(Some(decoded))
 }
 
 /// Tells the user if a backup is incomplete, or may be behind its cluster.
@@ -107,7 +108,7 @@ fn print_origin_warning(origin: &BackupOrigin) {
     }
 }
 
-/// Shows how many bytes a step has dealt with, if somebody can see it.
+/// Shows how many bytes a step has processed. It is hidden unless standard error is a terminal.
 pub(super) fn byte_progress_bar(step: &'static str) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();

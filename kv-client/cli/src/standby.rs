@@ -2,9 +2,9 @@
 //! reports the result.
 //!
 //! A standby is a cluster that replicates a *source*: the primary, or its archive. A former primary
-//! is *fenced* if it has stopped its writes for a successor, and *diverged* if it was replaced by
-//! force. A *cutover* is a promotion in progress. `Plain` escapes control characters in text from
-//! servers.
+//! is *fenced* if it has stopped accepting writes in favor of its successor, and *diverged* if it
+//! was replaced by force. A *cutover* is a promotion in progress. `Plain` escapes control
+//! characters in text from servers.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,8 @@ use kv_core::{
 };
 use kv_process::{errln, plain::Plain, time};
 use kv_proto::{
-    cluster::duration,
-    copies::{Standby, StandbyState},
+    cluster::{Standby as ReplicationState, duration as format_duration},
+    copies::{Standby as StandbyReport, StandbyState},
 };
 
 use crate::{
@@ -86,13 +86,15 @@ impl Session {
                     "promote it with `migrate --cutover`",
                 )
             })?;
-        // Without `--force`, the standby must copy the last writes from its source. It cannot if it
-        // has diverged, or if `of`, the value of `--standby-of`, is missing.
-        if !force && (report.of.is_none() || report.state() == Some(StandbyState::Diverged)) {
+        // Without `--force`, the standby must copy the last writes from its source.
+        let has_standby_of_flag = report.of.is_some();
+        let can_copy = has_standby_of_flag && report.state() != Some(StandbyState::Diverged);
+        if !force && !can_copy {
             let hint = "start its members with --standby-of first; or use --force, if the cluster that took over is lost";
+            let state_description = report.in_words();
             return Err(Failure::new(
                 Exit::Other,
-                format!("this cluster {}", report.in_words()),
+                format!("this cluster {state_description}"),
                 hint,
             ));
         }
@@ -111,8 +113,8 @@ impl Session {
             Promotion::Forced
         } else {
             // The ID 0 means no cutover, and IDs near `u64::MAX` are reserved.
-            let nonzero_id = u64::from(rand::random::<u32>()) + 1;
-            Promotion::Planned(nonzero_id)
+            let cutover_id = u64::from(rand::random::<u32>()) + 1;
+            Promotion::Planned(cutover_id)
         };
         let after = self.promote(promotion).await?;
         if after.source.is_some() {
@@ -138,7 +140,7 @@ impl Session {
             epoch.first_revision()
         ))?;
 
-        // The promotion has succeeded, whatever becomes of this request.
+        // The promotion has already succeeded, so a failure to read the reason is ignored.
         let report = self
             .poll_standby_report(|report| report.forced_because.is_some())
             .await;
@@ -151,7 +153,7 @@ impl Session {
     }
 
     /// Asks for a promotion, and shows its progress until it has ended.
-    async fn promote(&self, promotion: Promotion) -> Result<kv_proto::cluster::Standby, Failure> {
+    async fn promote(&self, promotion: Promotion) -> Result<ReplicationState, Failure> {
         let cutover = StandbyChange::Cutover { id: promotion.id() }
             .to_bytes()
             .expect("it is small");
@@ -170,15 +172,9 @@ impl Session {
                 )
             })?;
 
-            // The "copies" in a cluster report are the status of its archive and its standby.
             if state.has_cutover && last_progress_at.elapsed() >= PROGRESS_INTERVAL {
                 last_progress_at = Instant::now();
-                let report = self
-                    .client
-                    .cluster_with_copies()
-                    .await
-                    .ok()
-                    .and_then(|(_, copies)| copies.standby);
+                let report = self.fetch_standby_report().await.ok().flatten();
                 if let Some(line) = report
                     .as_ref()
                     .map(describe_progress)
@@ -192,16 +188,21 @@ impl Session {
         Ok(state)
     }
 
+    /// The leader's report on the standby, or `None` if it has none.
+    async fn fetch_standby_report(&self) -> Result<Option<StandbyReport>, Failure> {
+        let (_cluster, archive_and_standby) = self.client.cluster_with_copies().await?;
+        Ok(archive_and_standby.standby)
+    }
+
     /// Polls the leader's report on the standby until it satisfies `is_expected`, or the limit of
     /// polls is reached. Returns the last report in either case, or `None` if the leader has none.
     async fn poll_standby_report(
         &self,
-        is_expected: impl Fn(&Standby) -> bool,
-    ) -> Result<Option<Standby>, Failure> {
+        is_expected: impl Fn(&StandbyReport) -> bool,
+    ) -> Result<Option<StandbyReport>, Failure> {
         let mut report = None;
         for _ in 0..REPORT_POLLS_MAX {
-            let (_, copies) = self.client.cluster_with_copies().await?;
-            report = copies.standby;
+            report = self.fetch_standby_report().await?;
             if report.as_ref().is_some_and(&is_expected) {
                 break;
             }
@@ -245,17 +246,17 @@ impl Session {
     }
 }
 
-fn is_standby(report: &Standby) -> bool {
+fn is_standby(report: &StandbyReport) -> bool {
     report.state() != Some(StandbyState::Primary)
 }
 
-/// How far a promotion is.
-fn describe_progress(standby: &Standby) -> String {
-    let target_note = standby
+/// One line about how much the standby has copied so far.
+fn describe_progress(report: &StandbyReport) -> String {
+    let target_note = report
         .source_revision
-        .filter(|source| *source > standby.revision)
+        .filter(|source| *source > report.revision)
         .map_or(String::new(), |source| format!(" of {source}"));
-    let detail = match (&standby.download, &standby.error) {
+    let detail = match (&report.download, &report.error) {
         (Some(download), _) => {
             let total = download
                 .total_bytes
@@ -269,34 +270,36 @@ fn describe_progress(standby: &Standby) -> String {
         (None, None) => String::new(),
     };
 
-    format!("at revision {}{target_note}{detail}", standby.revision)
+    format!("at revision {}{target_note}{detail}", report.revision)
 }
 
 /// What a forced promotion would lose.
-fn describe_data_loss(standby: &Standby) -> String {
-    let lag_note = match standby
+fn describe_data_loss(report: &StandbyReport) -> String {
+    let lag_note = match report
         .source_revision
-        .map_or(0, |source| source - standby.revision)
+        .map_or(0, |source| source - report.revision)
     {
         ..=0 => String::new(),
         behind => format!("; it is known to have {behind} more"),
     };
 
-    let sync_note = match standby.complete_unix_ms {
+    let source_url = report.of.as_deref();
+    let last_in_sync_unix_ms = report.complete_unix_ms;
+    let sync_note = match last_in_sync_unix_ms {
         // A standby is up to date with an archive even if the primary stopped uploading long ago.
-        _ if standby.of.as_deref().is_some_and(is_archive_url) => {
+        _ if source_url.is_some_and(is_archive_url) => {
             ". This cluster knows only what has reached the archive: `archive list` shows the time of its last change".to_owned()
         }
         Some(unix_ms) => format!(
             ". This cluster was last in sync with its source at {}, {} ago",
             time::local(unix_ms),
-            duration(standby.lag_ms)
+            format_duration(report.lag_ms)
         ),
         None => String::new(),
     };
 
     format!(
         "its writes after revision {} will be missing{lag_note}{sync_note}",
-        standby.revision
+        report.revision
     )
 }

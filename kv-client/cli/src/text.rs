@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kv_process::plain::plain;
+use kv_process::plain::plain as escape_controls;
 use kv_proto::cluster::Cluster;
 use serde_json::Value;
 
@@ -44,10 +44,10 @@ pub(crate) fn format_key(bytes: &[u8]) -> Cow<'_, str> {
 /// A value. Unlike a key, it may contain tabs, and line ends of either kind. A carriage return
 /// alone would hide what is before it.
 pub(crate) fn format_value(bytes: &[u8]) -> Cow<'_, str> {
-    let mut after_returns = bytes.split(|byte| *byte == b'\r').skip(1);
-    let is_crlf = after_returns.all(|rest| rest.starts_with(b"\n"));
+    let mut text_after_each_cr = bytes.split(|byte| *byte == b'\r').skip(1);
+    let is_every_cr_before_lf = text_after_each_cr.all(|rest| rest.starts_with(b"\n"));
     text_or_base64(bytes, |c| {
-        c.is_control() && c != '\n' && c != '\t' && !(c == '\r' && is_crlf)
+        c.is_control() && c != '\n' && c != '\t' && !(c == '\r' && is_every_cr_before_lf)
     })
 }
 
@@ -58,12 +58,12 @@ fn text_or_base64(bytes: &[u8], needs_encoding: impl Fn(char) -> bool) -> Cow<'_
     }
 }
 
-/// Escapes the control characters in all texts of a status report, with [`plain`]. Most of them can
+/// Escapes the control characters in all texts of a status report. Most of them can
 /// contain the name of a member.
 pub(crate) fn escape_report(cluster: &Cluster) -> Cluster {
     fn escape(value: &mut Value) {
         match value {
-            Value::String(text) => *text = plain(&*text),
+            Value::String(text) => *text = escape_controls(&*text),
             Value::Array(items) => items.iter_mut().for_each(escape),
             Value::Object(fields) => fields.values_mut().for_each(escape),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -111,10 +111,11 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     out
 }
 
-/// Whether a character is visible on its own. std reveals this only through its escaping, and does
-/// not escape a combining character that follows another character.
+/// Whether a character is printable. std has no public test for that, so this checks whether
+/// `escape_debug` leaves it unchanged.
 fn is_printable(c: char) -> bool {
-    // `escape_debug` also escapes the apostrophe.
+    // `escape_debug` also escapes the apostrophe, and a combining character at the start of a
+    // string. The leading `a` prevents the latter.
     c == '\'' || format!("a{c}").escape_debug().count() == 2
 }
 
@@ -131,22 +132,25 @@ pub(crate) fn format_size(bytes: u64) -> String {
     }
 
     let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let unit = bytes.ilog10() / 3;
+    let unit_index = bytes.ilog10() / 3;
     // Rounds half up, to one decimal place.
-    let value = (bytes as f64 / 1000_f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
-    let digits = if value < 10.0 { 1 } else { 0 };
-    format!("{value:.digits$} {}", units[unit as usize])
+    let value = (bytes as f64 / 1000_f64.powi(unit_index as i32) * 10.0 + 0.5).floor() / 10.0;
+    let decimals = if value < 10.0 { 1 } else { 0 };
+    format!("{value:.decimals$} {}", units[unit_index as usize])
 }
 
 /// A size in the units of quotas and of the console, for output that etcd's tools do not have:
 /// `12 MiB`.
 pub(crate) fn format_binary_size(bytes: u64) -> String {
-    // The bounds are 1 KiB, 1 MiB and 1 GiB.
+    const KIB: u64 = 1 << 10;
+    const MIB: u64 = 1 << 20;
+    const GIB: u64 = 1 << 30;
+
     match bytes {
-        ..1024 => format!("{bytes} B"),
-        1024..0x10_0000 => format!("{} KiB", bytes >> 10),
-        0x10_0000..0x4000_0000 => format!("{} MiB", bytes >> 20),
-        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
+        ..KIB => format!("{bytes} B"),
+        KIB..MIB => format!("{} KiB", bytes / KIB),
+        MIB..GIB => format!("{} MiB", bytes / MIB),
+        _ => format!("{:.1} GiB", bytes as f64 / GIB as f64),
     }
 }
 

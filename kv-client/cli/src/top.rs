@@ -1,6 +1,4 @@
 //! `top`: the cluster in a terminal, updated every second.
-//!
-//! Texts from servers pass through `plain` or `escape_report`, which escape control characters.
 
 mod draw;
 mod screen;
@@ -11,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use kv_client::{Client, Error};
-use kv_process::{errln, plain::plain};
+use kv_process::{errln, plain::plain as escape_controls};
 use kv_proto::cluster::Cluster;
 use kv_proto::etcdserverpb::{AlarmRequest, MemberAddRequest, alarm_request::AlarmAction};
 use kv_proto::internals::ErrorCode;
@@ -40,10 +38,10 @@ use super::{
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How often `--once` asks again if the load is not known yet.
 const LOAD_RETRIES: usize = 5;
-/// How often the thread that reads keys checks whether it is still needed.
+/// How often the thread that reads key presses checks whether it is still needed.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Size of the picture that `--once` prints.
-const ONCE_SIZE: Size = Size::new(80, 24);
+/// Size of the screen that `--once` prints.
+const ONCE_SCREEN_SIZE: Size = Size::new(80, 24);
 
 /// Arguments of `top`.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -97,17 +95,18 @@ impl Session {
             cluster: escape_report(&cluster),
             ..Screen::default()
         };
-        let screen_text = render_screen(&mut screen, ONCE_SIZE, SystemTime::now());
+        let screen_text = render_screen(&mut screen, ONCE_SCREEN_SIZE, SystemTime::now());
         // Leave out the help for keyboard shortcuts in the last lines.
         let lines: Vec<&str> = screen_text
             .lines()
-            .take(usize::from(ONCE_SIZE.height) - KEY_HELP.len())
+            .take(usize::from(ONCE_SCREEN_SIZE.height) - KEY_HELP.len())
             .collect();
         print(format!("{}\n", lines.join("\n").trim_end()))?;
 
+        // The `usage` functions take the result of a request, because they can also show an error.
         if let Some(usage) = usage.map(Ok) {
             let height = usage::height(Some(&usage));
-            let lists = render_to_text(Size::new(ONCE_SIZE.width, height), |frame| {
+            let lists = render_to_text(Size::new(ONCE_SCREEN_SIZE.width, height), |frame| {
                 usage::draw(frame, Some(&usage), frame.area())
             });
             print(format!("\n{}\n", lists.trim_end()))?;
@@ -117,10 +116,11 @@ impl Session {
 
     async fn run_top_event_loop(&self, terminal: &mut ratatui::DefaultTerminal) -> CommandResult {
         let mut screen = Screen::default();
-        let mut keys = spawn_key_reader();
+        let mut key_presses = spawn_key_reader();
         let mut reports = spawn_report_poller(self.status_client()?);
         let mut usages = self.spawn_usage_poller();
-        // A backup can take minutes. Meanwhile, the screen is updated, and keys work.
+        // A backup can take minutes. Meanwhile, the screen is updated, and key presses are
+        // handled.
         let mut actions: FuturesUnordered<LocalBoxFuture<'_, Result<String, Failure>>> =
             FuturesUnordered::new();
 
@@ -138,14 +138,14 @@ impl Session {
                         screen.report_error = None;
                     }
                     // Behind a balancer, some nodes may run an older release.
-                    Err(Error::Rejected { code, .. }) if code == Code::Unimplemented && !screen.is_empty() => {}
+                    Err(Error::Rejected { code, .. }) if code == Code::Unimplemented && !screen.awaits_first_report() => {}
                     // A rejection ends `top` only before the first report. Later, it may be
                     // temporary, as when a node has too many requests, so the last screen stays.
-                    Err(error @ Error::Rejected { .. }) if screen.is_empty() => return Err(error.into()),
-                    Err(error) => screen.report_error = Some(plain(error)),
+                    Err(error @ Error::Rejected { .. }) if screen.awaits_first_report() => return Err(error.into()),
+                    Err(error) => screen.report_error = Some(escape_controls(error)),
                 },
-                Some(usage) = usages.recv() => screen.usage = Some(usage.map_err(plain)),
-                key = keys.recv() => match key.map(|key| screen.handle_key(key)) {
+                Some(usage) = usages.recv() => screen.usage = Some(usage.map_err(escape_controls)),
+                key = key_presses.recv() => match key.map(|key| screen.handle_key(key)) {
                     None | Some(KeyOutcome::Quit) => return Ok(Exit::Ok),
                     Some(KeyOutcome::Nothing) => {}
                     Some(KeyOutcome::Run(action)) => actions.push(Box::pin(self.run_top_action(action))),
@@ -174,7 +174,7 @@ impl Session {
         usages
     }
 
-    /// Makes a change, and says what has happened.
+    /// Runs an action, and returns the message to show in the footer.
     async fn run_top_action(&self, action: Action) -> Result<String, Failure> {
         let parse_id = |text: &str| parse_member(text).map_err(|error| Failure::usage(error, ""));
         match action {
@@ -234,8 +234,8 @@ impl Session {
     }
 }
 
-/// A report every second. They are requested by a task of their own, so that keys work while the
-/// cluster does not respond.
+/// Requests a cluster report every second. This runs in a separate task, so that key presses are
+/// handled while the cluster does not respond.
 fn spawn_report_poller(client: Client) -> mpsc::Receiver<Result<Cluster, Error>> {
     let (sender, reports) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -261,7 +261,7 @@ fn spawn_report_poller(client: Client) -> mpsc::Receiver<Result<Cluster, Error>>
     reports
 }
 
-/// The pressed keys, read by a thread of their own, because reading them blocks.
+/// Reads key presses on a separate thread, because reading them blocks.
 fn spawn_key_reader() -> mpsc::Receiver<KeyEvent> {
     let (sender, keys) = mpsc::channel(16);
     std::thread::spawn(move || {

@@ -114,7 +114,8 @@ impl TransportArgs {
     pub(crate) fn options(&self) -> Options {
         let default = Options::default();
         // A size of 0 means no limit, and a timeout of 0 means the default.
-        let limit = |bytes: Option<usize>| bytes.filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
+        let limit_or_max =
+            |bytes: Option<usize>| bytes.filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
         let timeout = self.keepalive_timeout.filter(|timeout| !timeout.is_zero());
 
         Options {
@@ -124,9 +125,10 @@ impl TransportArgs {
                 Some(interval) => Some(interval.max(KEEP_ALIVE_INTERVAL_MIN)),
             },
             keep_alive_timeout: timeout.unwrap_or(default.keep_alive_timeout),
-            request_bytes_max: limit(self.max_request_bytes),
-            range_bytes_max: limit(self.max_recv_bytes),
+            request_bytes_max: limit_or_max(self.max_request_bytes),
+            range_bytes_max: limit_or_max(self.max_recv_bytes),
             token: self.auth_jwt_token.clone().filter(|_| self.has_token()),
+            // Only the client of commands such as `status` may log in while there is no leader.
             is_for_diagnosis: false,
         }
     }
@@ -137,10 +139,14 @@ impl TransportArgs {
             .filter(|domain| !domain.is_empty())
     }
 
-    /// The endpoints to use in place of those that were `given`.
-    pub(crate) async fn resolve_endpoints(&self, given: &[String]) -> Result<Vec<String>, Failure> {
+    /// The endpoints to connect to: those from the SRV records of `--discovery-srv` if it is set,
+    /// or else `flag_endpoints` with the default scheme.
+    pub(crate) async fn resolve_endpoints(
+        &self,
+        flag_endpoints: &[String],
+    ) -> Result<Vec<String>, Failure> {
         let Some(domain) = self.discovery_domain() else {
-            return Ok(given
+            return Ok(flag_endpoints
                 .iter()
                 .map(|endpoint| self.apply_default_scheme(endpoint))
                 .collect());

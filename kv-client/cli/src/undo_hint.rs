@@ -9,7 +9,8 @@ use kv_proto::etcdserverpb::ResponseHeader;
 
 use crate::hint_command::{HintCommandBuilder, key_arguments};
 
-/// The write is done, so its hint must not hold up the command for long.
+/// The timeout of the request that checks whether the server supports `undo`. The write is done by
+/// then, so the hint must not delay the command for long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the command that reverses the write with this header, which has changed these keys.
@@ -40,7 +41,7 @@ pub(crate) async fn offer_undo(
         // for the other keys.
         words += " --keep-later";
     }
-    words += unattended_flag();
+    words += yes_flag_if_no_terminal();
     // A range may be too large for one revision. Without a terminal, `undo` cannot ask whether to
     // use several.
     if is_range && !std::io::stdin().is_terminal() {
@@ -53,11 +54,14 @@ pub(crate) async fn offer_undo(
 /// The command that reverses all parts of a rewrite, of which `revision` is one. A rewrite is an
 /// undo, revert or import; a large one is written in parts, each with its own revision.
 pub(crate) fn undo_all_parts_command(hint_builder: &HintCommandBuilder, revision: i64) -> String {
-    hint_builder.command(&format!("undo {revision} --all-parts{}", unattended_flag()))
+    hint_builder.command(&format!(
+        "undo {revision} --all-parts{}",
+        yes_flag_if_no_terminal()
+    ))
 }
 
 /// Without a terminal, `undo` cannot ask for confirmation.
-fn unattended_flag() -> &'static str {
+fn yes_flag_if_no_terminal() -> &'static str {
     if std::io::stdin().is_terminal() {
         ""
     } else {

@@ -1,9 +1,9 @@
 //! How a value has changed, for `history --diff` and previews.
 
-use kv_process::plain::plain;
+use kv_process::plain::plain as escape_controls;
 use kv_proto::rewrite::{Change, Data};
 
-/// The lines that differ, each after `indent`.
+/// A line diff of the old and new value, with each line prefixed by `indent`.
 pub(crate) fn format_indented(change: &Change, indent: &str) -> String {
     fn bytes(value: &Option<Data>) -> Option<&[u8]> {
         value.as_ref().map(|value| &value.0[..])
@@ -31,5 +31,8 @@ pub(crate) fn format_indented(change: &Change, indent: &str) -> String {
 
 /// Escapes terminal control characters other than tabs.
 fn escape_except_tabs(line: &str) -> String {
-    line.split('\t').map(plain).collect::<Vec<_>>().join("\t")
+    line.split('\t')
+        .map(escape_controls)
+        .collect::<Vec<_>>()
+        .join("\t")
 }

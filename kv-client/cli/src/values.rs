@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use kv_process::numbers;
+use kv_process::numbers::{id as parse_id, ungrouped as strip_thousands_separators};
 
 /// Keys and values are bytes: arguments are used unchanged, whether they are UTF-8 or not.
 pub(crate) fn bytes_parser() -> impl TypedValueParser<Value = Bytes> {
@@ -76,17 +76,17 @@ fn check_duration_range(duration: Duration) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// Reads a number that cannot be negative, such as a limit or a revision to read at. The console
-/// shows them as `1,433`.
+/// Reads a number that cannot be negative, such as a limit or a revision to read at. Thousands
+/// separators are accepted, because the console shows numbers as `1,433`.
 pub(crate) fn parse_non_negative(text: &str) -> Result<i64, String> {
-    match numbers::ungrouped(text).parse::<i64>() {
+    match strip_thousands_separators(text).parse::<i64>() {
         Ok(number) if number < 0 => Err("must not be negative".to_owned()),
         Ok(number) => Ok(number),
         Err(_) => Err("expected a whole number, such as 1433 or 1,433".to_owned()),
     }
 }
 
-/// A parser of numbers that also reads them as `100,000`.
+/// Wraps a parser of numbers, so that it also accepts thousands separators, as in `100,000`.
 #[derive(Clone)]
 pub(crate) struct GroupedDigitsParser<P>(pub(crate) P);
 
@@ -100,8 +100,11 @@ impl<P: TypedValueParser> TypedValueParser for GroupedDigitsParser<P> {
         value: &OsStr,
     ) -> Result<P::Value, clap::Error> {
         let text = value.to_string_lossy();
-        self.0
-            .parse_ref(command, arg, OsStr::new(&*numbers::ungrouped(&text)))
+        self.0.parse_ref(
+            command,
+            arg,
+            OsStr::new(&*strip_thousands_separators(&text)),
+        )
     }
 }
 
@@ -113,12 +116,13 @@ pub(crate) fn parse_positive(text: &str) -> Result<i64, String> {
     }
 }
 
-/// Reads a lease ID in any form of [`numbers::id`]. Clients can choose negative IDs, which we print
-/// as 16 digits, and etcdctl and JSON with a sign.
+/// Reads a lease ID in hexadecimal or, if that overflows, in decimal. Clients can choose negative
+/// IDs. This program prints those as 16 unsigned hexadecimal digits, whereas etcdctl and JSON use a
+/// minus sign, so both forms are accepted.
 pub(crate) fn parse_lease(text: &str) -> Result<i64, String> {
     let lease = match text.trim().strip_prefix('-') {
-        Some(digits) => numbers::id(digits).and_then(|id| 0_i64.checked_sub_unsigned(id)),
-        None => numbers::id(text).map(u64::cast_signed),
+        Some(digits) => parse_id(digits).and_then(|id| 0_i64.checked_sub_unsigned(id)),
+        None => parse_id(text).map(u64::cast_signed),
     };
     lease.ok_or_else(|| "expected a lease ID in hexadecimal, such as 694d77aa9e38260f".to_owned())
 }

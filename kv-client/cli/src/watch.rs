@@ -142,7 +142,7 @@ impl Session {
             let item = tokio::select! {
                 item = watch.next() => item,
                 // Stop when the output is closed, unless the watch runs a program for its events:
-                // the program has effects even if nobody reads the output.
+                // the program has effects even if the output has no reader.
                 () = kv_process::output::closed(), if program.is_none() => return Ok(Exit::Ok),
                 Ok(()) = progress_requests.changed() => {
                     watch.request_progress();
@@ -221,18 +221,19 @@ impl Session {
                 canceled: true,
                 ..Default::default()
             };
-            self.show(output_formats(&response, String::new))?;
+            let no_simple_text = String::new;
+            self.show(output_formats(&response, no_simple_text))?;
         }
         Ok(error.into())
     }
 }
 
-/// The output formats of a response, with these lines.
+/// The output formats of a response. `simple_text` produces the default one.
 fn output_formats<'a>(
     response: &'a WatchResponse,
-    lines: impl FnOnce() -> String + 'a,
+    simple_text: impl FnOnce() -> String + 'a,
 ) -> OutputFormats<'a> {
-    OutputFormats::new(|| json::watch(response), lines)
+    OutputFormats::new(|| json::watch(response), simple_text)
         .fields(|| fields::watch(response))
         .protobuf(response)
 }

@@ -32,8 +32,8 @@ pub(crate) struct RevOrTime<A> {
 }
 
 const REV_ARG_ID: &str = "rev";
-/// The number of revisions by which a node is assumed to lag at most. A number that exceeds a
-/// node's revision by more than this has not been reached by the cluster either.
+/// How many revisions a node is assumed to lag behind the cluster at most. A number that exceeds a
+/// node's revision by more than this is therefore not a revision of the cluster.
 const LAG_REVISIONS_MAX: i64 = 1_000_000;
 
 impl<A: Args> Args for RevOrTime<A> {
@@ -123,8 +123,8 @@ impl Session {
         }
     }
 
-    /// Refuses the output of `date +%s` in place of a revision, for which a watch would wait for
-    /// ever.
+    /// Refuses the output of `date +%s` in place of a revision, because a watch would wait for it
+    /// forever.
     pub(crate) async fn reject_timestamp_as_revision(&self, revision: i64) -> Result<(), Failure> {
         let Some(reason) = kv_process::time::mistaken_for_revision(revision) else {
             return Ok(());
@@ -136,7 +136,8 @@ impl Session {
             .endpoints
             .iter()
             .map(|endpoint| Box::pin(self.client.status(endpoint)));
-        let header = futures::future::select_ok(requests).await?.0.header;
+        let (status, _) = futures::future::select_ok(requests).await?;
+        let header = status.header;
 
         if header.is_some_and(|header| revision - header.revision > LAG_REVISIONS_MAX) {
             Err(Failure::new(

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use kv_client::When;
 use kv_process::time;
 
-/// Follows the reason why a text is refused.
+/// Appended to the error message for an invalid argument.
 const TIME_FORMATS_HELP: &str = "\
 Accepted forms of a time:
   ago          90s, 2d12h, '10 minutes ago', now-5m
@@ -23,6 +23,7 @@ pub(crate) fn parse_allowing_zero(text: &str) -> Result<When, String> {
         )),
         Ok(time::When::Ago(ago)) => Ok(When::Ago(ago)),
         _ if text.parse::<i64>().is_ok() => Err("must not be negative".to_owned()),
+        // Either an error, or a variant that `time::When` may gain later.
         other => {
             let reason = other
                 .err()

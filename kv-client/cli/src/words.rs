@@ -18,8 +18,9 @@ pub(super) mod shell;
 /// The most words in a line. Each takes far more memory than its text.
 const WORDS_MAX: usize = 10_000;
 
-/// How a shell, and Python's `shlex.quote`, continue single quotes after an apostrophe.
-const APOSTROPHE: &str = r#""'"'"#;
+/// Python's `shlex.quote` writes `it's` as `'it'"'"'s'`. This is the text after the first closing
+/// quote: an apostrophe in double quotes, and the single quote that reopens the string.
+const QUOTED_APOSTROPHE: &str = r#""'"'"#;
 
 /// Why a line cannot be split.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,7 +71,11 @@ pub(super) fn split(line: &str, is_separator: fn(char) -> bool) -> Result<SplitL
         }
 
         // A quote starts a quoted string only at the start of a word, or after `--name=`.
-        let (flag, value) = rest.split_at(if accepts_flags { flag_length(rest) } else { 0 });
+        let (flag, value) = rest.split_at(if accepts_flags {
+            flag_prefix_length(rest)
+        } else {
+            0
+        });
         let (word, after) = match value.chars().next() {
             Some(quote @ ('"' | '\'')) => {
                 let (word, after) = parse_quoted(value)?;
@@ -81,13 +86,14 @@ pub(super) fn split(line: &str, is_separator: fn(char) -> bool) -> Result<SplitL
             }
             _ => {
                 let (word, after) = rest.split_at(rest.find(is_separator).unwrap_or(rest.len()));
-                // Notice a word that ends with the quote that an earlier word left open.
-                let unpaired = ['"', '\'']
+                // In `a"b c"`, the word `a"b` leaves a quote open, and `c"` ends by closing it.
+                let unpaired_quote = ['"', '\'']
                     .into_iter()
                     .find(|quote| word.matches(*quote).count() % 2 == 1);
-                split_line.has_space_in_inner_quotes |=
-                    unpaired == open_quote && open_quote.is_some_and(|quote| word.ends_with(quote));
-                open_quote = open_quote.or(unpaired);
+                let closes_open_quote = unpaired_quote == open_quote
+                    && open_quote.is_some_and(|quote| word.ends_with(quote));
+                split_line.has_space_in_inner_quotes |= closes_open_quote;
+                open_quote = open_quote.or(unpaired_quote);
                 (word.into(), after)
             }
         };
@@ -100,7 +106,7 @@ pub(super) fn split(line: &str, is_separator: fn(char) -> bool) -> Result<SplitL
 }
 
 /// The length of `--name=` at the beginning of a text, or 0.
-fn flag_length(text: &str) -> usize {
+fn flag_prefix_length(text: &str) -> usize {
     let after_name = text.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '-');
     if text.starts_with("--") && after_name.starts_with('=') {
         text.len() - after_name.len() + 1
@@ -127,7 +133,7 @@ pub(super) fn parse_quoted(text: &str) -> Result<(Vec<u8>, &str), WordError> {
 
         if from_delimiter.starts_with('\\') {
             rest = decode_escape(rest, &mut bytes)?;
-        } else if let ('\'', Some(more)) = (quote, rest.strip_prefix(APOSTROPHE)) {
+        } else if let ('\'', Some(more)) = (quote, rest.strip_prefix(QUOTED_APOSTROPHE)) {
             bytes.push(b'\'');
             rest = more;
         } else {
@@ -136,25 +142,27 @@ pub(super) fn parse_quoted(text: &str) -> Result<(Vec<u8>, &str), WordError> {
     }
 }
 
-/// Appends what the text after a backslash stands for, and returns the rest of it.
+/// Decodes the escape at the start of `text`, which follows a backslash, and appends it to `bytes`.
+/// Returns the rest of `text`.
 fn decode_escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Result<&'a str, WordError> {
     let invalid_escape = |length| WordError::InvalidEscape(text.chars().take(length).collect());
     // The value of the escape, and its length without the backslash.
     let (byte, length) = match text.chars().next().ok_or(WordError::TrailingBackslash)? {
         c @ ('"' | '\\' | '\'') => (Some(c.into()), 1),
-        'a' => (Some(7), 1),
-        'b' => (Some(8), 1),
-        't' => (Some(9), 1),
-        'n' => (Some(10), 1),
-        'v' => (Some(11), 1),
-        'f' => (Some(12), 1),
-        'r' => (Some(13), 1),
+        'a' => (Some(0x07), 1), // Bell
+        'b' => (Some(0x08), 1), // Backspace
+        't' => (Some(0x09), 1), // Tab
+        'n' => (Some(0x0a), 1), // Line feed
+        'v' => (Some(0x0b), 1), // Vertical tab
+        'f' => (Some(0x0c), 1), // Form feed
+        'r' => (Some(0x0d), 1), // Carriage return
         'x' => (parse_digits(text.get(1..3), 16), 3),
         '0'..='7' => (parse_digits(text.get(..3), 8), 3),
         kind @ ('u' | 'U') => {
+            // The letter is followed by 4 or 8 hexadecimal digits.
             let length = if kind == 'u' { 5 } else { 9 };
-            let single = parse_digits(text.get(1..length), 16).and_then(char::from_u32);
-            let decoded = single
+            let code_point = parse_digits(text.get(1..length), 16).and_then(char::from_u32);
+            let decoded = code_point
                 .map(|c| (c, &text[length..]))
                 .or_else(|| decode_surrogate_pair(text));
             let (c, rest) = decoded.ok_or_else(|| invalid_escape(length))?;
@@ -169,15 +177,19 @@ fn decode_escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Result<&'a str, Word
     Ok(&text[length..])
 }
 
-/// Reads `ud83e\udd80`, and returns the rest.
+/// Decodes a UTF-16 surrogate pair without its first backslash, such as `ud83e\udd80`. Returns the
+/// character and the rest of the text.
 fn decode_surrogate_pair(text: &str) -> Option<(char, &str)> {
-    let unit = |digits| u16::try_from(parse_digits(digits, 16)?).ok();
-    let second = text.strip_prefix('u')?.get(4..)?.strip_prefix("\\u")?;
-    let c = char::decode_utf16([unit(text.get(1..5))?, unit(second.get(..4))?]).next()?;
-    Some((c.ok()?, &second[4..]))
+    const DIGITS: usize = 4;
+    let parse_code_unit = |digits| u16::try_from(parse_digits(Some(digits), 16)?).ok();
+    let (high, rest) = text.strip_prefix('u')?.split_at_checked(DIGITS)?;
+    let (low, rest) = rest.strip_prefix("\\u")?.split_at_checked(DIGITS)?;
+    let c = char::decode_utf16([parse_code_unit(high)?, parse_code_unit(low)?]).next()?;
+    Some((c.ok()?, rest))
 }
 
-/// Unlike `from_str_radix`, this accepts no sign.
+/// Parses an unsigned number. Unlike `from_str_radix`, this accepts no sign. `digits` is `None` if
+/// the text was too short to have them.
 fn parse_digits(digits: Option<&str>, radix: u32) -> Option<u32> {
     let mut digits = digits?.chars();
     digits.try_fold(0, |number, digit| {
@@ -185,8 +197,8 @@ fn parse_digits(digits: Option<&str>, radix: u32) -> Option<u32> {
     })
 }
 
-/// Names a character that looks like another one, or like nothing, as a likely cause of an error in
-/// this line.
+/// A note to append to an error about `line`. It names the first character that is invisible or
+/// easily mistaken for another. Empty if there is none.
 pub(super) fn suspicious_char_note(line: &str) -> String {
     let note = line.trim().chars().find_map(|c| {
         let description = match c {

@@ -82,7 +82,8 @@ async fn read_terminal() -> io::Result<Vec<u8>> {
     // Reads to the end even if the value is too long. Otherwise the shell would run the rest as
     // commands.
     while let length @ 1.. = read_terminal_line(&mut line).await? {
-        is_too_long |= length == TERMINAL_LINE_BYTES || value.len() + length > INPUT_BYTES_MAX;
+        let may_be_truncated = length == TERMINAL_LINE_BYTES;
+        is_too_long |= may_be_truncated || value.len() + length > INPUT_BYTES_MAX;
         if !is_too_long {
             value.extend_from_slice(&line[..length]);
         }

@@ -1,6 +1,6 @@
 //! Parses sizes such as `100MiB`, `1.5 GB` and `4,096`.
 
-use kv_process::numbers::ungrouped;
+use kv_process::numbers::ungrouped as strip_thousands_separators;
 
 /// Reads a size in bytes. As in Kubernetes, `M` is decimal and `Mi` is binary.
 pub(super) fn parse(text: &str) -> Result<u64, String> {
@@ -10,18 +10,21 @@ pub(super) fn parse(text: &str) -> Result<u64, String> {
 
 fn to_bytes(text: &str) -> Option<u64> {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = unit_bytes(&text[number.len()..].to_ascii_lowercase())?;
+    let bytes_per_unit = unit_bytes(&text[number.len()..].to_ascii_lowercase())?;
 
-    let number = ungrouped(number);
+    let number = strip_thousands_separators(number);
     let (whole, fraction) = number.split_once('.').unwrap_or((&*number, ""));
     let digits = format!("{whole}{fraction}");
     // Without a unit, `1.000` more likely means a thousand bytes than one.
-    if !digits.bytes().all(|byte| byte.is_ascii_digit()) || (unit == 1 && !fraction.is_empty()) {
+    if !digits.bytes().all(|byte| byte.is_ascii_digit())
+        || (bytes_per_unit == 1 && !fraction.is_empty())
+    {
         return None;
     }
 
+    // Integer arithmetic keeps the result exact: `1.5k` is 15 * 1000 / 10.
     let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    u64::try_from(digits.parse::<u128>().ok()?.checked_mul(unit)? / divisor).ok()
+    u64::try_from(digits.parse::<u128>().ok()?.checked_mul(bytes_per_unit)? / divisor).ok()
 }
 
 fn unit_bytes(unit: &str) -> Option<u128> {

@@ -10,7 +10,7 @@ use rustyline::history::{FileHistory, History};
 pub(super) const LINES_MAX: usize = 1_000;
 /// Longer lines are not remembered.
 const LINE_BYTES_MAX: usize = 16 << 10;
-/// More than the longest history takes, in which each byte can be escaped.
+/// Large enough for `LINES_MAX` lines of `LINE_BYTES_MAX`, even if escaping doubles every byte.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 /// Lines with one of these may contain a password or a token, and are not saved in the history.
 const SECRET_MARKERS: [&str; 5] = [
@@ -26,13 +26,12 @@ pub(super) fn should_record(line: &str) -> bool {
     line.len() <= LINE_BYTES_MAX && !SECRET_MARKERS.iter().any(|secret| line.contains(secret))
 }
 
-/// Loads the history. Returns the file to save it in, unless that would replace something which
-/// could not be read.
+/// Loads the history. Returns the file to save it in, or `None` if the path is unreadable or not a
+/// regular file, and so must not be overwritten.
 pub(super) fn load(history: &mut FileHistory) -> Option<PathBuf> {
     let file = history_path()?;
     match load_from(&file, history) {
-        Ok(true) => Some(file),
-        Ok(false) => None,
+        Ok(may_save) => may_save.then_some(file),
         Err(reason) => {
             errln!(
                 "warning: the history in {} is not used: {reason}",
@@ -70,6 +69,7 @@ fn history_path() -> Option<PathBuf> {
         .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state")))?;
 
     let dir = state_dir.join("quorate");
+    // Only the owner may enter the directory, because the history contains keys and values.
     private::create_dir(&dir).ok()?;
     Some(dir.join("history"))
 }

@@ -78,7 +78,8 @@ pub(crate) enum RewriteCommand {
 }
 
 impl RewriteCommand {
-    /// The revision or time of an `undo` or `revert` that shows a preview.
+    /// The revision or time of an `undo` or `revert`. `None` for other commands, and if `--yes`
+    /// skips the preview.
     pub(super) fn previewed_target(&self) -> Option<When> {
         let (target, consent) = match self {
             RewriteCommand::Undo {
@@ -119,7 +120,7 @@ pub(crate) struct RevertArgs {
     pub(super) consent: ConsentFlags,
 }
 
-// What the user agrees to.
+// The flags that control confirmation, and whether the change may take several revisions.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct ConsentFlags {
     /// Do not ask for confirmation

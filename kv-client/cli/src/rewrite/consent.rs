@@ -2,8 +2,7 @@
 //! enough.
 //!
 //! A job is an undo, a revert or an import, which the API calls *rewrites*. One that is too large
-//! for a single revision is written in *parts*, one revision each. An import holds the keys to
-//! write in its `spool`, and deletes the other keys that `pruned` selects.
+//! for a single revision is written in *parts*, one revision each.
 
 use std::io::IsTerminal;
 
@@ -34,6 +33,7 @@ const RESTORE_UNSUPPORTED_MESSAGE: &str = "unknown query parameter \"restore\"";
 
 /// What a job would change, or has changed if it needed no preview.
 struct Preview {
+    /// The changes of all parts together.
     total: JobReport,
     /// The request for the whole job. `None` if the job must be written in parts.
     single_request: Option<Rewrite>,
@@ -49,11 +49,11 @@ impl Session {
         let can_prompt = !consent.yes && !consent.dry_run && std::io::stdin().is_terminal();
 
         let preview = loop {
-            // After either of the two failures below, the job is adjusted and tried again. The
-            // first is that keys have changed since the revision to undo. If the user will be asked
-            // for confirmation anyway, the undo is adjusted to keep those changes.
+            // After either of the two failures below, the job is adjusted and tried again.
             let result = self.preview_or_write(&job, consent, needs_preview).await;
             match (result, &mut job) {
+                // Keys have changed since the revision to undo. The user will be asked for
+                // confirmation anyway, so offer an undo that keeps those changes.
                 (
                     Err(failure),
                     RewriteJob::Undo {
@@ -67,17 +67,17 @@ impl Session {
                     );
                     *conflict_policy = ConflictPolicy::Keep;
                 }
-                // Release 0.1.2 cannot restore leases.
+                // Release 0.1.2 cannot restore leases, so import only the keys without one.
                 (
                     Err(failure),
                     RewriteJob::Import {
                         spool,
-                        is_restore: is_restore @ true,
+                        restores_leases: restores_leases @ true,
                         ..
                     },
                 ) if failure.message.contains(RESTORE_UNSUPPORTED_MESSAGE) => {
                     report::warn_of_leased_keys(spool.remove_leased());
-                    *is_restore = false;
+                    *restores_leases = false;
                 }
                 (preview, _) => break preview?,
             }
@@ -153,7 +153,8 @@ impl Session {
         }
 
         if !consent.yes {
-            confirm_preview(&total, single_request.is_none())?;
+            let is_in_parts = single_request.is_none();
+            confirm_preview(&total, is_in_parts)?;
         } else if needs_in_parts_flag {
             let message = format!(
                 "{TOO_MANY_CHANGES}: {} with {}",
@@ -167,17 +168,18 @@ impl Session {
             ));
         }
 
-        let is_previewed = !consent.yes;
+        let is_preview_confirmed = !consent.yes;
+        let previewed_revision = Some(total.report.revision);
         let written = match single_request {
             Some(single_request) => self
                 .client
-                .rewrite(&single_request, Some(total.report.revision))
+                .rewrite(&single_request, previewed_revision)
                 .await?
                 .into(),
-            None => parts::write(self, job, &total, is_previewed).await?,
+            None => parts::write(self, job, &total, is_preview_confirmed).await?,
         };
         // A user who has confirmed the preview has already seen the keys.
-        let with_changes = !is_previewed;
+        let with_changes = !is_preview_confirmed;
         self.print_job_report(&written, with_changes)?;
         Ok(written)
     }
@@ -219,10 +221,10 @@ fn check_job_result(
     {
         errln!("note: revision {revision} is one of several parts; --all-parts undoes all of them");
     }
-    if total.unanswered > 0 {
+    if total.parts_with_lost_response > 0 {
         errln!(
             "note: the response to {} was lost, so the numbers may be too low",
-            count(total.unanswered, "part")
+            count(total.parts_with_lost_response, "part")
         );
     }
     if let Some(written) = total.revisions.as_ref().filter(|written| written.count > 1) {
@@ -232,12 +234,14 @@ fn check_job_result(
         );
     }
 
-    // A pattern that matches nothing is an error. A key or prefix only gets a note.
+    // A pattern that matches nothing is an error. A key or prefix only gets a note. The imports
+    // that match below come from `revert --from`.
     if report.found_no_keys {
         match job {
             RewriteJob::Revert { keys, .. }
             | RewriteJob::Import {
-                pruned: Some(keys), ..
+                prune_selector: Some(keys),
+                ..
             } if keys.is_glob => {
                 return Err(Failure::new(
                     Exit::Other,
@@ -247,7 +251,8 @@ fn check_job_result(
             }
             RewriteJob::Revert { .. }
             | RewriteJob::Import {
-                is_restore: true, ..
+                restores_leases: true,
+                ..
             } => {
                 errln!("note: no key matches, then or now")
             }
@@ -258,19 +263,21 @@ fn check_job_result(
     // With `--in-parts`, changing nothing is not an error: an earlier run that was interrupted may
     // already have made all possible changes.
     let has_no_effect = report.changed() == 0 && !consent.in_parts;
-    if has_no_effect && report.kept > 0 {
+    let keys_changed_since = report.kept;
+    if has_no_effect && keys_changed_since > 0 {
         return Err(Failure::new(
             Exit::Other,
             "nothing was undone: the keys have changed since",
             "--force overwrites the later changes",
         ));
     }
-    if has_no_effect && report.left_out > 0 {
+    let keys_with_ended_lease = report.left_out;
+    if has_no_effect && keys_with_ended_lease > 0 {
         return Err(Failure::new(
             Exit::Other,
             format!(
                 "nothing was restored: the lease of {} has ended",
-                count(report.left_out, "key")
+                count(keys_with_ended_lease, "key")
             ),
             "the program that held the lease must write its keys again; `history KEY --diff` shows their values",
         ));

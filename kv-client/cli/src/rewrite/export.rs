@@ -48,7 +48,8 @@ pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> Comman
     drop(progress);
 
     print(JSON_FOOTER)?;
-    warn_of_leased_keys(keys_read - keys_written);
+    let skipped_leased_keys = keys_read - keys_written;
+    warn_of_leased_keys(skipped_leased_keys);
     Ok(Exit::Ok)
 }
 

@@ -79,12 +79,13 @@ pub(super) fn build_import_job(
         return Err(invalid_file("it is compressed", "unpack it with gunzip"));
     }
 
-    let (contents, text) =
+    let (contents, head_text) =
         decode_and_parse(&head, input).map_err(|reason| invalid_file(&reason, hint))?;
     drop(progress);
 
     let prefix = prefix.cloned().or(contents.prefix.map(|prefix| prefix.0));
-    let pruned = match prefix.filter(|_| prune) {
+    let prefix_to_prune = prefix.filter(|_| prune);
+    let prune_selector = match prefix_to_prune {
         None if prune => return Err(invalid_file("it names no prefix to prune", "pass --prefix")),
         Some(_) if contents.is_partial => {
             return Err(invalid_file(
@@ -98,9 +99,9 @@ pub(super) fn build_import_job(
             is_glob: false,
         }),
     };
-    if let Some(reason) = pruned
+    if let Some(reason) = prune_selector
         .as_ref()
-        .and_then(|pruned| describe_key_outside_prefix(pruned, &contents.spool, &text))
+        .and_then(|selector| describe_key_outside_prefix(selector, &contents.spool, &head_text))
     {
         return Err(invalid_file(&reason, "correct the key, or do not prune"));
     }
@@ -108,22 +109,26 @@ pub(super) fn build_import_job(
     warn_of_leased_keys(contents.leased_keys);
     Ok(RewriteJob::Import {
         spool: contents.spool,
-        pruned,
-        is_restore: false,
+        prune_selector,
+        restores_leases: false,
     })
 }
 
 /// Describes the first key that is outside the pruned prefix, if there is one. The node refuses
-/// such a key as well, but cannot name its line. `text` is the beginning of the file.
-fn describe_key_outside_prefix(pruned: &KeySelector, spool: &Spool, text: &str) -> Option<String> {
-    let key = spool.keys().find(|key| !pruned.contains(key))?;
-    let line = find_key_line(text, &Data(Bytes::copy_from_slice(key)))
+/// such a key as well, but cannot name its line.
+fn describe_key_outside_prefix(
+    selector: &KeySelector,
+    spool: &Spool,
+    head_text: &str,
+) -> Option<String> {
+    let key = spool.keys().find(|key| !selector.contains(key))?;
+    let line = find_key_line(head_text, &Data(Bytes::copy_from_slice(key)))
         .map(|line| format!(" at line {line}"));
     Some(format!(
         "key {}{} does not begin with the prefix that is pruned, {}",
         text::quoted(key),
         line.unwrap_or_default(),
-        text::quoted(&pruned.text)
+        text::quoted(&selector.text)
     ))
 }
 
@@ -153,8 +158,8 @@ fn decode_and_parse(head: &[u8], rest: impl Read) -> Result<(FileContents, Strin
     Ok((parse_json(BufReader::new(limited), &text)?, text))
 }
 
-/// Fails if a single key with its value is longer than any request, because the parser keeps all of
-/// it.
+/// Fails if one JSON object (a key with its value) exceeds the size limit of an import request.
+/// The parser buffers a whole entry, so an endless one would exhaust the memory.
 struct EntryLimitReader<R> {
     input: R,
     /// Bytes read since the end of the last object.
@@ -188,16 +193,16 @@ impl<R: Read> Read for EntryLimitReader<R> {
     }
 }
 
-/// Reads the JSON of `export`, `etcdctl get -w json` or `consul kv export`. `text` is its
-/// beginning.
-fn parse_json(input: impl Read, text: &str) -> Result<FileContents, String> {
-    let describe_error = |error: serde_json::Error| explain_json_error(&error, text);
-    match text.trim_start().chars().next() {
+/// Reads the JSON of `export`, `etcdctl get -w json` or `consul kv export`. `head_text` is the
+/// beginning of `input`.
+fn parse_json(input: impl Read, head_text: &str) -> Result<FileContents, String> {
+    let describe_error = |error: serde_json::Error| explain_json_error(&error, head_text);
+    match head_text.trim_start().chars().next() {
         None => return Err("it is empty".to_owned()),
         Some('[') => {
-            return Ok(serde_json::from_reader::<_, Rows<ConsulRow>>(input)
-                .map_err(describe_error)?
-                .0);
+            let consul_rows: Rows<ConsulRow> =
+                serde_json::from_reader(input).map_err(describe_error)?;
+            return Ok(consul_rows.contents);
         }
         Some(_) => {}
     }
@@ -205,14 +210,14 @@ fn parse_json(input: impl Read, text: &str) -> Result<FileContents, String> {
     let file: File = serde_json::from_reader(input).map_err(describe_error)?;
     let mut contents = match (file.keys, file.kvs) {
         (Some(_), Some(_)) => return Err("it has both `keys` and `kvs`".to_owned()),
-        (Some(exported_rows), None) => exported_rows.0,
-        (None, Some(Rows(etcd_contents, _))) if etcd_contents.spool.has_only_empty_values() => {
+        (Some(exported_rows), None) => exported_rows.contents,
+        (None, Some(etcd_rows)) if etcd_rows.contents.spool.has_only_empty_values() => {
             return Err(
                 "it has no values, as after --keys-only; if they really are empty, use `export`"
                     .to_owned(),
             );
         }
-        (None, Some(Rows(etcd_contents, _))) => etcd_contents,
+        (None, Some(etcd_rows)) => etcd_rows.contents,
         // etcdctl leaves out an empty list.
         (None, None) if file.header.is_some() && file.count.unwrap_or(0) == 0 => {
             FileContents::default()
@@ -225,7 +230,8 @@ fn parse_json(input: impl Read, text: &str) -> Result<FileContents, String> {
     Ok(contents)
 }
 
-/// Adds the cause to the parser's message, where the line shows it.
+/// The parser's message, followed by a likely cause if the text at the error's position suggests
+/// one.
 fn explain_json_error(error: &serde_json::Error, text: &str) -> String {
     let line = text
         .lines()
@@ -261,7 +267,8 @@ fn find_key_line(text: &str, key: &Data) -> Option<usize> {
     Some(index + 1)
 }
 
-/// The fields of `export`, and those of etcdctl. Others are most likely mistyped.
+/// The top-level object written by `export` (`prefix`, `revision` and `keys`) or by etcdctl (the
+/// other fields). Unknown fields are rejected, because they are most likely mistyped.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `keys`")]
 struct File {
@@ -302,7 +309,8 @@ struct EtcdRow {
 #[derive(Deserialize)]
 struct ConsulRow {
     key: String,
-    /// Tells Consul's list from one that somebody has written, whose values are not base64.
+    /// Required, to distinguish Consul's export from a handwritten list, whose values would not be
+    /// base64.
     #[serde(rename = "flags")]
     _flags: u64,
     // This makes the field required, although it may be null.
@@ -313,17 +321,17 @@ struct ConsulRow {
 /// A key in a file.
 trait ImportRow {
     /// `None` if it has a lease.
-    fn entry(self) -> Option<Entry>;
+    fn into_entry(self) -> Option<Entry>;
 }
 
 impl ImportRow for Entry {
-    fn entry(self) -> Option<Entry> {
+    fn into_entry(self) -> Option<Entry> {
         Some(self)
     }
 }
 
 impl ImportRow for EtcdRow {
-    fn entry(self) -> Option<Entry> {
+    fn into_entry(self) -> Option<Entry> {
         let entry = Entry {
             key: Data(self.key.0),
             value: Data(self.value.0),
@@ -333,7 +341,7 @@ impl ImportRow for EtcdRow {
 }
 
 impl ImportRow for ConsulRow {
-    fn entry(self) -> Option<Entry> {
+    fn into_entry(self) -> Option<Entry> {
         Some(Entry {
             key: Data(self.key.into()),
             value: Data(self.value.unwrap_or_default().0),
@@ -342,11 +350,17 @@ impl ImportRow for ConsulRow {
 }
 
 /// A list of keys. They are checked while it is parsed, so that an error has its line.
-struct Rows<R>(FileContents, PhantomData<R>);
+struct Rows<R> {
+    contents: FileContents,
+    row_format: PhantomData<R>,
+}
 
 impl<'de, R: ImportRow + Deserialize<'de>> Deserialize<'de> for Rows<R> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Rows(FileContents::default(), PhantomData))
+        deserializer.deserialize_seq(Rows {
+            contents: FileContents::default(),
+            row_format: PhantomData,
+        })
     }
 }
 
@@ -359,8 +373,8 @@ impl<'de, R: ImportRow + Deserialize<'de>> Visitor<'de> for Rows<R> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut rows: A) -> Result<Self, A::Error> {
         while let Some(row) = rows.next_element::<R>()? {
-            let Some(entry) = row.entry() else {
-                self.0.leased_keys += 1;
+            let Some(entry) = row.into_entry() else {
+                self.contents.leased_keys += 1;
                 continue;
             };
             if entry.key.0.is_empty() {
@@ -368,7 +382,10 @@ impl<'de, R: ImportRow + Deserialize<'de>> Visitor<'de> for Rows<R> {
             }
 
             let no_lease = 0;
-            let inserted = self.0.spool.insert(&entry.key.0, &entry.value.0, no_lease);
+            let inserted = self
+                .contents
+                .spool
+                .insert(&entry.key.0, &entry.value.0, no_lease);
             let is_new = inserted.map_err(de::Error::custom)?;
             if !is_new {
                 return Err(de::Error::custom(format!(
@@ -392,13 +409,9 @@ mod tests {
     }
 
     fn key_value_pairs(contents: &FileContents) -> Vec<(Bytes, Bytes)> {
-        let keys = contents
-            .spool
-            .dump(&[], usize::MAX)
-            .unwrap()
-            .0
-            .keys
-            .into_iter();
+        let (start_key, bytes_max) = (b"", usize::MAX);
+        let (dump, _) = contents.spool.read_part(start_key, bytes_max).unwrap();
+        let keys = dump.keys.into_iter();
         keys.map(|entry| (entry.key.0, entry.value.0)).collect()
     }
 
@@ -410,7 +423,8 @@ mod tests {
         let lines = keys.iter().enumerate().map(|(index, (key, value))| {
             export::json_entry_line(index == 0, Data(key.clone()), Data(value.clone()))
         });
-        export::json_header(b"", 7) + &lines.collect::<String>() + export::JSON_FOOTER
+        let (prefix, revision) = (b"", 7);
+        export::json_header(prefix, revision) + &lines.collect::<String>() + export::JSON_FOOTER
     }
 
     fn arbitrary_bytes() -> impl Strategy<Value = Vec<u8>> {

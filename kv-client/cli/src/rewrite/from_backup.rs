@@ -34,20 +34,25 @@ pub(super) async fn build_job(
         return Err(Failure::usage(format!("{location} is a directory"), hint));
     }
 
-    // `open_plain_backup` decrypts and unpacks a backup. It returns `None` for an archive's URL.
-    let source_description = match (snapshot::open_plain_backup(path, read_flags).await?, to) {
+    // This is `None` for the URL of an archive.
+    let backup_file = snapshot::open_decoded_backup(path, read_flags).await?;
+    let source_description = match (backup_file, to) {
         (Some(file), _) => {
-            let revision = spool_backup(&open_database(file, path)?, path, &keys, to, &mut spool)?;
+            let revision =
+                read_backup_into_spool(&open_database(file, path)?, path, &keys, to, &mut spool)?;
             format!("at revision {revision} of the backup")
         }
         (None, Some(to)) => {
-            // Reads from this cluster's own history, its lineage: an archive can hold several.
+            // An archive can hold several lineages, which are histories that have diverged, as
+            // after a restore. Unless `--timeline` selects another, this cluster's lineage is read.
             let restored =
                 archive::restore_from_cluster_lineage(client, location, read_flags, to).await?;
             for record in restored.records() {
-                apply_record(&mut spool, &keys, &record?.1)?;
+                let (_revision, record) = record?;
+                apply_record(&mut spool, &keys, &record)?;
             }
-            format!("at {} of the archive", restored.reached)
+            let revision_and_time = &restored.reached;
+            format!("at {revision_and_time} of the archive")
         }
         (None, None) => {
             return Err(Failure::usage(
@@ -57,6 +62,7 @@ pub(super) async fn build_job(
         }
     };
 
+    // `Plain` escapes control characters.
     errln!(
         "Read {} {}",
         count(spool.keys().len(), "key"),
@@ -65,8 +71,8 @@ pub(super) async fn build_job(
     Ok(RewriteJob::Import {
         spool,
         // Selected keys that the source lacks are deleted.
-        pruned: Some(keys),
-        is_restore: true,
+        prune_selector: Some(keys),
+        restores_leases: true,
     })
 }
 
@@ -84,8 +90,9 @@ fn open_database(file: std::fs::File, path: &Path) -> Result<Database<std::fs::F
     }
 }
 
-/// Returns the revision that was read. Nothing is trusted before the whole file has been checked.
-fn spool_backup(
+/// Adds the selected keys to `spool` as they were at `to`, and returns the revision that was read.
+/// The file is verified in the same pass, so `spool` must be discarded after an error.
+fn read_backup_into_spool(
     database: &Database<std::fs::File>,
     path: &Path,
     keys: &KeySelector,

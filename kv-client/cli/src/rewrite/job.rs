@@ -26,21 +26,24 @@ pub(super) enum RewriteJob {
         keys: KeySelector,
         to: i64,
     },
-    /// With `is_restore`, the keys also get their leases back, or lose those that they have got
-    /// since.
     Import {
         spool: Spool,
         /// The keys that are deleted unless the import contains them.
-        pruned: Option<KeySelector>,
-        is_restore: bool,
+        prune_selector: Option<KeySelector>,
+        /// Whether each key also gets the lease that it has in `spool`, or loses its current lease
+        /// if it has none there.
+        restores_leases: bool,
     },
 }
 
 /// What an undo does with a key that has been written since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConflictPolicy {
+    /// Fail the whole undo.
     Reject,
+    /// Skip the key, so that it keeps the later change.
     Keep,
+    /// Restore the key, discarding the later change.
     Overwrite,
 }
 
@@ -49,7 +52,7 @@ pub(super) struct PartRequest {
     pub(super) request: Rewrite,
     /// The key at which an import continues after this part. `None` for its last part, and for
     /// other jobs, whose parts the node delimits.
-    pub(super) end: Option<Bytes>,
+    pub(super) end_key: Option<Bytes>,
 }
 
 impl RewriteJob {
@@ -70,7 +73,7 @@ impl RewriteJob {
             RewriteJob::Import { spool, .. } if spool.size_bytes() > DUMP_BYTES_MAX => None,
             RewriteJob::Import { spool, .. } => {
                 let (start_key, bytes_max) = (b"", usize::MAX);
-                let (dump, _) = spool.dump(start_key, bytes_max)?;
+                let (dump, _) = spool.read_part(start_key, bytes_max)?;
                 let request = self.build_request(dump);
                 (request.body_bytes() <= DUMP_BYTES_MAX).then_some(request)
             }
@@ -86,9 +89,9 @@ impl RewriteJob {
         start_key: &[u8],
         part_bytes: usize,
     ) -> Result<PartRequest, Failure> {
-        let (dump, end) = match self {
-            RewriteJob::Import { spool, .. } => spool.dump(start_key, part_bytes)?,
-            _ => Default::default(),
+        let (dump, end_key) = match self {
+            RewriteJob::Import { spool, .. } => spool.read_part(start_key, part_bytes)?,
+            _ => (Dump::default(), None),
         };
 
         let request = self
@@ -96,26 +99,26 @@ impl RewriteJob {
             .with_parameter("part_of", base_revision.to_string())
             .with_parameter("from", start_key);
         // With `all_parts`, each request undoes one of the original parts, so it needs no size.
-        let request = match (self, &end) {
+        let request = match (self, &end_key) {
             (
                 RewriteJob::Undo {
                     all_parts: true, ..
                 },
                 _,
             ) => request.with_parameter("all_parts", ""),
-            // The node also counts the old values, so it gets twice the size. If it still ends the
-            // part earlier, the rest is sent again.
-            (_, Some(end)) => request
+            // The node counts the overwritten values too, so its limit is twice the size of the
+            // data sent. If it stops before `end_key` anyway, the next part resends the rest.
+            (_, Some(end_key)) => request
                 .with_parameter("part_bytes", (2 * part_bytes).to_string())
-                .with_parameter("before", end),
+                .with_parameter("before", end_key),
             (_, None) => request.with_parameter("part_bytes", part_bytes.to_string()),
         };
 
-        Ok(PartRequest { request, end })
+        Ok(PartRequest { request, end_key })
     }
 
-    /// Parameters are sent only if they are needed, because earlier releases refuse those that they
-    /// do not know.
+    /// The job's request without the parameters of a part. Only an import uses `dump`. Flags that
+    /// are not set are omitted, because earlier releases reject unknown parameters.
     fn build_request(&self, mut dump: Dump) -> Rewrite {
         let with_flag = |request: Rewrite, name, is_set| {
             if is_set {
@@ -144,25 +147,27 @@ impl RewriteJob {
                 with_flag(Rewrite::revert(&keys.text, *to), "glob", keys.is_glob)
             }
             RewriteJob::Import {
-                pruned, is_restore, ..
+                prune_selector,
+                restores_leases,
+                ..
             } => {
                 // The keys to prune are always sent as `prefix`. The parameter `exact` makes that a
                 // single key, and `glob` makes it a pattern.
-                dump.prefix = pruned.as_ref().map(|keys| Data(keys.text.clone()));
+                dump.prefix = prune_selector.as_ref().map(|keys| Data(keys.text.clone()));
                 let request = with_flag(
-                    Rewrite::import(&dump, pruned.is_some()),
+                    Rewrite::import(&dump, prune_selector.is_some()),
                     "restore",
-                    *is_restore,
+                    *restores_leases,
                 );
                 let request = with_flag(
                     request,
                     "exact",
-                    pruned.as_ref().is_some_and(|keys| !keys.is_prefix),
+                    prune_selector.as_ref().is_some_and(|keys| !keys.is_prefix),
                 );
                 with_flag(
                     request,
                     "glob",
-                    pruned.as_ref().is_some_and(|keys| keys.is_glob),
+                    prune_selector.as_ref().is_some_and(|keys| keys.is_glob),
                 )
             }
         }

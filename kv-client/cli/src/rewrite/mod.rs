@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Keys that `del --dry-run` lists, as many as the preview of a rewrite.
-const LISTED_KEYS: i64 = 100;
+const LISTED_KEYS_MAX: i64 = 100;
 
 impl Session {
     pub(crate) async fn run_rewrite_command(&self, command: &RewriteCommand) -> CommandResult {
@@ -91,10 +91,10 @@ impl Session {
             ),
         };
 
-        // `pruned` selects the keys that an import deletes unless it contains them.
         if let RewriteJob::Revert { keys, .. }
         | RewriteJob::Import {
-            pruned: Some(keys), ..
+            prune_selector: Some(keys),
+            ..
         } = &job
             && keys.is_prefix
             && keys.text.is_empty()
@@ -135,11 +135,11 @@ impl Session {
         if !args.glob && args.key.contains(&b'*') {
             errln!("note: without --glob, * is an ordinary character");
         }
-        // `is_range` means that there is no wildcard. Without `--prefix`, that selects one key.
         if !args.prefix && args.key.ends_with(b"/") {
+            let has_no_wildcard = keys.is_range();
             errln!(
                 "note: without --prefix, this matches only {}",
-                if keys.is_range() {
+                if has_no_wildcard {
                     "one key"
                 } else {
                     "keys that end with /"
@@ -171,7 +171,7 @@ impl Session {
         let range = RangeRequest {
             key: delete.key.clone(),
             range_end: delete.range_end.clone(),
-            limit: LISTED_KEYS,
+            limit: LISTED_KEYS_MAX,
             keys_only: true,
             ..RangeRequest::default()
         };
@@ -179,12 +179,12 @@ impl Session {
 
         // Check that the user may delete the keys. Without a comparison, the failure branch never
         // runs, but its permissions are checked all the same, also by etcd.
-        let failure = vec![RequestOp {
+        let failure_branch = vec![RequestOp {
             request: Some(Request::RequestDeleteRange(delete)),
         }];
         self.client
             .txn(TxnRequest {
-                failure,
+                failure: failure_branch,
                 ..TxnRequest::default()
             })
             .await?;

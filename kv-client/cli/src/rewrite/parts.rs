@@ -3,9 +3,7 @@
 //! A part writes only the keys that still differ. So it can be sent again after any failure, to any
 //! node, and running the command again continues the job.
 //!
-//! A job is an undo, a revert or an import. Its preview is a dry run. The next part begins where
-//! the node has ended the last one (`report.next`), or else where its request ended (`part.end`).
-//! The parameter `keys` limits how many keys the report of a part lists.
+//! A job is an undo, a revert or an import. Its preview is a dry run.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -29,11 +27,11 @@ use crate::{
 /// The size of a part. Other writes wait behind it.
 const PART_BYTES: usize = 128 << 10;
 /// The size of a part in a preview, which blocks no writes.
-const PREVIEW_BYTES: usize = 1 << 20;
-/// The longest pause after a part. It is as long as the part has taken, so that others have the
-/// cluster half of the time.
+const PREVIEW_PART_BYTES: usize = 1 << 20;
+/// The longest pause after a part. The pause lasts as long as the part has taken, which leaves the
+/// cluster to other clients half of the time.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long a part is repeated while the cluster does not answer, and the pause in between.
+/// How long a part is retried while the cluster does not answer.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -42,30 +40,38 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) async fn preview(client: &Client, job: &RewriteJob) -> Result<JobReport, Failure> {
     // An import also sends its data for a preview. With larger parts, the preview could time out on
     // a network that is fast enough for the import itself.
-    let bytes = if matches!(job, RewriteJob::Import { .. }) {
+    let part_bytes = if matches!(job, RewriteJob::Import { .. }) {
         PART_BYTES
     } else {
-        PREVIEW_BYTES
+        PREVIEW_PART_BYTES
     };
-    let progress = key_progress_bar("{spinner} comparing: {human_pos} keys differ", 0);
+    let key_count = 0; // Unknown, and a spinner does not need it.
+    let progress = key_progress_bar("{spinner} comparing: {human_pos} keys differ", key_count);
 
     let mut total = JobReport::default();
     let mut next_key = Some(Bytes::new());
     while let Some(start_key) = next_key {
         // The base revision only labels written parts in the history, so any will do for a preview.
         let base_revision = 1;
-        let part = job.part_request(base_revision, &start_key, bytes)?;
+        let part = job.part_request(base_revision, &start_key, part_bytes)?;
+        let listed_keys_max = total.remaining_list_capacity();
         let request = part
             .request
-            .with_parameter("keys", total.remaining_list_capacity().to_string());
+            .with_parameter("keys", listed_keys_max.to_string());
         let retried = retry_during_outage(&progress, async || client.preview(&request).await).await;
         let report = retried.result?;
 
-        next_key = report.next.clone().map(|next_key| next_key.0).or(part.end);
+        next_key = next_start_key(&report, part.end_key);
         total.add(report);
         progress.set_position(total.report.changed() as u64);
     }
     Ok(total)
+}
+
+/// The key at which the next part begins: where the node has stopped, or else where the data of
+/// the request has ended. `None` after the last part.
+fn next_start_key(report: &Report, request_end_key: Option<Bytes>) -> Option<Bytes> {
+    report.next.clone().map(|key| key.0).or(request_end_key)
 }
 
 /// Fails unless `bytes` fit into the quota. Beyond it, the cluster would refuse the writes of all
@@ -101,13 +107,13 @@ pub(super) async fn check_space(
     ))
 }
 
-/// Writes all parts. With `is_previewed`, it stops rather than overwrite what was written after the
-/// preview.
+/// Writes all parts. With `is_preview_confirmed`, it stops rather than overwrite a key that has
+/// changed since the preview.
 pub(super) async fn write(
     session: &Session,
     job: &RewriteJob,
     preview: &JobReport,
-    is_previewed: bool,
+    is_preview_confirmed: bool,
 ) -> Result<JobReport, Failure> {
     let base_revision = preview.report.revision;
     let progress = key_progress_bar(
@@ -128,14 +134,14 @@ pub(super) async fn write(
         let report = send_part(
             session,
             &request,
-            is_previewed.then_some(base_revision),
+            is_preview_confirmed.then_some(base_revision),
             &progress,
             &mut interrupts,
             &mut total,
         )
         .await?;
 
-        next_key = report.next.clone().map(|next_key| next_key.0).or(part.end);
+        next_key = next_start_key(&report, part.end_key);
         let pause = if report.applied {
             sent_at.elapsed().min(PAUSE_MAX)
         } else {
@@ -180,7 +186,7 @@ async fn send_part(
     // There is no result if the answer has not arrived in time after a signal.
     let Some(RetryOutcome {
         result,
-        was_unknown,
+        had_unknown_outcome,
     }) = result
     else {
         return Err(partial_failure(
@@ -190,8 +196,8 @@ async fn send_part(
             PartOutcome::Unknown,
         ));
     };
-    if was_unknown && result.is_ok() {
-        total.unanswered += 1;
+    if had_unknown_outcome && result.is_ok() {
+        total.parts_with_lost_response += 1;
     }
 
     match result {
@@ -206,7 +212,7 @@ async fn send_part(
         }
         Ok(report) => Ok(report),
         Err(error) => {
-            let outcome = if was_unknown {
+            let outcome = if had_unknown_outcome {
                 PartOutcome::Unknown
             } else {
                 PartOutcome::Known
@@ -220,7 +226,7 @@ struct RetryOutcome {
     /// The result of the last attempt.
     result: Result<Report, Error>,
     /// Whether the outcome of any attempt was unknown.
-    was_unknown: bool,
+    had_unknown_outcome: bool,
 }
 
 /// Repeats a call during an outage, such as an election.
@@ -229,7 +235,7 @@ async fn retry_during_outage(
     call: impl AsyncFn() -> Result<Report, Error>,
 ) -> RetryOutcome {
     let deadline = Instant::now() + OUTAGE_MAX;
-    let mut was_unknown = false;
+    let mut had_unknown_outcome = false;
     let mut has_warned = false;
 
     loop {
@@ -237,22 +243,23 @@ async fn retry_during_outage(
             Ok(report) => {
                 return RetryOutcome {
                     result: Ok(report),
-                    was_unknown,
+                    had_unknown_outcome,
                 };
             }
             Err(error) => error,
         };
 
-        was_unknown |= matches!(error, Error::OutcomeUnknown { .. });
+        had_unknown_outcome |= matches!(error, Error::OutcomeUnknown { .. });
         if !is_transient(&error) || Instant::now() >= deadline {
             return RetryOutcome {
                 result: Err(error),
-                was_unknown,
+                had_unknown_outcome,
             };
         }
 
         if !has_warned {
             has_warned = true;
+            // `Plain` escapes control characters.
             progress.suspend(|| {
                 errln!(
                     "warning: {}; trying again for up to {} s",
@@ -297,7 +304,8 @@ fn partial_failure(
     last_part: PartOutcome,
 ) -> Failure {
     let is_unknown = last_part == PartOutcome::Unknown;
-    let progress_note = match (&total.revisions, is_unknown || total.unanswered > 0) {
+    let may_have_unreported_writes = is_unknown || total.parts_with_lost_response > 0;
+    let progress_note = match (&total.revisions, may_have_unreported_writes) {
         // Nothing was written, so the cause is accurate as it is. Only an interruption has no hint.
         (None, false) if !cause.hint.is_empty() => return cause,
         (None, false) => "nothing was changed".to_owned(),
@@ -336,7 +344,7 @@ fn partial_failure(
     )
 }
 
-/// A bar that is shown if somebody can see it.
+/// A progress bar that is hidden unless standard error is a terminal.
 pub(super) fn key_progress_bar(template: &str, key_count: usize) -> ProgressBar {
     match ProgressStyle::with_template(template) {
         Ok(style) if std::io::stderr().is_terminal() => ProgressBar::new(key_count as u64)

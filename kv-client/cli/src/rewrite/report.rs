@@ -1,13 +1,12 @@
 //! The report of a rewrite, or of all its parts, as text.
 //!
 //! A rewrite is an undo, a revert or an import. A large one is a job of several transactions, its
-//! parts. In a `Change`, `later` is a revision after the undone one that also wrote the key, `cut`
-//! means that the key or a value is truncated, and `object` describes a Kubernetes object.
+//! parts.
 
 use kv_process::{
     errln,
-    plain::plain,
-    words::{count, list},
+    plain::plain as escape_controls,
+    words::{count, list as join_with_and},
 };
 use kv_proto::rewrite::{Change, Report};
 use serde::Serialize;
@@ -30,7 +29,7 @@ pub(super) struct JobReport {
     pub(super) revisions: Option<WrittenRevisions>,
     /// Parts that were sent again, although they may have been written.
     #[serde(skip)]
-    pub(super) unanswered: usize,
+    pub(super) parts_with_lost_response: usize,
 }
 
 /// The revisions that the parts have written. Those of other clients lie between them.
@@ -64,7 +63,8 @@ impl JobReport {
             written.count += 1;
         }
 
-        if part.applied || combined.revision == 0 {
+        let is_first_part = combined.revision == 0;
+        if part.applied || is_first_part {
             combined.revision = revision;
             combined.applied = part.applied;
         }
@@ -78,7 +78,8 @@ impl JobReport {
         combined.bytes += part.bytes;
         combined.leaves_other_parts |= part.leaves_other_parts;
 
-        // Keys with a later change come first, so that the truncation keeps them.
+        // Keys that were written again after the undone revision (`later`) come first, so that the
+        // truncation keeps them.
         combined.changes.append(&mut part.changes);
         combined
             .changes
@@ -101,8 +102,9 @@ pub(super) fn warn_of_leased_keys(key_count: usize) {
 /// A line for each listed key, and below it the difference of long values.
 pub(super) fn format_changes(report: &Report) -> String {
     let mut lines: String = report.changes.iter().map(format_change).collect();
-    let unlisted =
-        (report.changed() + report.left_out + report.kept).saturating_sub(report.changes.len());
+    // Keys are skipped if their lease has ended, or to keep a later change.
+    let skipped_keys = report.left_out + report.kept;
+    let unlisted = (report.changed() + skipped_keys).saturating_sub(report.changes.len());
     if unlisted > 0 {
         lines += &format!("… and {unlisted} more\n");
     }
@@ -110,12 +112,15 @@ pub(super) fn format_changes(report: &Report) -> String {
 }
 
 fn format_change(change: &Change) -> String {
-    let key = plain(text::format_key(&change.key.0));
-    let overwrite_note = change.later.map_or(String::new(), |later| {
-        format!(" (overwrites the change of revision {later})")
+    let key = escape_controls(text::format_key(&change.key.0));
+    // In an undo, this is a revision after the undone one that also wrote the key.
+    let later_revision = change.later;
+    let is_truncated = change.cut;
+    let overwrite_note = later_revision.map_or(String::new(), |revision| {
+        format!(" (overwrites the change of revision {revision})")
     });
-    let object = change.object.as_ref().map(plain);
-    let object_note = object
+    let kubernetes_object = change.object.as_ref().map(escape_controls);
+    let object_note = kubernetes_object
         .as_ref()
         .map_or(String::new(), |object| format!(": {object}"));
     let is_short =
@@ -125,14 +130,14 @@ fn format_change(change: &Change) -> String {
         ("leave_out", ..) => format!("! {key}: left out, because its lease has ended\n"),
         ("keep", ..) => format!(
             "= {key}: keeps the change of revision {}\n",
-            change.later.unwrap_or(0)
+            later_revision.unwrap_or(0)
         ),
         (_, _, None) => format!("- {key}{object_note}{overwrite_note}\n"),
         (_, None, Some(after)) => format!(
             "+ {key} = {}{overwrite_note}\n",
-            object.unwrap_or_else(|| quote_truncated(&after.0))
+            kubernetes_object.unwrap_or_else(|| quote_truncated(&after.0))
         ),
-        (_, before, after) if before == after && !change.cut => {
+        (_, before, after) if before == after && !is_truncated => {
             format!("~ {key}: only its lease changes{overwrite_note}\n")
         }
         (_, Some(before), Some(after)) if is_short(&before.0) && is_short(&after.0) => {
@@ -165,13 +170,15 @@ pub(super) fn format_summary(
         report, revisions, ..
     }: &JobReport,
 ) -> String {
-    let kinds = [
+    let counts_by_verb = [
         (report.created, "created"),
         (report.updated, "updated"),
         (report.deleted, "deleted"),
     ];
     let verb_prefix = if report.applied { "" } else { "would be " };
-    let phrases = kinds.iter().filter(|(key_count, _)| *key_count > 0);
+    let phrases = counts_by_verb
+        .iter()
+        .filter(|(key_count, _)| *key_count > 0);
     let phrases: Vec<String> = phrases
         .map(|(key_count, verb)| format!("{} {verb_prefix}{verb}", count(*key_count, "key")))
         .collect();
@@ -202,7 +209,7 @@ pub(super) fn format_summary(
 
     match report.changed() {
         0 => format!("nothing to change{remarks}\n"),
-        _ => format!("{}{revision_note}{remarks}\n", list(&phrases)),
+        _ => format!("{}{revision_note}{remarks}\n", join_with_and(&phrases)),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The keys of a file or a backup, in order. Their names are in memory, and their values in a
-//! temporary file once there are many.
+//! Holds the key-value pairs of a file or a backup in key order, until they are imported. The keys
+//! stay in memory, and the values spill to a temporary file once there are many.
 //!
 //! A large import is sent in *parts*. Each is a `Dump`: a list of keys with their values and
 //! leases.
@@ -14,14 +14,14 @@ use crate::exit::{Exit, Failure};
 
 /// Values up to this total stay in memory, so a small import needs no directory that it can write
 /// to.
-const MEMORY_BYTES_MAX: usize = 32 << 20;
+const VALUE_MEMORY_BYTES_MAX: usize = 32 << 20;
 /// Values are written to the file in steps of this size.
 const BUFFER_BYTES: usize = 1 << 20;
-/// The memory that names may take, each with [`KEY_COST_BYTES`]. Endless input ends here at the
-/// latest.
-const NAMES_BYTES_MAX: usize = 16 << 30;
-/// What a key counts besides its bytes, in memory and in a part.
-const KEY_COST_BYTES: usize = 128;
+/// The memory that keys may take, including [`KEY_OVERHEAD_BYTES`] each. This stops an endless
+/// input.
+const KEY_MEMORY_BYTES_MAX: usize = 16 << 30;
+/// The estimated overhead of a key, both in memory and in a request.
+const KEY_OVERHEAD_BYTES: usize = 128;
 
 #[derive(Clone, Copy, Debug)]
 struct ValueLocation {
@@ -34,12 +34,12 @@ struct ValueLocation {
 #[derive(Debug, Default)]
 pub(super) struct Spool {
     locations: BTreeMap<Box<[u8]>, ValueLocation>,
-    names_bytes: usize,
+    key_memory_bytes: usize,
     /// The first `written_bytes` bytes of all values. `None` while they all fit into memory. The
-    /// file has no name, so nothing is left of it.
+    /// file has no name, so it is deleted when it is closed.
     file: Option<File>,
     written_bytes: usize,
-    /// The bytes after those.
+    /// The values that are not in `file` yet.
     buffer: Vec<u8>,
 }
 
@@ -56,7 +56,7 @@ impl Spool {
         let buffer_limit = if self.file.is_some() {
             BUFFER_BYTES
         } else {
-            MEMORY_BYTES_MAX
+            VALUE_MEMORY_BYTES_MAX
         };
         if self.buffer.len() > buffer_limit {
             let dir = std::env::temp_dir();
@@ -70,12 +70,12 @@ impl Spool {
 
         let is_new = self.locations.insert(key.into(), location).is_none();
         if is_new {
-            self.names_bytes += key.len() + KEY_COST_BYTES;
+            self.key_memory_bytes += key.len() + KEY_OVERHEAD_BYTES;
         }
-        if self.names_bytes > NAMES_BYTES_MAX {
+        if self.key_memory_bytes > KEY_MEMORY_BYTES_MAX {
             Err(io::Error::other(format!(
                 "the names of its keys exceed the limit of {} GiB",
-                NAMES_BYTES_MAX >> 30
+                KEY_MEMORY_BYTES_MAX >> 30
             )))
         } else {
             Ok(is_new)
@@ -91,14 +91,15 @@ impl Spool {
 
         self.written_bytes += self.buffer.len();
         self.buffer.clear();
-        // Before the first flush, the buffer has grown to `MEMORY_BYTES_MAX`. Release most of that.
+        // Before the first flush, the buffer has grown to `VALUE_MEMORY_BYTES_MAX`. Release most of
+        // that.
         self.buffer.shrink_to(2 * BUFFER_BYTES);
         Ok(())
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
         if self.locations.remove(key).is_some() {
-            self.names_bytes -= key.len() + KEY_COST_BYTES;
+            self.key_memory_bytes -= key.len() + KEY_OVERHEAD_BYTES;
         }
     }
 
@@ -131,7 +132,7 @@ impl Spool {
 
     /// The keys from `start_key` on, up to about `bytes_max` but at least one. Also returns the
     /// `start_key` for the remaining keys, or `None` if there are none.
-    pub(super) fn dump(
+    pub(super) fn read_part(
         &self,
         start_key: &[u8],
         bytes_max: usize,
@@ -142,12 +143,12 @@ impl Spool {
             .locations
             .range::<[u8], _>((Bound::Included(start_key), Bound::Unbounded))
         {
-            bytes += key.len() + location.length_bytes + KEY_COST_BYTES;
+            bytes += key.len() + location.length_bytes + KEY_OVERHEAD_BYTES;
             if bytes > bytes_max
                 && let Some(last) = dump.keys.last()
             {
-                let end = shortest_separator(&last.key.0, key);
-                return Ok((dump, Some(end)));
+                let next_start_key = shortest_separator(&last.key.0, key);
+                return Ok((dump, Some(next_start_key)));
             }
 
             let key = Data(Bytes::copy_from_slice(key));
@@ -197,18 +198,24 @@ mod tests {
 
     #[test]
     fn spilled_values_are_read_back_in_order_and_in_parts() {
-        // 201 values of about 256 KiB exceed `MEMORY_BYTES_MAX`, and 3 fit into a part of 1 MiB.
+        // 201 values of about 256 KiB exceed `VALUE_MEMORY_BYTES_MAX`, and 3 fit into a part of
+        // 1 MiB.
         let value = |number: u8| vec![number; (1 << 18) + usize::from(number)];
         let mut spool = Spool::default();
+        let no_lease = 0;
         for number in (0..=200).rev() {
-            assert!(spool.insert(&[b'k', number], &value(number), 0).unwrap());
+            assert!(
+                spool
+                    .insert(&[b'k', number], &value(number), no_lease)
+                    .unwrap()
+            );
         }
         assert!(spool.file.is_some() && spool.buffer.len() <= BUFFER_BYTES);
 
         let mut next = Some(Bytes::new());
         let mut key_count = 0;
         while let Some(start_key) = next {
-            let (dump, end) = spool.dump(&start_key, 1 << 20).unwrap();
+            let (dump, end) = spool.read_part(&start_key, 1 << 20).unwrap();
             assert!((1..=3).contains(&dump.keys.len()));
             for entry in dump.keys {
                 assert!(entry.key.0[..] == [b'k', key_count] && entry.value.0 == value(key_count));

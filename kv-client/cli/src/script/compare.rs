@@ -1,7 +1,7 @@
 //! Parses a compare such as `mod("key") > "0"`.
 //!
 //! etcdctl needs double quotes or backquotes, and a space on each side of the operator. Here,
-//! single quotes or none work too, and spaces are free.
+//! single quotes or none work too, and spaces are optional.
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::Compare;
@@ -33,7 +33,7 @@ pub(super) fn parse(line: &str) -> Result<Compare, LineError> {
 
     let (value, rest) = parse_string(rest, char::is_whitespace)?;
     if !rest.is_empty() {
-        return Err(LineError::AfterCompare(rest.to_owned()));
+        return Err(LineError::TextAfterCompare(rest.to_owned()));
     }
 
     let (target, union) = parse_operand(target.trim(), value)?;

@@ -46,7 +46,8 @@ enum RequestLine {
     },
 }
 
-/// A parser for requests, which takes far longer to build than to use.
+/// Parses the requests of one transaction. The clap parser is reused, because building it takes far
+/// longer than parsing a line.
 pub(super) struct RequestParser {
     parser: clap::Command,
     /// The deletions so far that have a range end, but not `--range`.
@@ -80,7 +81,7 @@ impl RequestParser {
         // Text such as `a"b c"` is one word for a shell, but two here. The second would silently
         // become the end of a range.
         if line.has_space_in_inner_quotes && matches!(&line.words[0][..], b"get" | b"del") {
-            return Err(LineError::SplitQuotes);
+            return Err(LineError::SpaceInInnerQuotes);
         }
 
         if let Some(request) = parse_without_flags(&line.words) {
@@ -138,6 +139,7 @@ impl RequestParser {
         let mut normalized = Vec::new();
         let mut accepts_flags = true;
         for word in words {
+            // After `--`, all words are positional.
             accepts_flags &= word != b"--";
             match parse_bool_flag(command, &word) {
                 Some((flag, true)) if accepts_flags => normalized.push(flag),
@@ -184,21 +186,21 @@ fn parse_without_flags(words: &[Vec<u8>]) -> Option<Request> {
     }
 
     let key = Bytes::copy_from_slice(&arguments[0]);
-    let second = arguments.get(1).map(|word| Bytes::copy_from_slice(word));
+    let second_argument = arguments.get(1).map(|word| Bytes::copy_from_slice(word));
     Some(match &name[..] {
         b"get" => Request::RequestRange(RangeRequest {
             key,
-            range_end: second.unwrap_or_default(),
+            range_end: second_argument.unwrap_or_default(),
             ..Default::default()
         }),
         b"put" => Request::RequestPut(PutRequest {
             key,
-            value: second?,
+            value: second_argument?,
             ..Default::default()
         }),
         b"del" => Request::RequestDeleteRange(DeleteRangeRequest {
             key,
-            range_end: second.unwrap_or_default(),
+            range_end: second_argument.unwrap_or_default(),
             prev_kv: false,
         }),
         _ => return None,
@@ -208,21 +210,25 @@ fn parse_without_flags(words: &[Vec<u8>]) -> Option<Request> {
 /// The first paragraph of a clap error on one line, without the usage text.
 fn summarize_clap_error(error: &clap::Error) -> String {
     let text = error.to_string();
-    let first = text.split("\n\n").next().unwrap_or_default();
-    let first = first.strip_prefix("error: ").unwrap_or(first);
+    let paragraph = text.split("\n\n").next().unwrap_or_default();
+    let paragraph = paragraph.strip_prefix("error: ").unwrap_or(paragraph);
 
     match error.kind() {
         ErrorKind::InvalidSubcommand => {
             format!(
                 "{}, expected get, put or del",
-                first.replacen("subcommand", "request", 1)
+                paragraph.replacen("subcommand", "request", 1)
             )
         }
         ErrorKind::UnknownArgument => {
             format!(
-                "{first}; a key or value needs quotes if it has spaces, and -- before it if it begins with -"
+                "{paragraph}; a key or value needs quotes if it has spaces, and -- before it if it begins with -"
             )
         }
-        _ => first.lines().map(str::trim).collect::<Vec<_>>().join(" "),
+        _ => paragraph
+            .lines()
+            .map(str::trim)
+            .collect::<Vec<_>>()
+            .join(" "),
     }
 }

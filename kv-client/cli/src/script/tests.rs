@@ -1,4 +1,4 @@
-//! Transcripts: the text of a transaction, then the request or the error.
+//! Each test parses the text of a transaction, and checks the resulting request or error.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use kv_proto::etcdserverpb::{Compare, RequestOp};
 use super::read;
 use crate::lines::MemoryLines;
 
-fn transcript(text: &str) -> String {
+fn parse_and_format(text: &str) -> String {
     let prompt = None;
     let script = match read(&mut MemoryLines::new(text.as_bytes()), prompt) {
         Ok(script) => script,
@@ -61,7 +61,7 @@ fn format_op(op: &RequestOp) -> String {
 fn compares_and_both_branches_are_parsed() {
     let text = "mod(\"key1\") > \"0\"\nvalue(key2) != \"a b\"\n\nput key1 \"over \\\"it\\\"\"\nget k --prefix --limit 3\n\n\
                 del a b\nput k --lease=ff -- -1\n";
-    insta::assert_snapshot!(transcript(text), @r###"
+    insta::assert_snapshot!(parse_and_format(text), @r###"
     if   Mod b"key1" Greater ModRevision(0)
     if   Value b"key2" NotEqual Value(b"a b")
     then put b"key1" = b"over \"it\"" lease 0
@@ -74,7 +74,7 @@ fn compares_and_both_branches_are_parsed() {
 #[test]
 fn all_compare_targets_are_parsed() {
     let text = "ver(\"k\")=1\nversion(k) < 2\nc(k) > 3\ncreate( \"k\" ) != 4\nm(k) = 5\nval(k) = ''\nlease(k) = ff\n";
-    insta::assert_snapshot!(transcript(text), @r###"
+    insta::assert_snapshot!(parse_and_format(text), @r###"
     if   Version b"k" Equal Version(1)
     if   Version b"k" Less Version(2)
     if   Create b"k" Greater CreateRevision(3)
@@ -87,15 +87,15 @@ fn all_compare_targets_are_parsed() {
 
 #[test]
 fn parts_may_be_empty_or_missing() {
-    assert_eq!(transcript(""), "");
-    assert_eq!(transcript("\n\n\n\n"), "");
-    assert_eq!(transcript("\n\ndel a"), "else del b\"a\"..b\"\"\n");
+    assert_eq!(parse_and_format(""), "");
+    assert_eq!(parse_and_format("\n\n\n\n"), "");
+    assert_eq!(parse_and_format("\n\ndel a"), "else del b\"a\"..b\"\"\n");
 }
 
 #[test]
 fn quotes_and_escapes_are_decoded() {
     let text = "\nput its \"\\x00\\xff\\n\\\\\"\nput \"\" 'a \\n b'\n";
-    insta::assert_snapshot!(transcript(text), @r###"
+    insta::assert_snapshot!(parse_and_format(text), @r###"
     then put b"its" = b"\0\xff\n\\" lease 0
     then put b"" = b"a \\n b" lease 0
     "###);
@@ -105,7 +105,7 @@ fn quotes_and_escapes_are_decoded() {
 fn compares_have_three_kinds_of_quotes_or_none() {
     let text =
         "value(`k) \\n`) = `\"v\"`\nvalue(\"\\u00e9\") = 'a b'\nvalue(O'Brien) = {\"x\":1}\n";
-    insta::assert_snapshot!(transcript(text), @r###"
+    insta::assert_snapshot!(parse_and_format(text), @r###"
     if   Value b"k) \\n" Equal Value(b"\"v\"")
     if   Value b"\xc3\xa9" Equal Value(b"a b")
     if   Value b"O'Brien" Equal Value(b"{\"x\":1}")
@@ -115,7 +115,7 @@ fn compares_have_three_kinds_of_quotes_or_none() {
 #[test]
 fn other_spaces_separate_words_only_where_etcdctl_finds_no_request() {
     let text = "\ndel a\u{3000}z\nput a\u{a0}b c\u{3000}\nput a\u{3000}b\nget\u{a0}a\n";
-    insta::assert_snapshot!(transcript(text), @r###"
+    insta::assert_snapshot!(parse_and_format(text), @r###"
     then del b"a\xe3\x80\x80z"..b""
     then put b"a\xc2\xa0b" = b"c" lease 0
     then put b"a" = b"b" lease 0
@@ -127,7 +127,7 @@ fn other_spaces_separate_words_only_where_etcdctl_finds_no_request() {
 fn go_style_flags_are_accepted() {
     let text = "\nget k --prefix=true --limit 1 --limit=\"2\" --print-value-only\ndel k --prefix --prefix=false\n\
                 del a b --range\nput k -- --prev-kv=true\nput k -1\n";
-    insta::assert_snapshot!(transcript(text), @r###"
+    insta::assert_snapshot!(parse_and_format(text), @r###"
     then get b"k"..b"l" limit 2 keys_only false
     then del b"k"..b""
     then del b"a"..b"b"
@@ -166,7 +166,7 @@ fn errors_name_the_line() {
         "mod(k) > 0\r\rdel k\r",
         "\n\x1b[1mdel k\n",
     ] {
-        write!(out, "{text:?}\n  {}", transcript(text)).unwrap();
+        write!(out, "{text:?}\n  {}", parse_and_format(text)).unwrap();
     }
 
     insta::assert_snapshot!(out, @r###"

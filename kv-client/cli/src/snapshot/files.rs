@@ -8,7 +8,7 @@ use kv_backup::BackupError;
 
 use crate::exit::{Exit, Failure};
 
-/// The name of a file with a further ending.
+/// Adds an extension and keeps any existing one: `backup.db` becomes `backup.db.part`.
 pub(super) fn append_extension(file: &Path, extension: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".");
@@ -22,7 +22,7 @@ pub(super) fn rename_durably(temp_path: &Path, file: &Path) -> Result<(), Failur
     renamed.map_err(|error| write_failure(file, &error))
 }
 
-/// Makes the name of a file durable.
+/// Syncs the directory of `file`, which makes its creation or renaming durable.
 pub(super) fn sync_parent(file: &Path) -> io::Result<()> {
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
     File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
@@ -47,7 +47,7 @@ pub(crate) fn write_failure(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Other, message, UNWRITABLE_HINT)
 }
 
-/// A new file in this directory, of which nothing is left afterwards.
+/// Creates an unnamed file in `dir`, which is deleted when it is closed.
 pub(crate) fn create_temp_file(dir: &Path) -> Result<File, Failure> {
     kv_archive::scratch_file(dir).map_err(|error| {
         // The error begins with the directory.
@@ -56,8 +56,8 @@ pub(crate) fn create_temp_file(dir: &Path) -> Result<File, Failure> {
     })
 }
 
-/// Replaces the hint of a failed write to the system's temporary directory, which no argument
-/// selects.
+/// For a failed write to the system's temporary directory: suggests setting `TMPDIR`, because the
+/// user has passed no path that could be changed.
 pub(crate) fn suggest_tmpdir(mut failure: Failure) -> Failure {
     if is_write_failure(&failure) {
         failure.hint =

@@ -38,15 +38,15 @@ impl MemberFlags {
         self.name.as_deref().unwrap_or(DEFAULT_NAME)
     }
 
-    /// Whether flags are given that mean nothing without `--initial-cluster`. Release 0.1.1
-    /// accepted that, so it is no error.
+    /// Whether flags are given that mean nothing without `--initial-cluster`. This is not an error,
+    /// because release 0.1.1 accepted it.
     pub(super) fn is_missing_initial_cluster(&self) -> bool {
-        let others = [
+        let dependent_flags = [
             &self.name,
             &self.initial_advertise_peer_urls,
             &self.initial_cluster_token,
         ];
-        self.initial_cluster.is_none() && others.into_iter().any(Option::is_some)
+        self.initial_cluster.is_none() && dependent_flags.into_iter().any(Option::is_some)
     }
 
     /// The member to bootstrap. `None` without `--initial-cluster`: the node's flags then decide.
@@ -70,9 +70,9 @@ impl MemberFlags {
             .split(',')
             .map(|url| normalize_peer_url(url, "--initial-advertise-peer-urls"));
         let advertised = advertised.collect::<Result<Vec<_>, _>>()?;
-        if !contains_all_urls(listed_urls, &advertised)
-            || !contains_all_urls(&advertised, listed_urls)
-        {
+        let are_same_urls = contains_all_urls(listed_urls, &advertised)
+            && contains_all_urls(&advertised, listed_urls);
+        if !are_same_urls {
             let listed_urls = listed_urls.join(",");
             return Err(invalid_flags_failure(
                 format!(
@@ -94,7 +94,7 @@ impl MemberFlags {
     }
 }
 
-/// Parses `--initial-cluster`.
+/// Parses `--initial-cluster` into the peer URLs of each member, by name.
 fn parse_initial_cluster(list: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
     let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut urls = BTreeSet::new();
@@ -118,8 +118,8 @@ fn parse_initial_cluster(list: &str) -> Result<BTreeMap<String, Vec<String>>, Fa
         members.entry(name.to_owned()).or_default().push(url);
     }
 
-    // The first entry of the log must be the same on all founders, in whatever order they were
-    // given the URLs.
+    // The first log entry lists these URLs. It must be the same on all initial members, even if
+    // their flags list the URLs in different orders.
     members.values_mut().for_each(|urls| urls.sort());
     Ok(members)
 }

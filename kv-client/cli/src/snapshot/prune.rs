@@ -1,9 +1,10 @@
 //! `snapshot prune`: deletes old backups that later ones supersede.
 //!
-//! Each backup is compared with the next one rather than the newest, because compaction gradually
-//! removes the write times that show whether one continues the other. If the next one does not
-//! continue it, it is the last copy of its history. A marker file records that, so that later runs
-//! need not compare it again.
+//! A backup supersedes an older one if it continues the same history; a restore in between can
+//! break that. The write times of revisions show whether it does. Compaction gradually removes
+//! them, so each backup is compared with the next one rather than the newest. A backup that is not
+//! superseded is the last copy of its history. A marker file records that, so that later runs need
+//! not compare it again.
 
 use std::fs::{self, File};
 use std::num::NonZeroUsize;
@@ -22,7 +23,7 @@ pub(super) const HELP: &str = "\
 A backup is deleted only if a later one is intact and continues its history. Otherwise it gets the marker FILE.keep. \
 Files with a marker are neither counted nor deleted. Nor are damaged, compressed or encrypted files.";
 
-/// The ending of a marker's name.
+/// The extension of the marker file that protects a backup from pruning.
 const MARKER_EXTENSION: &str = "keep";
 
 /// Arguments of `snapshot prune`.
@@ -55,12 +56,13 @@ pub(super) fn run(args: &PruneArgs) -> CommandResult {
 
     let mut expired = intact.peekable();
     while let Some(older) = expired.next() {
-        delete_or_mark(&older, expired.peek().unwrap_or(&oldest_kept))?;
+        delete_or_mark_to_keep(&older, expired.peek().unwrap_or(&oldest_kept))?;
     }
     Ok(Exit::Ok)
 }
 
-/// The regular files without a marker. Each appears once, or it would supersede itself.
+/// The regular files without a marker. Duplicates are removed, because a file that is listed twice
+/// would supersede itself.
 fn prunable_files(files: &[PathBuf]) -> Result<Vec<&Path>, Failure> {
     let mut seen = std::collections::BTreeSet::new();
     let mut backups = Vec::new();
@@ -99,7 +101,10 @@ fn ok_or_warn<T>(path: &Path, result: Result<T, BackupError>) -> Option<T> {
     result.ok()
 }
 
-fn delete_or_mark(older: &VerifiedBackup<'_>, newer: &VerifiedBackup<'_>) -> Result<(), Failure> {
+fn delete_or_mark_to_keep(
+    older: &VerifiedBackup<'_>,
+    newer: &VerifiedBackup<'_>,
+) -> Result<(), Failure> {
     let display_path = Plain(older.path.display());
     let is_superseded = supersedes(
         &newer.database,

@@ -18,6 +18,7 @@ use super::restore::{default_data_dir, mark_restore_unfinished};
 /// Makes a parser accept any value or none, except for the flags that select the directory.
 pub(crate) fn make_lenient(parser: Command) -> Command {
     let relax = |arg: Arg| {
+        // Ignore environment variables and dependencies between flags, which could also fail.
         let arg = arg.env(None::<&str>).requires(Resettable::<Id>::Reset);
         if !arg.get_action().takes_values() || matches!(arg.get_id().as_str(), "data_dir" | "name")
         {
@@ -48,8 +49,8 @@ fn restore_target_dir(matches: &ArgMatches) -> Option<PathBuf> {
         .subcommand_matches("snapshot")?
         .subcommand_matches("restore")?;
 
-    // A script that has found no backup may go on to start a new cluster. So without a file, the
-    // directory is marked only with `--must-exist`.
+    // A script that finds no backup passes no file, and may then want to start a new cluster in the
+    // directory. So without a file, the directory is marked only with `--must-exist`.
     let has_backup = restore
         .get_one::<OsString>("file")
         .is_some_and(|file| !file.is_empty());

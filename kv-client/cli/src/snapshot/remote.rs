@@ -25,9 +25,9 @@ pub(super) fn as_url(file: &Path) -> Option<&str> {
     file.to_str().filter(|text| is_url(text))
 }
 
-/// What is at a place that a command line names.
+/// The kind of source that a file argument refers to.
 pub(super) enum BackupLocation {
-    /// Anything that can be opened as it is.
+    /// A local path, which needs no download or decryption.
     Local,
     /// A backup that has been downloaded or decrypted.
     TempCopy(File),
@@ -36,25 +36,25 @@ pub(super) enum BackupLocation {
     Archive(Archive),
 }
 
-/// Finds out what `file` names, and downloads or decrypts it if necessary. The result of that is a
-/// temporary file without a name in `dir`.
-pub(super) async fn open(
+/// Finds out what `file` names, and downloads or decrypts it if necessary. The copy is an
+/// unnamed temporary file in `temp_dir`.
+pub(super) async fn fetch(
     file: &Path,
     read_flags: &ReadFlags,
-    dir: &Path,
+    temp_dir: &Path,
 ) -> Result<BackupLocation, Failure> {
     let opened = match as_url(file) {
         Some(url) => {
             let archive = read_flags.open(url)?;
-            let Some(bytes) = archive.size_of(OBJECT_AT_URL).await? else {
+            let Some(total_bytes) = archive.size_of(OBJECT_AT_URL).await? else {
                 return Ok(BackupLocation::Archive(archive));
             };
 
-            let copy = scratch_file(dir).map_err(ArchiveError::from)?;
+            let copy = scratch_file(temp_dir).map_err(ArchiveError::from)?;
             let progress = StepProgress::new();
             archive
-                .download(OBJECT_AT_URL, bytes, &copy, &|done| {
-                    progress.show("downloading", done, bytes)
+                .download(OBJECT_AT_URL, total_bytes, &copy, &|done_bytes| {
+                    progress.show("downloading", done_bytes, total_bytes)
                 })
                 .await?;
             Some(copy)
@@ -68,11 +68,11 @@ pub(super) async fn open(
     let mut head = [0; 32];
     match opened {
         Some(encrypted) if encrypted.read_exact_at(&mut head, 0).is_ok() && is_encrypted(&head) => {
-            let plain = scratch_file(dir).map_err(ArchiveError::from)?;
+            let decrypted = scratch_file(temp_dir).map_err(ArchiveError::from)?;
             read_flags
                 .load_identities()?
-                .decrypt(rewind(encrypted)?, BufWriter::new(&plain))?;
-            Ok(BackupLocation::TempCopy(rewind(plain)?))
+                .decrypt(rewind(encrypted)?, BufWriter::new(&decrypted))?;
+            Ok(BackupLocation::TempCopy(rewind(decrypted)?))
         }
         Some(copy) if as_url(file).is_some() => Ok(BackupLocation::TempCopy(rewind(copy)?)),
         _ => Ok(BackupLocation::Local),

@@ -46,7 +46,7 @@ pub struct Restore {
     data_dir: Option<PathBuf>,
     /// Number of revisions to skip; use more than were written since the backup, so that clients
     /// read everything again
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = GroupedDigitsParser(clap::value_parser!(i64).range(0..=BUMP_MAX)))]
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = GroupedDigitsParser(clap::value_parser!(i64).range(0..=BUMP_REVISION_MAX)))]
     bump_revision: i64,
     /// Mark the skipped revisions as compacted, which --bump-revision always does
     #[arg(long, hide = true, requires = "bump_revision")]
@@ -70,7 +70,7 @@ pub struct Restore {
 }
 
 /// More revisions than any cluster has.
-const BUMP_MAX: i64 = 1 << 60;
+const BUMP_REVISION_MAX: i64 = 1 << 60;
 /// The database in a data directory of etcd.
 const ETCD_DATABASE: &str = "member/snap/db";
 /// The write-ahead log in a data directory of etcd.
@@ -114,7 +114,7 @@ pub(super) fn default_data_dir(name: &str) -> PathBuf {
 
 pub(super) async fn run(args: &Restore) -> CommandResult {
     let data_dir = &args.target_dir();
-    let unfinished = begin_restore(data_dir)?;
+    let pending_restore = begin_restore(data_dir)?;
 
     let bootstrap_member = args
         .member
@@ -126,12 +126,13 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
         );
     }
 
-    let checked = match populate_data_dir(args, data_dir, &unfinished).await {
+    let checked = match populate_data_dir(args, data_dir, &pending_restore).await {
         Ok(checked) => checked,
         Err(RestoreError::NoBackup(mut failure)) if !args.must_exist => {
-            // `abort` returns whether it has removed the mark that keeps a node from starting on
-            // the directory. It does not remove a mark that an earlier attempt has left.
-            if unfinished.abort() {
+            // `abort` removes the mark that keeps a node from starting on the directory, unless an
+            // earlier attempt has left it.
+            let is_mark_removed = pending_restore.abort();
+            if is_mark_removed {
                 failure.hint +=
                     "; a node would now start without data, which --must-exist prevents";
                 return Err(failure);
@@ -148,7 +149,7 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
         saved.map_err(|error| write_failure(&Founder::file(data_dir), &error))?;
     }
     // Under sudo, `hand_over` gives the new files to the owner of the directory.
-    let finished = private::hand_over(data_dir).and_then(|()| unfinished.finish());
+    let finished = private::hand_over(data_dir).and_then(|()| pending_restore.finish());
     finished.map_err(|error| write_failure(data_dir, &error))?;
 
     print_origin_warning(&checked.origin);
@@ -171,7 +172,7 @@ pub(super) async fn run(args: &Restore) -> CommandResult {
 /// the file into which the backup is copied.
 fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
     let display_path = data_dir.display();
-    let unfinished = PendingRestore::begin(data_dir).map_err(|error| match error {
+    let pending_restore = PendingRestore::begin(data_dir).map_err(|error| match error {
         BeginRestoreError::NotEmpty if data_dir.join(RESTORE_FILE).exists() => Failure::usage(
             format!("{display_path} is not empty: it contains a finished restore"),
             "start the node on it, or choose a new or empty directory with --data-dir",
@@ -187,12 +188,12 @@ fn begin_restore(data_dir: &Path) -> Result<PendingRestore, Failure> {
         BeginRestoreError::Io(error) => write_failure(data_dir, &error),
     })?;
 
-    // Remove other users' access. That can fail if one of them owns the directory, as with a
+    // `shut` removes other users' access. It can fail if one of them owns the directory, as with a
     // mounted volume. The files in it are private in any case.
     let _ = private::shut(data_dir, |name| name.starts_with(RESTORE_FILE));
     // If this attempt fails under sudo, the owner of the directory must be able to repeat it.
     private::hand_over(data_dir).map_err(|error| write_failure(data_dir, &error))?;
-    Ok(unfinished)
+    Ok(pending_restore)
 }
 
 /// Marks a missing or empty directory for a restore that was rejected. The caller reports that
@@ -225,17 +226,19 @@ impl From<Failure> for RestoreError {
     }
 }
 
-/// Writes the backup and the changes to it, and checks the backup.
+/// Copies the backup into the data directory, checks it, and records `--bump-revision`.
 async fn populate_data_dir(
     args: &Restore,
     data_dir: &Path,
-    unfinished: &PendingRestore,
+    pending_restore: &PendingRestore,
 ) -> Result<CheckedBackup, RestoreError> {
-    let checked = match remote::open(&args.file, &args.read, data_dir).await? {
+    let checked = match remote::fetch(&args.file, &args.read, data_dir).await? {
         BackupLocation::Archive(archive) => {
-            restore_from_archive(args, &archive, data_dir, unfinished).await?
+            restore_from_archive(args, &archive, data_dir, pending_restore).await?
         }
-        BackupLocation::TempCopy(fetched) => restore_from_backup(args, Some(fetched), unfinished)?,
+        BackupLocation::TempCopy(temp_copy) => {
+            restore_from_backup(args, Some(temp_copy), pending_restore)?
+        }
         BackupLocation::Local => match args.file.symlink_metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(RestoreError::NoBackup(read_failure(
@@ -243,7 +246,10 @@ async fn populate_data_dir(
                     error.into(),
                 )));
             }
-            _ => restore_from_backup(args, None, unfinished)?,
+            _ => {
+                let temp_copy = None;
+                restore_from_backup(args, temp_copy, pending_restore)?
+            }
         },
     };
 
@@ -251,15 +257,15 @@ async fn populate_data_dir(
     Ok(checked)
 }
 
-/// Writes a point of an archive to `unfinished`, and checks it.
+/// Writes the archive's state at `--to` to `pending_restore` as a backup, and checks it.
 async fn restore_from_archive(
     args: &Restore,
     archive: &Archive,
     data_dir: &Path,
-    unfinished: &PendingRestore,
+    pending_restore: &PendingRestore,
 ) -> Result<CheckedBackup, RestoreError> {
     let restored = args.read.restore(archive, args.to, data_dir).await;
-    // `remote::open` assumes that a URL is an archive if no backup is stored at it. If the archive
+    // `remote::fetch` assumes that a URL is an archive if no backup is stored at it. If the archive
     // has no timelines either, there is nothing at that URL.
     if restored.is_err()
         && archive
@@ -277,30 +283,31 @@ async fn restore_from_archive(
 
     let progress_display = StepProgress::new();
     let written = restored.write(
-        io::BufWriter::new(unfinished.file()),
+        io::BufWriter::new(pending_restore.file()),
         &|step, bytes, total| progress_display.show(step, bytes, total),
     );
     written.map_err(Failure::from)?;
     drop(progress_display);
 
     // Record which history the restored cluster continues.
-    restored
-        .parent()
+    let parent_history = restored.parent();
+    parent_history
         .save(data_dir)
         .map_err(|error| write_failure(&ParentHistory::file_path(data_dir), &error))?;
 
-    errln!("Read {} from the archive", restored.reached);
+    let restored_point = &restored.reached;
+    errln!("Read {restored_point} from the archive");
     if args.bump_revision > 0 {
-        warn_of_used_revisions(archive, restored.reached.revision + args.bump_revision).await;
+        warn_if_bump_is_too_small(archive, restored_point.revision + args.bump_revision).await;
     }
-    Ok(check_copy(unfinished, &unfinished.path())?)
+    Ok(check_copy(pending_restore, &pending_restore.path())?)
 }
 
-/// Warns if a timeline of the archive has already reached `bumped`, the restored revision after
-/// `--bump-revision`. A watcher reads everything again only if that revision exceeds all that it
-/// has seen, even on a cluster from an earlier restore. This is only a warning, because other
+/// Warns if a timeline of the archive has already reached `bumped_revision`, the restored revision
+/// after `--bump-revision`. A watcher reads everything again only if that revision exceeds all that
+/// it has seen, even on a cluster from an earlier restore. This is only a warning, because other
 /// members that were restored with the same bump may already be running.
-async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
+async fn warn_if_bump_is_too_small(archive: &Archive, bumped_revision: i64) {
     let timelines = match archive.timelines().await {
         Ok(timelines) => timelines,
         Err(error) => {
@@ -311,23 +318,27 @@ async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
         }
     };
 
-    let ends = timelines
-        .iter()
-        .filter_map(|timeline| Some((timeline.head.as_ref()?.to.revision, timeline.number)));
-    if let Some((end, number)) = ends.max().filter(|(end, _)| *end >= bumped) {
+    let timeline_ends = timelines.iter().filter_map(|timeline| {
+        let last_revision = timeline.head.as_ref()?.to.revision;
+        Some((last_revision, timeline.number))
+    });
+    if let Some((end, number)) = timeline_ends
+        .max()
+        .filter(|(end, _)| *end >= bumped_revision)
+    {
         errln!(
-            "warning: timeline {number} has reached revision {end}, so its watchers can miss changes after revision {bumped}; \
+            "warning: timeline {number} has reached revision {end}, so its watchers can miss changes after revision {bumped_revision}; \
              restore all members with a larger --bump-revision"
         );
     }
 }
 
-/// Copies a single backup to `unfinished`. `fetched` is its plain copy, if it was elsewhere or
-/// encrypted.
+/// Copies a single backup to `pending_restore`. `temp_copy` is the downloaded or
+/// decrypted backup, if it was remote or encrypted.
 fn restore_from_backup(
     args: &Restore,
-    fetched: Option<File>,
-    unfinished: &PendingRestore,
+    temp_copy: Option<File>,
+    pending_restore: &PendingRestore,
 ) -> Result<CheckedBackup, Failure> {
     if args.to.is_some() || args.read.timeline.is_some() {
         return Err(Failure::usage(
@@ -340,20 +351,24 @@ fn restore_from_backup(
     }
 
     let database = args.file.join(ETCD_DATABASE);
-    let is_directory = database.exists();
-    let file = if is_directory { &database } else { &args.file };
-    let source = match fetched {
-        Some(fetched) => BackupSource::from_file(Ok(fetched), file)?,
+    let is_etcd_data_dir = database.exists();
+    let file = if is_etcd_data_dir {
+        &database
+    } else {
+        &args.file
+    };
+    let source = match temp_copy {
+        Some(temp_copy) => BackupSource::from_file(Ok(temp_copy), file)?,
         None => BackupSource::open(file)?,
     };
     source.lock()?;
-    if is_directory && !args.skip_hash_check {
+    if is_etcd_data_dir && !args.skip_hash_check {
         check_log_is_applied(&args.file)?;
     }
 
-    let checked = copy_and_check(source, file, unfinished, args.skip_hash_check)?;
+    let checked = copy_and_check(source, file, pending_restore, args.skip_hash_check)?;
     // The database in a data directory of etcd never has a hash.
-    if !(checked.has_hash || is_directory || args.skip_hash_check) {
+    if !(checked.has_hash || is_etcd_data_dir || args.skip_hash_check) {
         return Err(Failure::usage(
             format!(
                 "{} has no hash, so damage would not be noticed",
@@ -365,26 +380,26 @@ fn restore_from_backup(
     Ok(checked)
 }
 
-/// Copies the backup from `file` to `unfinished`, and checks the copy.
+/// Copies the backup from `file` to `pending_restore`, and checks the copy.
 fn copy_and_check(
     source: BackupSource<'_>,
     file: &Path,
-    unfinished: &PendingRestore,
+    pending_restore: &PendingRestore,
     skip_hash: bool,
 ) -> Result<CheckedBackup, Failure> {
-    let path = unfinished.path();
-    source.copy_to(unfinished.file(), &path)?;
+    let path = pending_restore.path();
+    source.copy_to(pending_restore.file(), &path)?;
     if skip_hash && matches!(Backup::open(&path), Ok(Backup::Etcd(_))) {
-        // What is left can then be read like a copy of etcd's database.
-        etcd::remove_hash(unfinished.file()).map_err(|error| write_failure(&path, &error))?;
+        // Without its trailing hash, the file is accepted like a raw copy of etcd's database.
+        etcd::remove_hash(pending_restore.file()).map_err(|error| write_failure(&path, &error))?;
     }
-    check_copy(unfinished, file)
+    check_copy(pending_restore, file)
 }
 
 /// Checks the backup in the data directory. An error names `source`.
-fn check_copy(unfinished: &PendingRestore, source: &Path) -> Result<CheckedBackup, Failure> {
-    let copy = unfinished.file().try_clone();
-    let copy = copy.map_err(|error| write_failure(&unfinished.path(), &error))?;
+fn check_copy(pending_restore: &PendingRestore, source: &Path) -> Result<CheckedBackup, Failure> {
+    let copy = pending_restore.file().try_clone();
+    let copy = copy.map_err(|error| write_failure(&pending_restore.path(), &error))?;
     check_backup(copy, &byte_progress_bar("checking")).map_err(|error| read_failure(source, error))
 }
 
@@ -445,11 +460,11 @@ fn check_log_is_applied(etcd_dir: &Path) -> Result<(), Failure> {
     })?;
 
     let input = File::open(&database).map_err(|error| database_failure(error.into()))?;
-    let applied = etcd::Database::open(input)
+    let applied_index = etcd::Database::open(input)
         .and_then(|database| database.check())
         .map_err(database_failure)?
         .applied;
-    if last_index <= applied {
+    if last_index <= applied_index {
         return Ok(());
     }
 
@@ -488,7 +503,7 @@ fn save_revision_bump(
 }
 
 /// The first free client port whose next port is free as well, because a restored node is often
-/// tried beside others.
+/// tested on a machine that already runs other nodes.
 fn find_free_port() -> u16 {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     (CLIENT_PORT..u16::MAX)
@@ -508,7 +523,7 @@ mod tests {
         let records = std::iter::empty::<Result<_, Infallible>>;
         etcd::write(&etcd::State::default(), records, &mut |piece, _| {
             bytes.extend(piece);
-            true
+            true // Continue writing.
         })
         .unwrap();
 

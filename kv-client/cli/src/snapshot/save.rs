@@ -45,7 +45,8 @@ pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
     print_status(global, &checked)
 }
 
-/// Saves and checks a backup while something else is on the screen. Returns its size in bytes.
+/// Saves and checks a backup without printing anything, for use in `top`. Returns its size in
+/// bytes.
 pub(crate) async fn save_silently(
     client: &Client,
     endpoint: &str,
@@ -59,43 +60,52 @@ async fn save_to_file(
     client: &Client,
     endpoint: &str,
     file: &Path,
-    progress: fn(&'static str) -> ProgressBar,
+    new_progress_bar: fn(&'static str) -> ProgressBar,
 ) -> Result<CheckedBackup, Failure> {
     let file = &resolve_regular_file(file)?;
     let temp_path = append_extension(file, "part");
     let out = private::create(&temp_path).map_err(|error| write_failure(&temp_path, &error))?;
     let _cleanup = RemoveOnDrop(&temp_path);
-    download(client, endpoint, &out, &temp_path, progress("saving")).await?;
+    download(
+        client,
+        endpoint,
+        &out,
+        &temp_path,
+        new_progress_bar("saving"),
+    )
+    .await?;
 
     // Checks the file on disk, not the bytes in memory.
     let path_to_check = temp_path.clone();
-    let checked =
-        run_blocking(move || check_backup(File::open(path_to_check)?, &progress("checking"))).await;
+    let checked = run_blocking(move || {
+        check_backup(File::open(path_to_check)?, &new_progress_bar("checking"))
+    })
+    .await;
     let checked = checked.map_err(|error| read_failure(&temp_path, error))?;
 
     rename_durably(&temp_path, file)?;
     Ok(checked)
 }
 
-/// Uploads a backup once it has been checked, in the directory for temporary files.
+/// Downloads a backup to a temporary file, checks it, and then uploads it to `url`.
 async fn save_to_url(client: &Client, endpoint: &str, url: &str) -> Result<CheckedBackup, Failure> {
-    let object = crate::archive::ReadFlags::default().open(url)?;
+    let destination = crate::archive::ReadFlags::default().open(url)?;
     let dir = std::env::temp_dir();
 
     // A URL with timelines, the histories that clusters have uploaded, is a continuous archive.
-    // Credentials for backups need not allow a list, so an error does not stop the backup.
-    if object
+    // The credentials may not allow listing objects, so an error does not stop the backup.
+    if destination
         .timelines()
         .await
         .is_ok_and(|timelines| !timelines.is_empty())
     {
         return Err(Failure::usage(
-            format!("{object} is an archive, which a backup of the same name would hide"),
+            format!("{destination} is an archive, which a backup of the same name would hide"),
             "nothing was saved; choose a different URL, such as one that ends in .db",
         ));
     }
 
-    if let Some(file) = object.local_path() {
+    if let Some(file) = destination.local_path() {
         // A `file://` URL is written directly, because `object_store` would make it world-readable.
         return save_to_file(client, endpoint, file, byte_progress_bar).await;
     }
@@ -111,11 +121,11 @@ async fn save_to_url(client: &Client, endpoint: &str, url: &str) -> Result<Check
     let checked = check_backup(copy, &byte_progress_bar("checking"))
         .map_err(|error| read_failure(Path::new(url), error))?;
 
-    remote::upload(file, &object).await?;
+    remote::upload(file, &destination).await?;
     Ok(checked)
 }
 
-/// Removes what is left of a backup that has failed or was cancelled, because it could keep the
+/// Removes the partial file of a backup that has failed or was cancelled, because it could keep the
 /// disk full.
 struct RemoveOnDrop<'a>(&'a Path);
 
@@ -135,11 +145,11 @@ pub(crate) async fn download(
     path: &Path,
     progress: ProgressBar,
 ) -> Result<(), Failure> {
-    let mut parts = client.snapshot(endpoint).await?;
+    let mut stream = client.snapshot(endpoint).await?;
     let io_failure = |error| write_failure(path, &error);
     let mut out = BufWriter::new(out);
 
-    while let Some(part) = parts.part().await? {
+    while let Some(part) = stream.part().await? {
         out.write_all(&part.blob).map_err(io_failure)?;
         progress.inc(part.blob.len() as u64);
         progress.set_length(progress.position() + part.remaining_bytes);
@@ -156,15 +166,15 @@ pub(crate) async fn download(
         .map_err(io_failure)
 }
 
-/// Runs slow work with files on another thread, so that `top` can draw and read keys in the
-/// meantime.
+/// Runs slow work with files on another thread, so that `top` can draw and handle key presses in
+/// the meantime.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let result = tokio::task::spawn_blocking(work).await;
     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-/// The file to replace, with links resolved. Devices and pipes are rejected, because they would be
-/// lost.
+/// The file to replace, with links resolved. Devices and pipes are rejected, because the final
+/// rename would replace them with a regular file.
 fn resolve_regular_file(file: &Path) -> Result<PathBuf, Failure> {
     match fs::canonicalize(file) {
         Ok(resolved) if resolved.is_file() => Ok(resolved),

@@ -1,17 +1,16 @@
 //! Opens a backup from a file or a pipe, plain or packed. The format is detected from the contents,
 //! not the name.
 //!
-//! A database begins with its length. So nothing is written before it is known to be one that fits
-//! on the disk, and a stream is cut off when it goes far beyond that length.
-//!
-//! `Beginning` is the parsed header of a backup, in etcd's format or in Quorate's legacy one.
+//! The header of an etcd database gives its length. So nothing is written until the header shows
+//! that the input is a backup that fits on the disk, and a stream that goes far beyond that length
+//! is rejected.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
-use kv_backup::{BackupError, Beginning, legacy};
+use kv_backup::{BackupError, Beginning as BackupHeader, legacy};
 use zip::read::{ZipReadOptions, read_zipfile_from_stream_with_options};
 use zip::{ZipArchive, result::ZipResult};
 
@@ -19,11 +18,11 @@ use super::{byte_progress_bar, create_temp_file, read_failure, write_failure};
 use crate::exit::{Exit, Failure};
 use crate::text::format_size;
 
-/// etcd allocates its file ahead: up to twice what it uses, or in steps of 16 MiB. A stream may be
-/// this much longer than twice its pages.
-const AHEAD_BYTES_MAX: u64 = 32 << 20;
-/// The most files in a zip archive. Each is looked into, because installers pack their own files
-/// beside the backup.
+/// etcd preallocates its file, by doubling it or in steps of 16 MiB. A stream may therefore exceed
+/// twice the length in its header by this much.
+const PREALLOCATION_BYTES_MAX: u64 = 32 << 20;
+/// The most files in a zip archive. Each one is inspected, because some tools pack other files
+/// together with the backup.
 const ZIP_FILES_MAX: usize = 1_000;
 /// Bytes that are copied at a time.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -54,17 +53,21 @@ const fn pack_format(
     }
 }
 
-const GZIP: PackFormat = pack_format("gzip", b"\x1f\x8b", 0, "gzip -d");
-const ZIP: PackFormat = pack_format("zip", b"PK\x03\x04", 0, "unzip");
+/// The offset of magic bytes with which a file begins.
+const AT_START: usize = 0;
+const TAR_MAGIC_OFFSET: usize = 257;
+
+const GZIP: PackFormat = pack_format("gzip", b"\x1f\x8b", AT_START, "gzip -d");
+const ZIP: PackFormat = pack_format("zip", b"PK\x03\x04", AT_START, "unzip");
 const PACK_FORMATS: [PackFormat; 8] = [
     GZIP,
     ZIP,
-    pack_format("zstd", b"\x28\xb5\x2f\xfd", 0, "zstd -d"),
-    pack_format("xz", b"\xfd7zXZ\0", 0, "xz -d"),
-    pack_format("bzip2", b"BZh", 0, "bzip2 -d"),
-    pack_format("lz4", b"\x04\x22\x4d\x18", 0, "lz4 -d"),
-    pack_format("7-Zip", b"7z\xbc\xaf\x27\x1c", 0, "7z x"),
-    pack_format("tar", b"ustar", 257, "tar -xf"),
+    pack_format("zstd", b"\x28\xb5\x2f\xfd", AT_START, "zstd -d"),
+    pack_format("xz", b"\xfd7zXZ\0", AT_START, "xz -d"),
+    pack_format("bzip2", b"BZh", AT_START, "bzip2 -d"),
+    pack_format("lz4", b"\x04\x22\x4d\x18", AT_START, "lz4 -d"),
+    pack_format("7-Zip", b"7z\xbc\xaf\x27\x1c", AT_START, "7z x"),
+    pack_format("tar", b"ustar", TAR_MAGIC_OFFSET, "tar -xf"),
 ];
 
 impl PackFormat {
@@ -116,7 +119,7 @@ impl BackupSource<'_> {
     }
 
     /// Locks the file against etcd. Fails if etcd is already using it. Other errors are ignored,
-    /// because they do not show that.
+    /// because they do not mean that the file is in use.
     pub(super) fn lock(&self) -> Result<(), Failure> {
         match self.file.try_lock_shared() {
             Err(TryLockError::WouldBlock) => Err(Failure::new(
@@ -130,7 +133,8 @@ impl BackupSource<'_> {
 
     /// The length, if this is a regular file that needs no unpacking.
     fn plain_length(&self) -> Option<u64> {
-        self.length.filter(|_| Beginning::of(&self.head).is_some())
+        self.length
+            .filter(|_| BackupHeader::of(&self.head).is_some())
     }
 
     /// The backup as a plain file: the source itself, or else a copy in the directory for temporary
@@ -146,8 +150,8 @@ impl BackupSource<'_> {
         Ok(copy)
     }
 
-    /// Writes the plain backup to a file at `out_path`, without checking it. For a file without a
-    /// name, that is its directory.
+    /// Writes the plain backup to a file at `out_path`, without checking it. If `out` has no
+    /// name, `out_path` is its directory.
     pub(super) fn copy_to(self, out: &File, out_path: &Path) -> Result<(), Failure> {
         let transfer = BackupTransfer {
             source_path: self.path,
@@ -161,12 +165,14 @@ impl BackupSource<'_> {
                 .map_err(|error| write_failure(out_path, &error));
         }
 
+        let is_regular_file = self.length.is_some();
         let stream = self.head.as_slice().chain(&self.file);
         if GZIP.matches_magic(&self.head) {
             transfer.copy_stream(MultiGzDecoder::new(stream), Some(&GZIP))
         } else if !ZIP.matches_magic(&self.head) {
-            transfer.copy_stream(stream, None)
-        } else if self.length.is_some() {
+            let pack_format = None;
+            transfer.copy_stream(stream, pack_format)
+        } else if is_regular_file {
             transfer.copy_from_zip(&self.file)
         } else {
             transfer.copy_from_piped_zip(&self.head, stream)
@@ -193,7 +199,7 @@ impl BackupTransfer<'_> {
 
         let head = read_head(&mut input).map_err(|error| to_failure(error.into()))?;
         let header =
-            Beginning::of(&head).ok_or_else(|| self.not_a_backup_failure(&head, format))?;
+            BackupHeader::of(&head).ok_or_else(|| self.not_a_backup_failure(&head, format))?;
 
         let mut tee = TeeReader::new(
             head.as_slice().chain(input),
@@ -202,12 +208,12 @@ impl BackupTransfer<'_> {
         );
         let copied = match header {
             // A legacy backup has no length in its header; only its frames show where it ends.
-            Beginning::Legacy => {
+            BackupHeader::Legacy => {
                 legacy::check(BufReader::with_capacity(CHUNK_BYTES, &mut tee)).map(drop)
             }
             _ => tee.drain().map_err(BackupError::Io),
         };
-        copied.map_err(|error| tee.failure.unwrap_or_else(|| to_failure(error)))
+        copied.map_err(|error| tee.write_failure.unwrap_or_else(|| to_failure(error)))
     }
 
     /// Copies the only backup in an archive.
@@ -242,8 +248,8 @@ impl BackupTransfer<'_> {
         self.copy_stream(archive.by_index(index).map_err(to_failure)?, Some(&ZIP))
     }
 
-    /// An archive lists its files at its end, so it is stored first. Its first file decides how
-    /// long it may be.
+    /// A zip archive has its index at the end, so a piped one is first saved to a temporary file.
+    /// The header of its first entry determines the size limit.
     fn copy_from_piped_zip(self, head: &[u8], stream: impl Read) -> Result<(), Failure> {
         // `out_path` may be a file or a directory.
         let dir = self.out_path.ancestors().find(|path| path.is_dir());
@@ -262,28 +268,28 @@ impl BackupTransfer<'_> {
         );
         let stored = tee.drain();
         stored.map_err(|error| {
-            tee.failure
+            tee.write_failure
                 .unwrap_or_else(|| read_failure(self.source_path, error.into()))
         })?;
 
         self.copy_from_zip(archive)
     }
 
-    /// The most bytes to accept from a stream with this beginning.
-    fn stream_limit_bytes(self, header: Option<Beginning>) -> Result<u64, Failure> {
+    /// The most bytes to accept from a stream with this header.
+    fn stream_limit_bytes(self, header: Option<BackupHeader>) -> Result<u64, Failure> {
         Ok(match header {
-            Some(Beginning::Etcd { bytes }) => {
+            Some(BackupHeader::Etcd { bytes }) => {
                 self.check_space(bytes)?;
                 bytes
                     .saturating_mul(2)
-                    .saturating_add(AHEAD_BYTES_MAX)
+                    .saturating_add(PREALLOCATION_BYTES_MAX)
                     .min(self.free_bytes())
             }
             // Use at most half of the free space, because a node needs as much space again to start
             // from the restored backup.
             Some(_) => self.free_bytes() / 2,
             // The first file of a piped zip archive is not a backup, so no length is known.
-            None => AHEAD_BYTES_MAX,
+            None => PREALLOCATION_BYTES_MAX,
         })
     }
 
@@ -368,8 +374,9 @@ struct TeeReader<'a, R> {
     transfer: BackupTransfer<'a>,
     bytes_read: u64,
     bytes_max: u64,
-    /// The cause of an error that is not one of the input.
-    failure: Option<Failure>,
+    /// Why writing has failed or the limit was exceeded. `Read` can only return an `io::Error`, so
+    /// the caller takes the details from here.
+    write_failure: Option<Failure>,
 }
 
 impl<'a, R: Read> TeeReader<'a, R> {
@@ -379,7 +386,7 @@ impl<'a, R: Read> TeeReader<'a, R> {
             transfer,
             bytes_read: 0,
             bytes_max,
-            failure: None,
+            write_failure: None,
         }
     }
 
@@ -410,8 +417,8 @@ impl<'a, R: Read> TeeReader<'a, R> {
 impl<R: Read> Read for TeeReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
-        self.failure = self.write_chunk(&buffer[..length]).err();
-        match self.failure {
+        self.write_failure = self.write_chunk(&buffer[..length]).err();
+        match self.write_failure {
             Some(_) => Err(io::ErrorKind::Other.into()),
             None => Ok(length),
         }
@@ -435,7 +442,7 @@ fn copy_file(mut from: &File, length: u64, mut to: &File) -> io::Result<()> {
 
 fn read_head(input: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
-    input.take(Beginning::BYTES).read_to_end(&mut head)?;
+    input.take(BackupHeader::BYTES).read_to_end(&mut head)?;
     Ok(head)
 }
 
@@ -443,7 +450,7 @@ fn read_head(input: &mut impl Read) -> io::Result<Vec<u8>> {
 fn find_backups_in_zip(archive: &mut ZipArchive<impl Read + Seek>) -> ZipResult<Vec<usize>> {
     let mut indexes = Vec::new();
     for index in 0..archive.len() {
-        if Beginning::of(&read_head(&mut archive.by_index(index)?)?).is_some() {
+        if BackupHeader::of(&read_head(&mut archive.by_index(index)?)?).is_some() {
             indexes.push(index);
         }
     }
@@ -451,13 +458,13 @@ fn find_backups_in_zip(archive: &mut ZipArchive<impl Read + Seek>) -> ZipResult<
 }
 
 /// The backup header of the first file in a zip archive, read from the archive's first bytes.
-fn first_zip_entry_header(mut head: &[u8]) -> Option<Beginning> {
+fn first_zip_entry_header(mut head: &[u8]) -> Option<BackupHeader> {
     // k3s writes the length and the checksum after the file, so the length is not known here.
     let options = ZipReadOptions::new().override_compressed_size(u64::MAX);
     let file = read_zipfile_from_stream_with_options(&mut head, options).ok()??;
 
     let mut unpacked = Vec::new();
     // `head` ends within the file, so an error is expected. The bytes before it are enough.
-    let _ = file.take(Beginning::BYTES).read_to_end(&mut unpacked);
-    Beginning::of(&unpacked)
+    let _ = file.take(BackupHeader::BYTES).read_to_end(&mut unpacked);
+    BackupHeader::of(&unpacked)
 }

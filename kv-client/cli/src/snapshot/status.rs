@@ -10,10 +10,10 @@ use std::path::Path;
 use indicatif::ProgressBar;
 use kv_backup::{Backup, BackupError, internals::BackupOrigin, legacy};
 use kv_core::Record;
-use kv_process::errln;
+use kv_process::{errln, plain::json as escape_json_controls};
 use serde_json::json;
 
-use super::{byte_progress_bar, open_plain_backup, read_failure};
+use super::{byte_progress_bar, open_decoded_backup, read_failure};
 use crate::{
     archive::ReadFlags,
     commands::CommandResult,
@@ -45,22 +45,24 @@ pub(super) struct CheckedBackup {
 
 pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
     let read_flags = ReadFlags {
+        // The file with the private key that decrypts the backup.
         identity: std::env::var_os("QUORATE_IDENTITY")
             .filter(|file| !file.is_empty())
             .map(Into::into),
         timeline: None,
     };
-    let Some(plain) = open_plain_backup(file, &read_flags).await? else {
+    let Some(decoded) = open_decoded_backup(file, &read_flags).await? else {
         return Err(Failure::new(
             Exit::Other,
             format!("there is no backup at {}", file.display()),
             "for an archive, use `archive list`",
         ));
     };
-    let checked = check_backup(plain, &byte_progress_bar("checking"))
+    let checked = check_backup(decoded, &byte_progress_bar("checking"))
         .map_err(|error| read_failure(file, error))?;
 
     if !checked.etcd_incompatible_users.is_empty() {
+        // `Plain` escapes control characters.
         let users = kv_process::plain::Plain(checked.etcd_incompatible_users.join(", "));
         errln!("In etcd, these users would need a new password: {users}");
     }
@@ -87,7 +89,7 @@ pub(super) async fn run(global: &Global, file: &Path) -> CommandResult {
     Ok(Exit::Ok)
 }
 
-/// Reads all of a backup.
+/// Verifies a backup by reading all of it, and returns its summary.
 pub(super) fn check_backup(
     mut file: File,
     progress: &ProgressBar,
@@ -159,7 +161,7 @@ pub(super) fn print_status(global: &Global, checked: &CheckedBackup) -> CommandR
             if let Some(losses) = &origin.incomplete {
                 line["incomplete"] = json!(losses);
             }
-            print(kv_process::plain::json(&line.to_string()) + "\n")?;
+            print(escape_json_controls(&line.to_string()) + "\n")?;
         }
         WriteOut::Fields => {
             let fields = Fields::default()

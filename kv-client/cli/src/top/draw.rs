@@ -16,6 +16,7 @@ use crate::{
     text::format_binary_size,
 };
 
+/// The title and width of each column of the member table.
 const COLUMNS: [(&str, u16); 9] = [
     ("NAME", 9),
     ("ROLE", 8),
@@ -28,7 +29,7 @@ const COLUMNS: [(&str, u16); 9] = [
     ("MEMORY", 8),
 ];
 
-/// What the keys do.
+/// The help for the keyboard shortcuts.
 pub(super) const KEY_HELP: [&str; 2] = [
     "↑↓ select   L make leader   P promote   D remove   A add",
     "U usage  F defragment  B backup  C disarm alarms  Q quit",
@@ -45,7 +46,7 @@ const AGE_WIDTH: usize = 7;
 
 pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) {
     let cluster = &screen.cluster;
-    let table_height = cluster.members.len() as u16 + 1;
+    let table_height = cluster.members.len() as u16 + 1; // One line is the header.
     let width = usize::from(frame.area().width);
     let mut problems = problem_lines(cluster, width);
     let reserved_height = HEADLINE_HEIGHT + table_height + DETAILS_HEIGHT + KEY_HELP.len() as u16;
@@ -68,11 +69,14 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
     ])
     .areas(frame.area());
 
-    let color = match (&cluster.leader, cluster.problems.is_empty()) {
-        _ if screen.report_error.is_some() => Color::DarkGray,
-        (None, _) => Color::Red,
-        (_, true) => Color::Green,
-        (_, false) => Color::Yellow,
+    let color = if screen.report_error.is_some() {
+        Color::DarkGray
+    } else if cluster.leader.is_none() {
+        Color::Red
+    } else if cluster.problems.is_empty() {
+        Color::Green
+    } else {
+        Color::Yellow
     };
     let headline = Paragraph::new(headline(cluster)).wrap(Wrap { trim: true });
     frame.render_widget(
@@ -116,20 +120,21 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
     );
 }
 
-/// What has happened, and the busiest keys beside it.
+/// Draws the recent events, and the most frequently written prefixes beside them.
 fn draw_events(frame: &mut Frame<'_>, cluster: &Cluster, now: SystemTime, area: Rect) {
     let hot_keys = hot_key_lines(cluster);
     let widths = hot_keys.iter().map(Line::width);
     let needed_width = widths.fold(HOT_KEYS_TITLE.len(), usize::max) as u16;
+    let hot_keys_width_max = area.width * 2 / 5;
     let [events_area, hot_keys_area] = Layout::horizontal([
         Constraint::Min(0),
-        Constraint::Length(needed_width.min(area.width * 2 / 5)),
+        Constraint::Length(needed_width.min(hot_keys_width_max)),
     ])
     .spacing(2)
     .areas(area);
 
     frame.render_widget(
-        Paragraph::new(timeline_lines(cluster, now, events_area.width.into()))
+        Paragraph::new(event_lines(cluster, now, events_area.width.into()))
             .block(Block::new().title("Events".bold())),
         events_area,
     );
@@ -167,13 +172,19 @@ fn problem_lines(cluster: &Cluster, width: usize) -> Vec<Line<'static>> {
 /// The first columns, as many as fit. If all were squeezed in, their words would run together.
 fn fitting_columns(width: u16) -> Vec<(&'static str, u16)> {
     let mut columns = COLUMNS.to_vec();
-    while columns.iter().map(|column| column.1).sum::<u16>() > width {
+    while columns
+        .iter()
+        .map(|(_, column_width)| *column_width)
+        .sum::<u16>()
+        > width
+    {
         columns.pop();
     }
     columns
 }
 
 fn member_row(member: &Member, column_count: usize) -> Row<'_> {
+    // The status that the member reports about itself, or `None` if that is outdated.
     let node = fresh_node_status(member);
     let load = member.load.as_ref();
     let or_empty = |text: Option<String>| text.unwrap_or_default();
@@ -265,7 +276,7 @@ fn wrap_text(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-fn timeline_lines(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line<'static>> {
+fn event_lines(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line<'static>> {
     let now = now
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
@@ -307,7 +318,7 @@ fn footer(screen: &Screen) -> Text<'_> {
     ) {
         (Some((question, _)), _, _) => format!("{question} Y/N").bold().into(),
         (None, Some(error), _) => format!("Old figures: {error}").red().into(),
-        (None, None, "") if screen.is_empty() => "Connecting …".into(),
+        (None, None, "") if screen.awaits_first_report() => "Connecting …".into(),
         (None, None, message) if !message.is_empty() => message.yellow().into(),
         (None, None, _) if screen.is_working => "Working …".yellow().into(),
         _ => Text::from_iter(KEY_HELP).dim(),
@@ -348,11 +359,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::top::{ONCE_SIZE, screen::tests::sample_screen};
+    use crate::top::{ONCE_SCREEN_SIZE, screen::tests::sample_screen};
 
     #[test]
     fn screen_fits_a_small_terminal() {
-        insta::assert_snapshot!(render_screen(&mut sample_screen(), ONCE_SIZE, UNIX_EPOCH + Duration::from_secs(13)), @r"
+        insta::assert_snapshot!(render_screen(&mut sample_screen(), ONCE_SCREEN_SIZE, UNIX_EPOCH + Duration::from_secs(13)), @r"
         2 of 3 voters respond: cannot lose another node; n2 leads in term 5
 
         n3 has not responded for 34 s
@@ -401,8 +412,11 @@ mod tests {
         screen.cluster.timeline[0].text =
             "n1 lost contact with the leader, whose name is-very-long".to_owned();
 
-        let screen_text =
-            render_screen(&mut screen, ONCE_SIZE, UNIX_EPOCH + Duration::from_secs(13));
+        let screen_text = render_screen(
+            &mut screen,
+            ONCE_SCREEN_SIZE,
+            UNIX_EPOCH + Duration::from_secs(13),
+        );
         for line in ["\nfail there.\n", "\n         is-very-long\n"] {
             assert!(screen_text.contains(line), "{line:?} in\n{screen_text}");
         }
@@ -412,7 +426,7 @@ mod tests {
     fn wide_characters_keep_the_columns() {
         let mut screen = sample_screen();
         screen.cluster.members[0].name = "東京".to_owned();
-        let screen_text = render_screen(&mut screen, ONCE_SIZE, UNIX_EPOCH);
+        let screen_text = render_screen(&mut screen, ONCE_SCREEN_SIZE, UNIX_EPOCH);
         assert!(screen_text.contains("\n東京     voter "), "{screen_text}");
     }
 }

@@ -22,9 +22,10 @@ pub(super) struct Screen {
     pub(super) is_working: bool,
     /// The result of the last action.
     pub(super) message: String,
-    /// Why there is no new report.
+    /// Why the last request for a cluster report has failed, if it has.
     pub(super) report_error: Option<String>,
-    /// Who puts load on the store, or why that is not known. `None` until the first response.
+    /// The usage statistics by client and prefix, or the error of their request. `None` until the
+    /// first response.
     pub(super) usage: Option<Result<Usage, String>>,
     /// Whether `usage` is shown in place of the recent events. A tall terminal shows both.
     pub(super) shows_usage: bool,
@@ -50,8 +51,7 @@ pub(super) enum KeyOutcome {
 }
 
 impl Screen {
-    /// Whether no report of the cluster has arrived yet.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(super) fn awaits_first_report(&self) -> bool {
         self.cluster.members.is_empty()
     }
 
@@ -65,9 +65,9 @@ impl Screen {
             return KeyOutcome::Nothing;
         }
 
-        if let Some((_, confirmed)) = self.confirmation.take() {
+        if let Some((_question, outcome_if_confirmed)) = self.confirmation.take() {
             return match key.code {
-                KeyCode::Char('y' | 'Y') => confirmed,
+                KeyCode::Char('y' | 'Y') => outcome_if_confirmed,
                 _ if is_interrupt => KeyOutcome::Quit,
                 _ => KeyOutcome::Nothing,
             };
@@ -197,8 +197,9 @@ pub(super) mod tests {
             KeyOutcome::Nothing | KeyOutcome::Quit => None,
         };
 
-        // Nothing is selected yet.
+        // Nothing is selected yet, so `d` (remove) does nothing.
         assert_eq!([press('d'), press('y')], [None, None]);
+        // `j` selects the next member. Its removal is declined, and that of the next confirmed.
         assert_eq!([press('j'), press('d'), press('n')], [None, None, None]);
         assert_eq!(
             [press('j'), press('d'), press('y')],
@@ -241,7 +242,8 @@ pub(super) mod tests {
         };
         let key_codes = |text: &str| -> Vec<KeyCode> { text.chars().map(KeyCode::Char).collect() };
 
-        // While the address is typed, the keys have no other meaning.
+        // `a` starts the input of the address. While it is typed, keys such as `q` have no other
+        // meaning.
         assert_eq!(press(&key_codes("ahttp://d:2380q")), None);
         assert_eq!(press(&[KeyCode::Backspace, KeyCode::Enter]), None);
         assert_eq!(
@@ -249,6 +251,7 @@ pub(super) mod tests {
             Some(Action::Add("http://d:2380".to_owned()))
         );
 
+        // An empty address is not accepted, and Esc cancels the input.
         assert_eq!(
             press(&[KeyCode::Char('a'), KeyCode::Enter, KeyCode::Char('y')]),
             None

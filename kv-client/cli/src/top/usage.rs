@@ -1,10 +1,8 @@
-//! The part of `top` that shows who loads the store.
-//!
-//! Clients choose names and prefixes, so `plain` escapes their control characters.
+//! The part of `top` that shows which clients and prefixes use the store most.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use kv_process::plain::plain;
+use kv_process::plain::plain as escape_controls;
 use kv_proto::usage::{PrefixQuota, Rate, Usage};
 use ratatui::{
     Frame,
@@ -16,20 +14,21 @@ use ratatui::{
 
 use crate::text::format_binary_size;
 
-/// A title, four entries and a blank line.
-const ROW_HEIGHT: u16 = 6;
+/// The lines of one list: a title, four entries and a blank line.
+const LIST_HEIGHT: u16 = 6;
 
 /// The height at which each list shows four entries. `usage` is `None` before the first response.
 pub(super) fn height(usage: Option<&Result<Usage, String>>) -> u16 {
+    // Each row has two lists side by side. Watches, leases and quotas need a third row.
     let rows = match usage {
-        Some(Ok(usage)) if has_holders_or_quotas(usage) => 3,
+        Some(Ok(usage)) if has_watches_leases_or_quotas(usage) => 3,
         _ => 2,
     };
     // The last row needs no blank line.
-    rows * ROW_HEIGHT - 1
+    rows * LIST_HEIGHT - 1
 }
 
-fn has_holders_or_quotas(usage: &Usage) -> bool {
+fn has_watches_leases_or_quotas(usage: &Usage) -> bool {
     !(usage.watch_holders.is_empty() && usage.lease_holders.is_empty() && usage.quotas.is_empty())
 }
 
@@ -49,8 +48,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, usage: Option<&Result<Usage, String>>,
         rate_lines("PREFIX", "", &usage.prefixes),
         size_lines(usage),
     ];
-    if has_holders_or_quotas(usage) {
-        lists.extend([holder_lines(usage), quota_lines(&usage.quotas)]);
+    if has_watches_leases_or_quotas(usage) {
+        lists.extend([watch_and_lease_lines(usage), quota_lines(&usage.quotas)]);
     }
 
     let rows = Layout::vertical(vec![Constraint::Fill(1); lists.len() / 2])
@@ -68,12 +67,16 @@ fn size_lines(usage: &Usage) -> Vec<Line<'static>> {
     let mut entries = Vec::new();
     for size in &usage.largest {
         // Releases before 0.1.5 report neither the total nor the history.
-        let history = size
+        let history_percent = size
             .history_bytes
             .saturating_mul(100)
             .checked_div(size.total_bytes);
-        let history = history.map_or_else(String::new, |percent| format!("{percent}%"));
-        let text = format!("{history:>4} {:>7}  {}", size.keys, plain(&size.prefix));
+        let history = history_percent.map_or_else(String::new, |percent| format!("{percent}%"));
+        let text = format!(
+            "{history:>4} {:>7}  {}",
+            size.keys,
+            escape_controls(&size.prefix)
+        );
         entries.push((size.total_bytes.max(size.bytes), text));
     }
     if usage.leases.count > 0 {
@@ -95,24 +98,31 @@ fn size_lines(usage: &Usage) -> Vec<Line<'static>> {
 }
 
 /// The watches and leases of each client, beginning with the client that holds most of either.
-fn holder_lines(usage: &Usage) -> Vec<Line<'static>> {
-    let mut counts: BTreeMap<_, [Option<u64>; 2]> = BTreeMap::new();
-    for (column, holders) in [&usage.watch_holders, &usage.lease_holders]
-        .into_iter()
-        .enumerate()
-    {
-        for holder in holders {
-            counts.entry((&holder.kind, &holder.name)).or_default()[column] = Some(holder.count);
-        }
+fn watch_and_lease_lines(usage: &Usage) -> Vec<Line<'static>> {
+    /// A count is `None` if the server's list for it does not include the client.
+    #[derive(Default)]
+    struct Counts {
+        watches: Option<u64>,
+        leases: Option<u64>,
     }
-    let mut clients = Vec::from_iter(counts);
-    clients.sort_by_key(|&(_, [watches, leases])| Reverse(watches.max(leases)));
+
+    let mut counts_by_client: BTreeMap<_, Counts> = BTreeMap::new();
+    for holder in &usage.watch_holders {
+        let client = (&holder.kind, &holder.name);
+        counts_by_client.entry(client).or_default().watches = Some(holder.count);
+    }
+    for holder in &usage.lease_holders {
+        let client = (&holder.kind, &holder.name);
+        counts_by_client.entry(client).or_default().leases = Some(holder.count);
+    }
+    let mut clients = Vec::from_iter(counts_by_client);
+    clients.sort_by_key(|(_, counts)| Reverse(counts.watches.max(counts.leases)));
 
     let mut lines = vec![Line::from(" WATCHES  LEASES  CLIENT").bold()];
-    for ((kind, name), held) in clients {
-        let [watches, leases] =
-            held.map(|count| count.map_or_else(String::new, |count| count.to_string()));
-        let name = plain(if name.is_empty() { kind } else { name });
+    for ((kind, name), counts) in clients {
+        let [watches, leases] = [counts.watches, counts.leases]
+            .map(|count| count.map_or_else(String::new, |count| count.to_string()));
+        let name = escape_controls(if name.is_empty() { kind } else { name });
         lines.push(Line::from(format!("{watches:>8} {leases:>7}  {name}")));
     }
     lines
@@ -126,7 +136,7 @@ fn quota_lines(quotas: &[PrefixQuota]) -> Vec<Line<'static>> {
             format_binary_size(quota.bytes),
             quota.percent,
             quota.keys,
-            plain(&quota.prefix)
+            escape_controls(&quota.prefix)
         )));
     }
     lines
@@ -144,7 +154,7 @@ fn rate_lines(title: &str, default_name: &str, rates: &[Rate]) -> Vec<Line<'stat
             "{:>8.0} {:>7.0}  {}",
             rate.writes_per_s,
             rate.reads_per_s,
-            plain(name)
+            escape_controls(name)
         )));
     }
     lines

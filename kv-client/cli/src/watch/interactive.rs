@@ -19,7 +19,8 @@ use crate::{
     words::{self, WordError, shell},
 };
 
-/// The most watches at a time. Their lines count towards [`INPUT_BYTES_MAX`].
+/// The most watches at a time. In addition, the total length of their input lines is limited to
+/// [`INPUT_BYTES_MAX`].
 const WATCHES_MAX: usize = 10_000;
 
 /// A line of an interactive watch.
@@ -37,7 +38,7 @@ enum LineError {
     #[error(transparent)]
     Arguments(#[from] clap::Error),
     #[error("error: expected progress, or a line such as: watch app/ --prefix")]
-    Unknown,
+    UnknownCommand,
 }
 
 impl Session {
@@ -48,8 +49,8 @@ impl Session {
         let mut parser = parser();
         let mut running = FuturesUnordered::new();
         // The total length of the input lines whose watches are running.
-        let mut running_bytes = 0;
-        let progress = watch::Sender::new(());
+        let mut running_line_bytes = 0;
+        let progress_trigger = watch::Sender::new(());
         let mut exit = Exit::Ok;
 
         while !lines.is_done() || !running.is_empty() {
@@ -58,22 +59,22 @@ impl Session {
                     let Some(line) = line.transpose().map_err(stdin_failure)? else { continue };
                     match parse(&line, &mut parser) {
                         Ok(InputLine::Watch(args)) => {
-                            let progress_requests = progress.subscribe();
-                            let bytes = line.len();
+                            let progress_requests = progress_trigger.subscribe();
+                            let line_bytes = line.len();
                             running.push(async move {
-                                (self.run_watch(&args, progress_requests).await, bytes)
+                                (self.run_watch(&args, progress_requests).await, line_bytes)
                             });
-                            running_bytes += bytes;
-                            check_limits(running.len(), running_bytes)?;
+                            running_line_bytes += line_bytes;
+                            check_limits(running.len(), running_line_bytes)?;
                         }
-                        Ok(InputLine::Progress) => drop(progress.send(())),
+                        Ok(InputLine::Progress) => drop(progress_trigger.send(())),
                         Ok(InputLine::Empty) => {}
                         Err(error) => errln!("{}{}", error.to_string().trim_end(), words::suspicious_char_note(&line)),
                     }
                 }
                 () = output::closed() => return Ok(Exit::Ok),
-                Some((outcome, bytes)) = running.next() => {
-                    running_bytes -= bytes;
+                Some((outcome, line_bytes)) = running.next() => {
+                    running_line_bytes -= line_bytes;
                     if let Err(failure) = outcome {
                         errln!("error: {}\nhint: {}", failure.message, failure.hint);
                         exit = failure.exit;
@@ -85,7 +86,7 @@ impl Session {
     }
 }
 
-/// Each line is read on another thread, and only when it is wanted.
+/// Each line is read on another thread, and only when the stream is polled.
 fn stdin_lines() -> impl Stream<Item = io::Result<String>> {
     stream::unfold((), |()| async {
         let line = tokio::task::spawn_blocking(|| SharedStdin.next_line()).await;
@@ -123,8 +124,8 @@ fn parser() -> clap::Command {
     WatchArgs::augment_args(clap::Command::new("watch"))
 }
 
-/// Reads a line as etcdctl does. One that etcdctl would refuse, or split within a key, is read as a
-/// line of the interactive prompt, with the quoting rules of a shell.
+/// Parses a line with etcdctl's quoting rules. If etcdctl would reject the line, or split it within
+/// a key, the quoting rules of a shell are used instead.
 fn parse(line: &str, parser: &mut clap::Command) -> Result<InputLine, LineError> {
     let etcdctl_result = match words::split(line, words::is_space) {
         // etcdctl would split `a"b c"` or `a\ b` into two words, where a shell sees one.
@@ -132,7 +133,7 @@ fn parse(line: &str, parser: &mut clap::Command) -> Result<InputLine, LineError>
         Ok(split_line) => Some(parse_words(split_line.words, parser)),
         Err(error) => Some(Err(error.into())),
     };
-    let mut parse_as_prompt = || {
+    let mut parse_as_shell = || {
         let words = shell::split(line)?
             .into_iter()
             .map(|word| word.text.into_bytes());
@@ -140,8 +141,8 @@ fn parse(line: &str, parser: &mut clap::Command) -> Result<InputLine, LineError>
     };
 
     match etcdctl_result {
-        Some(parsed) => parsed.or_else(|error| parse_as_prompt().or(Err(error))),
-        None => parse_as_prompt(),
+        Some(parsed) => parsed.or_else(|error| parse_as_shell().or(Err(error))),
+        None => parse_as_shell(),
     }
 }
 
@@ -150,13 +151,13 @@ fn parse_words(words: Vec<Vec<u8>>, parser: &mut clap::Command) -> Result<InputL
         [] => return Ok(InputLine::Empty),
         [word] if word == b"progress" => return Ok(InputLine::Progress),
         [word, ..] if word == b"watch" => {}
-        _ => return Err(LineError::Unknown),
+        _ => return Err(LineError::UnknownCommand),
     }
 
     let matches = parser.try_get_matches_from_mut(words.into_iter().map(OsString::from_vec))?;
     match WatchArgs::from_arg_matches(&matches)? {
         // A nested `watch -i` would compete for standard input.
-        args if args.interactive => Err(LineError::Unknown),
+        args if args.interactive => Err(LineError::UnknownCommand),
         args => Ok(InputLine::Watch(Box::new(args))),
     }
 }

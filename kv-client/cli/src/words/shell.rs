@@ -5,14 +5,14 @@ use serde::de::IgnoredAny;
 use super::{WORDS_MAX, WordError};
 
 /// The most words of a line that are tried as JSON. Each attempt may read the rest of the line.
-const JSON_WORDS_MAX: usize = 16;
+const JSON_ATTEMPTS_MAX: usize = 16;
 
 /// A word without its quotes.
 #[derive(Debug)]
 pub(crate) struct Word {
     pub(crate) text: String,
-    /// Whether it has lost a backslash, or quotes in its middle, that protected nothing. In
-    /// `C:\new` and `rock'n'roll`, they were probably meant as text.
+    /// Whether unquoting has removed a backslash or inner quotes that were not needed as shell
+    /// syntax. In `C:\new` and `rock'n'roll`, they were probably meant as text.
     pub(crate) is_ambiguous: bool,
 }
 
@@ -23,7 +23,7 @@ fn is_space(c: char) -> bool {
 /// Splits a line. A word that begins with `#` starts a comment.
 pub(crate) fn split(line: &str) -> Result<Vec<Word>, WordError> {
     let mut words = Vec::new();
-    let mut json_words = 0;
+    let mut json_attempts = 0;
     let mut rest = line.trim_start_matches(is_space);
 
     while !rest.is_empty() {
@@ -31,9 +31,9 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, WordError> {
             return Err(WordError::TooManyWords);
         }
 
-        let may_be_json = rest.starts_with(['{', '[']) && json_words < JSON_WORDS_MAX;
+        let may_be_json = rest.starts_with(['{', '[']) && json_attempts < JSON_ATTEMPTS_MAX;
         if may_be_json {
-            json_words += 1;
+            json_attempts += 1;
         }
 
         let length = if rest.starts_with('#') {
@@ -66,7 +66,7 @@ fn leading_json(text: &str) -> Option<&str> {
     (json.contains('"') && !rest.starts_with(|c| !is_space(c))).then_some(json)
 }
 
-/// The length of the first word, and whether it is ambiguous.
+/// The length of the first word in bytes, and its [`Word::is_ambiguous`].
 fn scan_word(text: &str) -> Result<(usize, bool), WordError> {
     let mut is_ambiguous = false;
     let mut previous = ' ';

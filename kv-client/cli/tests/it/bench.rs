@@ -1,4 +1,4 @@
-//! The loads in which clients compete, against a real etcd.
+//! `bench update`, `bench lock` and `bench lease` against a real etcd.
 
 use quorate_oracle::Etcd;
 use serde_json::{Value, json};
@@ -8,6 +8,11 @@ use crate::commands::{client_command, run_ok};
 async fn run_json(etcd: &Etcd, arguments: &str) -> Value {
     let line = format!("-w json --command-timeout 60s {arguments}");
     serde_json::from_str(&run_ok(etcd, &line.split(' ').collect::<Vec<_>>()).await).unwrap()
+}
+
+/// The number of operations in the first row of a report, and the report's errors.
+fn ops_and_errors(report: &Value) -> Value {
+    json!([report["rows"][0]["ops"], report["errors"]])
 }
 
 async fn count_leases(etcd: &Etcd) -> usize {
@@ -22,10 +27,7 @@ async fn contended_updates_each_write_once() {
     };
 
     let report = run_json(&etcd, "bench update --clients 4 --key-count 1 --total 30").await;
-    assert_eq!(
-        json!([report["rows"][0]["ops"], report["errors"]]),
-        json!([30, {}])
-    );
+    assert_eq!(ops_and_errors(&report), json!([30, {}]));
 
     let range = run_json(&etcd, "get quorate-bench/ --prefix").await;
     assert_eq!(range["kvs"][0]["version"], 30);
@@ -38,10 +40,7 @@ async fn lock_bench_writes_twice_per_lock_and_cleans_up() {
     };
 
     let report = run_json(&etcd, "bench lock --clients 4 --total 30").await;
-    assert_eq!(
-        json!([report["rows"][0]["ops"], report["errors"]]),
-        json!([30, {}])
-    );
+    assert_eq!(ops_and_errors(&report), json!([30, {}]));
 
     let range = run_json(&etcd, "get quorate-bench --prefix").await;
     // An empty store is at revision 1, and each lock creates and deletes a key.
@@ -63,8 +62,8 @@ async fn interrupted_renewals_are_reported_and_their_leases_revoked() {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    let granted = async { while count_leases(&etcd).await < 4 {} };
-    tokio::time::timeout(std::time::Duration::from_secs(60), granted)
+    let all_leases_granted = async { while count_leases(&etcd).await < 4 {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), all_leases_granted)
         .await
         .unwrap();
 
@@ -79,9 +78,6 @@ async fn interrupted_renewals_are_reported_and_their_leases_revoked() {
     assert!(output.status.success(), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     // The first row counts the grants.
-    assert_eq!(
-        json!([report["rows"][0]["ops"], report["errors"]]),
-        json!([4, {}])
-    );
+    assert_eq!(ops_and_errors(&report), json!([4, {}]));
     assert_eq!(count_leases(&etcd).await, 0);
 }

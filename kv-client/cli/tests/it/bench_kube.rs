@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::commands::{client_command, run_ok};
 use crate::process::run_to_completion;
 
-/// The results of each phase.
+/// Runs `bench kube`, checks that it reports no errors, and returns the JSON report of each phase.
 async fn run_phases(etcd: &Etcd, arguments: &str) -> Vec<Value> {
     let line = format!("-w json --command-timeout 60s bench kube --clients 4 {arguments}");
     let printed = run_ok(etcd, &line.split(' ').collect::<Vec<_>>()).await;
@@ -71,8 +71,9 @@ async fn update_phase_fails_without_pods() {
         return;
     };
 
-    let output =
-        run_to_completion(&mut client_command(&etcd, &["bench", "kube", "update"]), "").await;
+    let mut command = client_command(&etcd, &["bench", "kube", "update"]);
+    let stdin = "";
+    let output = run_to_completion(&mut command, stdin).await;
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{printed}");
     assert!(printed.contains("run the create phase first"), "{printed}");

@@ -32,6 +32,12 @@ async fn run(etcd: &Etcd, args: &[&str]) -> (i32, String) {
     )
 }
 
+/// Runs our command. Returns only its exit code.
+async fn run_for_exit_code(etcd: &Etcd, args: &[&str]) -> i32 {
+    let (code, _stdout) = run(etcd, args).await;
+    code
+}
+
 /// Runs our command, which must succeed. Returns its standard output.
 pub(crate) async fn run_ok(etcd: &Etcd, args: &[&str]) -> String {
     let output = run_with_input(etcd, args, "").await;
@@ -119,6 +125,7 @@ async fn output_matches_etcdctl() {
         .await;
     }
 
+    // Commands that change nothing must print exactly what etcdctl prints.
     for args in [
         &["get", "a/", "--prefix"][..],
         &["get", "missing", "--prefix"],
@@ -144,6 +151,7 @@ async fn output_matches_etcdctl() {
         }
     }
 
+    // Commands that change something are run first by our client, and then by etcdctl.
     for args in [
         &["put", "a/1", "one", "--prev-kv", "-w", "json"][..],
         &["del", "a/1", "--prev-kv", "-w", "json"],
@@ -161,7 +169,7 @@ async fn output_matches_etcdctl() {
         let actual = strip_digits(run_ok(&etcd, args).await);
         // Restore whatever the command may have removed, so that etcdctl can repeat it. Some of
         // these fail because their user, role or lease still exists.
-        for undo in [
+        for restore_args in [
             &["put", "a/1", "one"][..],
             &["role", "add", "r"],
             &["user", "add", "u:pw"],
@@ -170,7 +178,7 @@ async fn output_matches_etcdctl() {
             &["role", "grant-permission", "r", "read", "k"],
             &["lease", "grant", "600", "--id", "1a2b"],
         ] {
-            run(&etcd, undo).await;
+            run(&etcd, restore_args).await;
         }
         assert_eq!(
             actual,
@@ -272,6 +280,8 @@ async fn locks_and_elections_end_with_their_holder() {
         return;
     };
 
+    // When the holder of a lock is interrupted, the waiter runs its command, passes on the exit
+    // code, and releases the lock too.
     let mut holder = RunningCommand::start(&etcd, &["lock", "l"]);
     assert!(holder.next_line().await.starts_with("l/"));
     let script = "echo $ETCD_LOCK_KEY $ETCD_LOCK_REV; exit 5";
@@ -292,6 +302,7 @@ async fn locks_and_elections_end_with_their_holder() {
     terminated.send_signal("-TERM").await;
     assert_eq!(terminated.child.wait().await.unwrap().code(), Some(6));
 
+    // When the leader of an election is interrupted, the next candidate takes over.
     let mut leader = RunningCommand::start(&etcd, &["elect", "e", "one"]);
     assert!(leader.next_line().await.starts_with("e/"));
     assert_eq!(leader.next_line().await, "one");
@@ -300,10 +311,10 @@ async fn locks_and_elections_end_with_their_holder() {
     observer.next_line().await;
     assert_eq!(observer.next_line().await, "one");
 
-    let mut second = RunningCommand::start(&etcd, &["elect", "e", "two"]);
+    let mut successor = RunningCommand::start(&etcd, &["elect", "e", "two"]);
     assert_eq!(leader.interrupt().await, 0);
-    second.next_line().await;
-    assert_eq!(second.next_line().await, "two");
+    successor.next_line().await;
+    assert_eq!(successor.next_line().await, "two");
     observer.next_line().await;
     assert_eq!(observer.next_line().await, "two");
 }
@@ -320,14 +331,28 @@ async fn lease_and_user_commands_return_the_expected_exit_codes() {
         &["lease", "keep-alive", "77"],
         &["lease", "keep-alive", "--once", "77"],
     ] {
-        assert_eq!(run(&etcd, args).await.0, EXIT_NOT_FOUND, "{args:?}");
+        assert_eq!(
+            run_for_exit_code(&etcd, args).await,
+            EXIT_NOT_FOUND,
+            "{args:?}"
+        );
     }
-    assert_eq!(run(&etcd, &["lease", "revoke", "77"]).await.0, EXIT_ERROR);
-    assert_eq!(run(&etcd, &["lease", "grant", "0"]).await.0, EXIT_USAGE);
-    assert_eq!(run(&etcd, &["move-leader", "77"]).await.0, EXIT_ERROR);
-    assert_eq!(run(&etcd, &["watch"]).await.0, EXIT_USAGE);
-    assert_eq!(run(&etcd, &[]).await.0, EXIT_USAGE);
+    assert_eq!(
+        run_for_exit_code(&etcd, &["lease", "revoke", "77"]).await,
+        EXIT_ERROR
+    );
+    assert_eq!(
+        run_for_exit_code(&etcd, &["lease", "grant", "0"]).await,
+        EXIT_USAGE
+    );
+    assert_eq!(
+        run_for_exit_code(&etcd, &["move-leader", "77"]).await,
+        EXIT_ERROR
+    );
+    assert_eq!(run_for_exit_code(&etcd, &["watch"]).await, EXIT_USAGE);
+    assert_eq!(run_for_exit_code(&etcd, &[]).await, EXIT_USAGE);
 
+    // Create root, change its password through standard input, and enable authentication.
     run_ok(&etcd, &["user", "add", "root:secret"]).await;
     run_ok(&etcd, &["role", "add", "root"]).await;
     run_ok(&etcd, &["user", "grant-role", "root", "root"]).await;
@@ -342,27 +367,26 @@ async fn lease_and_user_commands_return_the_expected_exit_codes() {
 
     // The key does not exist, so `EXIT_NOT_FOUND` shows that the login succeeded. Without a user or
     // with the previous password, the command fails.
-    assert_eq!(run(&etcd, &["get", "k"]).await.0, EXIT_ERROR);
+    assert_eq!(run_for_exit_code(&etcd, &["get", "k"]).await, EXIT_ERROR);
     assert_eq!(
-        run(&etcd, &["get", "k", "--user", "root:secret"]).await.0,
+        run_for_exit_code(&etcd, &["get", "k", "--user", "root:secret"]).await,
         EXIT_ERROR
     );
     assert_eq!(
-        run(&etcd, &["get", "k", "--user", "root:new"]).await.0,
+        run_for_exit_code(&etcd, &["get", "k", "--user", "root:new"]).await,
         EXIT_NOT_FOUND
     );
     assert_eq!(
-        run(&etcd, &["get", "k", "--user", "root", "--password", "new"])
-            .await
-            .0,
+        run_for_exit_code(&etcd, &["get", "k", "--user", "root", "--password", "new"]).await,
         EXIT_NOT_FOUND
     );
     // There is no terminal to prompt for the password.
     assert_eq!(
-        run(&etcd, &["get", "k", "--user", "root"]).await.0,
+        run_for_exit_code(&etcd, &["get", "k", "--user", "root"]).await,
         EXIT_USAGE
     );
 
+    // `bench` must log in too.
     let bench = [
         "bench", "put", "--total", "10", "--conns", "1", "--user", "root:new",
     ];
@@ -376,7 +400,7 @@ async fn interrupted_bench_prints_partial_results() {
         return;
     };
 
-    let load = [
+    let bench_args = [
         "bench",
         "put",
         "--duration",
@@ -388,7 +412,7 @@ async fn interrupted_bench_prints_partial_results() {
         "-w",
         "simple",
     ];
-    let mut load = RunningCommand::start(&etcd, &load);
+    let mut bench = RunningCommand::start(&etcd, &bench_args);
     // Wait for the benchmark's first write, so that it has something to report.
     let mut watch = RunningCommand::start(
         &etcd,
@@ -396,18 +420,18 @@ async fn interrupted_bench_prints_partial_results() {
     );
     watch.next_line().await;
 
-    load.send_signal("-INT").await;
-    let heading = load.next_line().await;
+    bench.send_signal("-INT").await;
+    let heading = bench.next_line().await;
     assert!(
         heading.starts_with("put: 2 clients, 1 connections"),
         "{heading}"
     );
-    let row = load.next_line().await;
+    let row = bench.next_line().await;
     assert!(
         row.starts_with("put: ") && !row.starts_with("put: 0 ops"),
         "{row}"
     );
-    assert_eq!(load.child.wait().await.unwrap().code(), Some(0));
+    assert_eq!(bench.child.wait().await.unwrap().code(), Some(0));
 }
 
 #[tokio::test]
@@ -435,7 +459,10 @@ async fn repl_runs_script_lines_in_order() {
         Some(EXIT_USAGE),
         "the exit code of the last command that failed"
     );
-    assert_eq!(run(&etcd, &["get", "never"]).await.0, EXIT_NOT_FOUND);
+    assert_eq!(
+        run_for_exit_code(&etcd, &["get", "never"]).await,
+        EXIT_NOT_FOUND
+    );
 }
 
 #[tokio::test]
@@ -461,5 +488,8 @@ async fn check_perf_prints_its_result_and_deletes_its_keys() {
 
     // The check refuses a prefix that already has keys, because it would delete them.
     run_ok(&etcd, &["put", "/etcdctl-check-perf/x", "mine"]).await;
-    assert_eq!(run(&etcd, &["check", "perf"]).await.0, EXIT_USAGE);
+    assert_eq!(
+        run_for_exit_code(&etcd, &["check", "perf"]).await,
+        EXIT_USAGE
+    );
 }

@@ -14,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::ScriptedServer;
 
-/// Returns the endpoint of a server, and the connection that keeps it full.
+/// Starts a server that allows one connection, and occupies it with a request that is never
+/// answered. Returns the server's endpoint and that connection, which must stay open.
 async fn start_full_server() -> (String, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -28,8 +29,8 @@ async fn start_full_server() -> (String, TcpStream) {
         drain_timeout: Duration::ZERO,
     };
 
-    let arrived = Arc::new(Notify::new());
-    let notify = arrived.clone();
+    let request_arrived = Arc::new(Notify::new());
+    let notify = request_arrived.clone();
     tokio::spawn(port.serve(listener, move |_: Sender| {
         let notify = notify.clone();
         move |_| {
@@ -38,16 +39,19 @@ async fn start_full_server() -> (String, TcpStream) {
         }
     }));
 
-    let mut busy = TcpStream::connect(address).await.unwrap();
-    busy.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    arrived.notified().await;
-    (address.to_string(), busy)
+    let mut occupying_connection = TcpStream::connect(address).await.unwrap();
+    occupying_connection
+        .write_all(b"GET / HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
+    request_arrived.notified().await;
+    (address.to_string(), occupying_connection)
 }
 
 #[tokio::test]
 async fn a_write_is_not_executed_and_its_error_names_the_limit() {
-    let (full, _busy) = start_full_server().await;
-    let client = Client::new(Config::new([full])).unwrap();
+    let (full_endpoint, _occupying_connection) = start_full_server().await;
+    let client = Client::new(Config::new([full_endpoint])).unwrap();
 
     let error = client.put(PutRequest::default()).await.unwrap_err();
     assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
@@ -59,9 +63,10 @@ async fn a_write_is_not_executed_and_its_error_names_the_limit() {
 
 #[tokio::test]
 async fn a_write_goes_to_the_next_endpoint() {
-    let (full, _busy) = start_full_server().await;
+    let (full_endpoint, _occupying_connection) = start_full_server().await;
+    // With an empty script, the server responds to every request.
     let healthy = ScriptedServer::start([]).await;
-    let client = Client::new(Config::new([full, healthy.endpoint()])).unwrap();
+    let client = Client::new(Config::new([full_endpoint, healthy.endpoint()])).unwrap();
 
     client.put(PutRequest::default()).await.unwrap();
     assert_eq!(healthy.request_count(), 1);
