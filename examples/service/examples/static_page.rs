@@ -1,5 +1,5 @@
 //! Serves the bytes of one file, as fast as axum can: `static_page ADDR:PORT FILE`.
-//! `scripts/bench-web` compares with it.
+//! `scripts/bench-web` uses it as a baseline.
 
 use axum::{Router, body::Bytes, response::Html, routing::get};
 

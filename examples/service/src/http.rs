@@ -47,12 +47,12 @@ impl Http {
         Request::builder().method(method).uri(url)
     }
 
-    /// Sends a request whose body is JSON or empty. It has the trace and the ID of the request that
-    /// this task is working on.
+    /// Sends a request whose body is JSON or empty. Its headers carry the trace context and the ID
+    /// of the incoming request that this task is handling.
     ///
     /// # Errors
-    /// If there is no complete response in time. The server may have done its work or not. The
-    /// message starts with the URL of the server.
+    /// If there is no complete response in time. The server may or may not have executed the
+    /// request. The message starts with the URL of the server.
     pub async fn send(&self, request: Builder, body: Vec<u8>) -> anyhow::Result<Response<Bytes>> {
         let request = request.header(CONTENT_TYPE, "application/json");
         let mut request = request.body(Full::from(body))?;

@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use crate::Problem;
 
 /// The largest body in bytes. `Service::serve` enforces it. It is much larger than any valid
-/// request, so that clients learn which field is too long: a service that leaves much unread may
-/// close the connection before its response arrives.
+/// request, so that clients learn which field is too long: a service that rejects a body without
+/// reading it may close the connection before the client has received the response.
 pub const BODY_BYTES_MAX: usize = 512 << 10;
 
 /// The JSON body of a request. If it does not fit the type, the client learns which field is wrong.
@@ -41,16 +41,17 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Input<T>, Problem> {
     let mut json = serde_json::Deserializer::from_slice(body);
     match serde_path_to_error::deserialize(&mut json) {
         Ok(value) => json.end().map(|()| Input(value)).map_err(syntax_error),
-        Err(error) if error.inner().is_data() => {
-            Err(invalid_field(&error.path().to_string(), error.inner()))
-        }
+        Err(error) if error.inner().is_data() => Err(invalid_field_problem(
+            &error.path().to_string(),
+            error.inner(),
+        )),
         Err(error) => Err(syntax_error(error.into_inner())),
     }
 }
 
-/// What is wrong with the value at a path. People see it beside the field, where serde's "u32 at
-/// line 1 column 137" would confuse them.
-fn invalid_field(path: &str, error: &serde_json::Error) -> Problem {
+/// Converts serde's error for the value at `path` into an error response. Users see the message
+/// beside a form field, so wording such as "u32 at line 1 column 137" is replaced.
+fn invalid_field_problem(path: &str, error: &serde_json::Error) -> Problem {
     let position = format!(" at line {} column {}", error.line(), error.column());
     let message = error.to_string().replace(&position, "");
     let message = message.replace(
@@ -58,12 +59,15 @@ fn invalid_field(path: &str, error: &serde_json::Error) -> Problem {
         "expected a whole number that is not negative",
     );
 
-    // The path of a missing field is that of its object, and that of the whole document is a dot.
-    let missing = message
+    // For a missing field, `path` names only the enclosing object, so take the field's name from
+    // the message. The path of the top-level object is ".", which is trimmed.
+    let missing_field = message
         .strip_prefix("missing field `")
         .unwrap_or_default()
         .trim_end_matches('`');
-    let field = format!("{path}.{missing}").trim_matches('.').to_owned();
+    let field = format!("{path}.{missing_field}")
+        .trim_matches('.')
+        .to_owned();
 
     let problem = Problem::invalid(field, message);
     // An error in the document as a whole names no field.

@@ -12,11 +12,11 @@ use quorate_trace::Span;
 
 use crate::{Problem, RequestId, logging};
 
-/// The longest explanation that is taken from axum. It may quote the request.
+/// The longest error text from axum that is included in a response. It may quote the request.
 const REASON_BYTES_MAX: usize = 500;
 
 /// Middleware that traces and logs a request. The requests that its handler sends get the same
-/// trace and the same ID. [`Service`](crate::Service) adds it by itself.
+/// trace and the same ID. [`Service`](crate::Service) adds it automatically.
 pub async fn observe(request: Request, next: Next) -> Response {
     let method = request.method().clone();
     let uri = request.uri().clone();
@@ -26,8 +26,8 @@ pub async fn observe(request: Request, next: Next) -> Response {
     let id = RequestId::from_headers(request.headers());
 
     let handle_request = async {
-        // If the request is traced, the handler runs with the context to pass on to other services.
-        let response = match span.passed_on() {
+        let outgoing_trace_context = span.passed_on();
+        let response = match outgoing_trace_context {
             Some(context) => quorate_trace::within(context, next.run(request)).await,
             None => next.run(request).await,
         };
@@ -51,9 +51,10 @@ pub(crate) async fn convert_errors_to_json(request: Request, next: Next) -> Resp
     let response = next.run(request).await;
 
     let content_type = response.headers().get(CONTENT_TYPE);
-    let is_plain = content_type.is_none_or(|value| value.as_bytes().starts_with(b"text/plain"));
+    let is_plain_text =
+        content_type.is_none_or(|value| value.as_bytes().starts_with(b"text/plain"));
     let status = response.status();
-    if !is_plain || !status.is_client_error() {
+    if !is_plain_text || !status.is_client_error() {
         return response;
     }
 

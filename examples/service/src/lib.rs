@@ -1,5 +1,5 @@
-//! What the services of the examples have in common: flags, logs, errors as JSON, and the life of a
-//! service from start to end.
+//! What the services of the examples have in common: flags, logs, errors as JSON, startup and
+//! shutdown.
 //!
 //! A service connects to the store, listens on a port, and announces its address in the store. The
 //! balancer finds it there.
@@ -30,9 +30,11 @@ pub use http::Http;
 pub use id::{new_id, new_secret};
 // `Input` extracts the JSON body of a request.
 pub use input::{BODY_BYTES_MAX, Input};
+// Parses the command line.
 pub use kv_process::settings::parse;
 // Middleware that traces and logs each request.
 pub use layers::observe;
+// `log` initializes logging to standard error.
 pub use logging::{LogArgs, log};
 pub use password::read_password;
 // An error response: a status and a JSON body.

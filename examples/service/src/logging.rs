@@ -44,8 +44,8 @@ enum Format {
 }
 
 impl LogArgs {
-    /// Like [`log`], in the chosen format. JSON lines name the host, so that those of all instances
-    /// can be merged.
+    /// Initializes logging in the chosen format. JSON lines name the host, so that the logs of all
+    /// instances can be merged.
     pub fn start(&self, host: &str) {
         if self.log_format == Format::Text {
             return log();
@@ -81,12 +81,12 @@ impl LogArgs {
     }
 }
 
-/// Logs to standard error: everything important, or what `RUST_LOG` selects.
+/// Initializes text logging to standard error, at the level INFO unless `RUST_LOG` overrides it.
 pub fn log() {
     kv_process::log(kv_process::log_filter_of_env(LevelFilter::INFO));
 }
 
-/// Whether each request gets a line. People who read a text log would find nothing else in it.
+/// Whether to log each request. Text logs omit requests, which would drown out other messages.
 pub(crate) fn should_log_requests() -> bool {
     IS_JSON.load(Relaxed)
 }
@@ -95,7 +95,7 @@ struct JsonLines {
     host: String,
 }
 
-/// The names are those in the JSON logs of the nodes and the balancer.
+/// The field names match those in the JSON logs of the nodes and the balancer.
 #[derive(Serialize)]
 struct LogLine<'a> {
     ts: String,
@@ -141,7 +141,7 @@ where
             fields,
         };
         let json = serde_json::to_string(&line).map_err(|_| fmt::Error)?;
-        // Also escapes the control characters that JSON allows in strings.
+        // `plain::json` escapes the control characters that JSON allows in strings.
         writeln!(out, "{}", plain::json(&json))
     }
 }

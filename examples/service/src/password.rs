@@ -2,16 +2,19 @@
 
 use std::{io, path::Path};
 
-/// The largest password file, as for the balancer.
+/// The largest password file. The balancer has the same limit.
 const FILE_BYTES_MAX: usize = 2 << 20;
 
-/// The password in a file, in UTF-8 or UTF-16. A byte order mark of UTF-8 stays, because it is part
-/// of the password if the user was created from this file.
+/// Reads a password from a UTF-8 or UTF-16 file. A UTF-8 byte order mark is not stripped, because
+/// it is part of the password if the user was created from this file.
 ///
 /// # Errors
 /// If the file cannot be read, is too large, or has another encoding.
 pub fn read_password(file: &Path) -> io::Result<String> {
-    let text = String::from_utf8(kv_input::read(file, FILE_BYTES_MAX)?);
-    let text = text.or_else(|error| kv_input::decode(error.as_bytes()))?;
+    let text = match String::from_utf8(kv_input::read(file, FILE_BYTES_MAX)?) {
+        Ok(text) => text,
+        // `decode` detects UTF-16.
+        Err(not_utf8) => kv_input::decode(not_utf8.as_bytes())?,
+    };
     Ok(text.trim_end().to_owned())
 }

@@ -43,7 +43,7 @@ impl Problem {
         }
     }
 
-    /// A field that does not fit what is stored now.
+    /// A field whose value conflicts with the stored data.
     pub fn conflict(field: impl Into<String>, message: impl Into<String>) -> Problem {
         Problem {
             status: StatusCode::CONFLICT,
@@ -62,9 +62,11 @@ impl Problem {
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
 
-    /// The problem that another service has reported. None if the response did not come from that
-    /// service: while it has no instance, the balancer answers itself, with more fields, or asks
-    /// the service with the next shorter path, which does not know the request.
+    /// Parses the error response of another service. Returns `None` if the body is not a `Problem`.
+    ///
+    /// That happens while the service has no running instance. The balancer then returns its own
+    /// error, which has additional fields, or routes the request to an unrelated service that
+    /// serves a shorter prefix of the path.
     pub fn reported(response: &http::Response<Bytes>) -> Option<Problem> {
         let problem: Problem = serde_json::from_slice(response.body()).ok()?;
         Some(Problem {
@@ -76,10 +78,16 @@ impl Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let challenge =
+        let auth_challenge =
             (self.status == StatusCode::UNAUTHORIZED).then_some([("www-authenticate", "Bearer")]);
         // Services with pages use the extension to show the problem as a page.
-        (self.status, challenge, Extension(self.clone()), Json(&self)).into_response()
+        (
+            self.status,
+            auth_challenge,
+            Extension(self.clone()),
+            Json(&self),
+        )
+            .into_response()
     }
 }
 

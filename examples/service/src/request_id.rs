@@ -22,8 +22,8 @@ impl RequestId {
         CURRENT.try_with(RequestId::clone).ok()
     }
 
-    /// Runs work for a request. What it logs has the ID, and so have the requests that it sends
-    /// with [`Http`](crate::Http). If `id` is `None`, the work runs as it is.
+    /// Runs `work` with `id` as the current request ID, which is added to its log lines and to the
+    /// requests that it sends with [`Http`](crate::Http). If `id` is `None`, no ID is set.
     pub async fn scope<F: Future>(id: Option<RequestId>, work: F) -> F::Output {
         let Some(id) = id else {
             return work.await;
@@ -35,8 +35,8 @@ impl RequestId {
 
     /// The ID in the headers, or a new one for a request that has not passed the balancer.
     pub(crate) fn from_headers(headers: &HeaderMap) -> RequestId {
-        let given = quorate_trace::request_id(headers);
-        RequestId(given.map_or_else(crate::new_secret, str::to_owned))
+        let header_id = quorate_trace::request_id(headers);
+        RequestId(header_id.map_or_else(crate::new_secret, str::to_owned))
     }
 
     pub(crate) fn write_header(&self, headers: &mut HeaderMap) {

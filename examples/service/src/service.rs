@@ -28,7 +28,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Balancers learn within this time that the service has left, and may still send requests until
 /// then.
 const DEREGISTRATION_DELAY: Duration = Duration::from_millis(500);
-/// Pause before something that has failed is tried again.
+/// Pause before a failed operation is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause before a service asks again whether it can log in.
 const LOGIN_INTERVAL_MAX: Duration = Duration::from_secs(3);
@@ -74,7 +74,7 @@ pub struct Args {
     pub host: String,
 }
 
-/// Repeats something until it succeeds, and logs why it has not yet.
+/// Calls `attempt` until it succeeds. Each failure is logged as "cannot `action` yet".
 pub async fn retry<T, E: Display, A>(action: &str, mut attempt: impl FnMut() -> A) -> T
 where
     A: Future<Output = Result<T, E>>,
@@ -88,7 +88,7 @@ where
     }
 }
 
-/// A service that is about to run. Clones are the same service.
+/// A service that is about to run. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Service {
     /// The service's name in the store.
@@ -103,7 +103,8 @@ pub struct Service {
     /// How long the balancer waits for a response.
     pub response_timeout: Duration,
     listen: SocketAddr,
-    /// One task for each mirror, which ends when the mirror has read its documents.
+    /// One task for each in-memory copy made by [`Service::mirror`], which ends when the copy has
+    /// been loaded.
     initial_loads: TaskTracker,
 }
 
@@ -156,9 +157,9 @@ impl Service {
     /// Waits until the store has enabled authentication and has logged this service in, or until
     /// the process is asked to stop.
     ///
-    /// A service that began before that would have to log in later, before its leases expire.
-    /// Passwords are checked slowly and one at a time, so on a busy machine it would lose its
-    /// leases.
+    /// A service that started earlier would have to log in once authentication is enabled, and
+    /// could not renew its leases until then. The store checks passwords slowly and one at a time,
+    /// so on a busy machine the leases would expire.
     pub async fn wait_for_login(&self) {
         let started = Instant::now();
         let logged_in = async {
@@ -254,11 +255,12 @@ impl Service {
         let stop = self.stop.clone();
         let announce_until_stopped = async move {
             self.initial_loads.close();
-            if stop
+            let is_loaded = stop
                 .run_until_cancelled(self.initial_loads.wait())
                 .await
-                .is_some()
-            {
+                .is_some();
+            if is_loaded {
+                // Publishes the announcement, and renews its lease until the service stops.
                 announcement.keep(self.store, stop.cancelled()).await;
             }
             tokio::time::sleep(DEREGISTRATION_DELAY).await;
@@ -280,12 +282,12 @@ impl Service {
 
 /// Answers `/readyz`, with 503 until all mirrors have read their documents. Kubernetes stops an old
 /// instance as soon as its replacement is ready.
-async fn readiness(State(loading): State<TaskTracker>) -> impl IntoResponse {
-    // Tells the balancer that slow requests never delay this response, so an instance that does not
-    // send it is frozen.
+async fn readiness(State(initial_loads): State<TaskTracker>) -> impl IntoResponse {
+    // Tells the balancer that slow requests never delay this response, so a health check that
+    // times out means that the instance is frozen.
     let headers = [("quorate-concurrent", "1")];
 
-    if loading.is_empty() {
+    if initial_loads.is_empty() {
         (StatusCode::OK, headers, "ok\n")
     } else {
         (

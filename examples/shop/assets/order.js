@@ -4,30 +4,34 @@
 
 const REFRESH_MS = 1000;
 const TIMEOUT_MS = 10_000;
+const STATUS_SELECTOR = ".steps";
 
 /** Resolves to whether the status can still change. Rejects while the order cannot be loaded. */
 async function updateStatus() {
-  const answer = await fetch(location.href, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const response = await fetch(location.href, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(TIMEOUT_MS) });
   // The visitor has been logged out.
-  if (answer.redirected) location.assign(answer.url);
+  if (response.redirected) location.assign(response.url);
 
-  const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-  const fresh = page.querySelector(".steps");
-  if (!fresh) throw new Error(`no order in a response with status ${answer.status}`);
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  const newStatus = page.querySelector(STATUS_SELECTOR);
+  if (!newStatus) throw new Error(`no order in a response with status ${response.status}`);
 
-  showStatus(fresh.textContent, fresh.childNodes);
-  return fresh.hasAttribute("data-pending");
+  showStatus(newStatus.textContent, newStatus.childNodes);
+  return newStatus.hasAttribute("data-pending");
 }
 
 /** Shows the status, unless it is unchanged: screen readers read it again whenever it is set. */
 function showStatus(text, nodes = [text]) {
-  const steps = document.querySelector(".steps");
-  if (steps.textContent !== text) steps.replaceChildren(...nodes);
+  const shownStatus = document.querySelector(STATUS_SELECTOR);
+  if (shownStatus.textContent !== text) shownStatus.replaceChildren(...nodes);
 }
 
 async function pollStatus() {
   try {
-    if (!document.hidden && !(await updateStatus())) return;
+    if (!document.hidden) {
+      const isPending = await updateStatus();
+      if (!isPending) return;
+    }
   } catch {
     showStatus("The status of your order is temporarily unavailable. Retrying.");
   }

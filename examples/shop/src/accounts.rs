@@ -4,9 +4,9 @@
 //! | --- | --- |
 //! | `POST /register` `{"username", "password", "email"}` | 201 `{"user_id", "message"}` |
 //! | `POST /login` `{"username", "password"}` | `{"user_id", "access_token", "refresh_token"}` |
-//! | `POST /refresh` `{"refresh_token"}` | the same, with new tokens; the old refresh token ends after some seconds |
+//! | `POST /refresh` `{"refresh_token"}` | the same, with new tokens; the old refresh token expires after a few seconds |
 //! | `POST /logout` `{"refresh_token"}` | 204 |
-//! | `GET /register`, `GET /login` | leads browsers to the page for this |
+//! | `GET /register`, `GET /login` | redirects browsers to `/account` |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,11 +26,11 @@ use crate::token::{Issuer, User};
 /// How long a session lasts after the login.
 const SESSION_TTL_S: i64 = 30 * 24 * 3600;
 /// How long a refresh token is still valid after it has been used.
-const RETIRED_TTL_S: i64 = 5;
+const USED_REFRESH_TOKEN_TTL_S: i64 = 5;
 /// Lets the store choose the ID of a new lease.
 const ANY_LEASE_ID: i64 = 0;
 /// Passwords that are hashed at the same time. Each takes 19 MB, and a processor for some 20 ms.
-const HASHES_MAX: usize = 2;
+const CONCURRENT_HASHES_MAX: usize = 2;
 /// How long a client waits for a permit to hash its password.
 const HASH_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 8..=200;
@@ -42,7 +42,7 @@ const EMAIL_BYTES_MAX: usize = 254;
 pub(crate) struct Account {
     /// Never changes, and is never given to another account.
     pub(crate) user_id: String,
-    /// For messages.
+    /// The user's email address.
     pub(crate) email: String,
     /// The hash of the password.
     pub(crate) password_hash: String,
@@ -51,7 +51,7 @@ pub(crate) struct Account {
     pub(crate) is_staff: bool,
 }
 
-/// Somebody who stays logged in, stored under the refresh token.
+/// A login session, stored under its refresh token.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Session {
     username: String,
@@ -78,6 +78,7 @@ pub(crate) struct Login {
     pub(crate) password: String,
 }
 
+/// The body of `POST /refresh` and `POST /logout`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Refresh {
@@ -101,7 +102,7 @@ pub(crate) fn accounts(store: &Client) -> Documents<Account> {
 }
 
 #[derive(Clone)]
-struct Accounts {
+struct AccountService {
     store: Client,
     accounts: Documents<Account>,
     sessions: Documents<Session>,
@@ -119,28 +120,28 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         return Ok(());
     };
 
-    let accounts = Accounts {
+    let state = AccountService {
         accounts: accounts(&service.store),
         sessions: Documents::new(&service.store, "shop/sessions/"),
         issuer,
-        hash_permits: Arc::new(Semaphore::new(HASHES_MAX)),
+        hash_permits: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
         dummy_hash: hash_password(&new_id())?.into(),
         store: service.store.clone(),
     };
 
-    let page = get(async || Redirect::to("/account"));
+    let redirect_to_page = get(async || Redirect::to("/account"));
     let router = Router::new()
-        .route("/register", page.clone().post(register))
-        .route("/login", page.post(login))
+        .route("/register", redirect_to_page.clone().post(register))
+        .route("/login", redirect_to_page.post(login))
         .route("/refresh", post(refresh))
         .route("/logout", post(logout))
-        .with_state(accounts);
+        .with_state(state);
     let paths = ["/register", "/login", "/refresh", "/logout"];
     service.serve_api(&paths, router).await
 }
 
 async fn register(
-    State(service): State<Accounts>,
+    State(service): State<AccountService>,
     Input(registration): Input<Registration>,
 ) -> Result<(StatusCode, Json<serde_json::Value>), Problem> {
     validate_registration(&registration)?;
@@ -209,7 +210,7 @@ fn is_email_address(text: &str) -> bool {
 }
 
 async fn login(
-    State(service): State<Accounts>,
+    State(service): State<AccountService>,
     Input(login): Input<Login>,
 ) -> Result<Json<LoginResponse>, Problem> {
     let username = login.username.to_lowercase();
@@ -243,7 +244,7 @@ async fn login(
 }
 
 async fn refresh(
-    State(service): State<Accounts>,
+    State(service): State<AccountService>,
     Input(request): Input<Refresh>,
 ) -> Result<Json<LoginResponse>, Problem> {
     let session = service.session(&request.refresh_token).await?;
@@ -266,7 +267,7 @@ fn invalid_refresh_token() -> Problem {
 }
 
 async fn logout(
-    State(service): State<Accounts>,
+    State(service): State<AccountService>,
     Input(request): Input<Refresh>,
 ) -> Result<StatusCode, Problem> {
     if let Some(session) = service.sessions.get(&request.refresh_token).await? {
@@ -284,7 +285,7 @@ async fn logout(
     Ok(StatusCode::NO_CONTENT)
 }
 
-impl Accounts {
+impl AccountService {
     /// Starts a session, and returns its refresh token.
     async fn start_session(&self, username: String) -> Result<String, Problem> {
         let lease = self
@@ -326,8 +327,9 @@ impl Accounts {
         })
     }
 
-    /// The refresh token that replaces this one. A browser may have sent several requests with the
-    /// old token, so it works for a few more seconds, and they all get the same successor.
+    /// Replaces the refresh token of `old`, and returns the new one. A browser may have sent
+    /// several requests with the old token, so it stays valid for a few seconds and yields the same
+    /// successor for all of them.
     async fn rotate_refresh_token(&self, mut old: Document<Session>) -> Result<String, Problem> {
         if old.value.successor.is_none() {
             let token = new_secret();
@@ -336,7 +338,7 @@ impl Accounts {
 
             let grace_lease = self
                 .store
-                .lease_grant(RETIRED_TTL_S, ANY_LEASE_ID)
+                .lease_grant(USED_REFRESH_TOKEN_TTL_S, ANY_LEASE_ID)
                 .await?
                 .id;
             let conditions = vec![self.sessions.unchanged(&old)];
@@ -350,7 +352,7 @@ impl Accounts {
                 return Ok(token);
             }
 
-            // Another request was faster.
+            // A concurrent request has already replaced the token. Read its successor.
             old = self.session(&old.name).await?;
         }
 

@@ -6,7 +6,7 @@
 //! | `GET /admin` | the products and a form, or the login |
 //! | `GET /admin?edit=ID` | the same, with this product in the form |
 //! | `GET /admin?saved=ID` | the same, confirming that this product was saved |
-//! | `POST /admin/login`, `POST /admin` | logs in, or saves a product; then leads to the page again |
+//! | `POST /admin/login`, `POST /admin` | logs in, or saves a product; then redirects to the page |
 //!
 //! A `GoodsVersion` holds the revisions that the cache of products and stock must reach, so that
 //! the page shows what was just saved. A `Problem` is an HTTP error response.
@@ -34,6 +34,9 @@ use crate::web::{
     PageFrame, Visitor, WebContext, anonymous_call, describe_problem, page_middleware,
     render_with_problem, with_cookies,
 };
+
+/// The `saved` argument of a page that confirms no saved product.
+const NOTHING_SAVED: String = String::new();
 
 const PICTURES: [&str; 9] = [
     "/pictures/shirt.svg",
@@ -68,8 +71,8 @@ struct ProductForm {
     /// it and `expected_price`, so that concurrent changes are detected.
     expected_quantity: String,
     expected_price: String,
-    /// The form has shown the values of the product, so an empty description or URL removes it.
-    /// Otherwise empty fields change nothing.
+    /// Whether the form was prefilled with the product's values. If so, an empty description or
+    /// image URL removes that value. Otherwise empty fields change nothing.
     is_edit: bool,
 }
 
@@ -131,7 +134,8 @@ async fn show_page(
         }
     }
 
-    admin.render_page(&visitor, form, saved, None)
+    let problem = None;
+    admin.render_page(&visitor, form, saved, problem)
 }
 
 async fn log_in(
@@ -144,7 +148,7 @@ async fn log_in(
         Err(problem) => admin.render_page(
             &visitor,
             ProductForm::default(),
-            String::new(),
+            NOTHING_SAVED,
             Some(problem),
         ),
     }
@@ -160,7 +164,7 @@ async fn save_product(
             StatusCode::UNAUTHORIZED,
             "nothing was saved: log in again first",
         );
-        return admin.render_page(&visitor, form, String::new(), Some(problem));
+        return admin.render_page(&visitor, form, NOTHING_SAVED, Some(problem));
     }
 
     let is_from_list = !form.expected_quantity.is_empty();
@@ -173,9 +177,10 @@ async fn save_product(
                 products: revision,
                 stock: revision,
             };
-            let saved = serde_urlencoded::to_string([("saved", product_id)]).unwrap_or_default();
+            let saved_query =
+                serde_urlencoded::to_string([("saved", product_id)]).unwrap_or_default();
             let fragment = if is_from_list { "#saved" } else { "" };
-            let location = format!("/admin?{}&{saved}{fragment}", version.to_query());
+            let location = format!("/admin?{}&{saved_query}{fragment}", version.to_query());
             Ok(Redirect::to(&location).into_response())
         }
         Err(problem) => {
@@ -186,7 +191,7 @@ async fn save_product(
             } else {
                 form
             };
-            admin.render_page(&visitor, form, String::new(), Some(problem))
+            admin.render_page(&visitor, form, NOTHING_SAVED, Some(problem))
         }
     }
 }
@@ -233,14 +238,16 @@ impl ProductForm {
 
     /// The JSON body for `POST /admin/products`.
     fn to_request_body(&self) -> Result<Value, Problem> {
-        let text = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
-        let removable = |input: &str| text(input).or_else(|| self.is_edit.then(String::new));
-        // What is not a number stays text, so that the service rejects it and says what it expects.
-        let number = |input: &str| {
-            text(input).map(|text| text.parse().map_or(Value::String(text), Value::Number))
+        let non_empty = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
+        // The API ignores a null field, and removes the value of an empty one.
+        let empty_only_if_editing =
+            |input: &str| non_empty(input).or_else(|| self.is_edit.then(String::new));
+        // Non-numeric input is sent as text, so that the service rejects it with a useful message.
+        let number_or_text = |input: &str| {
+            non_empty(input).map(|text| text.parse().map_or(Value::String(text), Value::Number))
         };
 
-        let price = text(&self.price)
+        let price = non_empty(&self.price)
             .as_deref()
             .map(Cents::from_user_input)
             .transpose();
@@ -248,14 +255,14 @@ impl ProductForm {
 
         Ok(json!({
             "name": self.name.trim(),
-            "category": text(&self.category),
+            "category": non_empty(&self.category),
             "price": price,
-            "picture": text(&self.picture),
-            "description": removable(&self.description),
-            "image_url": removable(&self.image_url),
-            "quantity": number(&self.quantity),
-            "expected_quantity": number(&self.expected_quantity),
-            "expected_price": number(&self.expected_price),
+            "picture": non_empty(&self.picture),
+            "description": empty_only_if_editing(&self.description),
+            "image_url": empty_only_if_editing(&self.image_url),
+            "quantity": number_or_text(&self.quantity),
+            "expected_quantity": number_or_text(&self.expected_quantity),
+            "expected_price": number_or_text(&self.expected_price),
         }))
     }
 }
@@ -289,7 +296,7 @@ impl Admin {
         };
 
         let cart_quantity = 0;
-        let admin = AdminPage {
+        let page = AdminPage {
             frame: self.web.frame(visitor, cart_quantity),
             is_staff,
             problem: problem.as_ref().map(describe_problem),
@@ -298,6 +305,6 @@ impl Admin {
             categories: categories(&items),
             items,
         };
-        Ok(render_with_problem(problem.as_ref(), &admin))
+        Ok(render_with_problem(problem.as_ref(), &page))
     }
 }

@@ -12,11 +12,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// A little longer than the balancer waits for a service, so that its more precise error arrives
 /// first.
-const TIMEOUT: Duration = Duration::from_secs(12);
+const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 /// Pause before a request is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the balancer waits for a page: longer, so that the page can say which service does not
-/// respond.
+/// How long the balancer waits for a page. It exceeds `CALL_TIMEOUT`, so that the page can say
+/// which service does not respond.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Flags of services with pages.
@@ -33,26 +33,26 @@ pub(crate) struct Args {
     pub(crate) balancer: String,
 }
 
-/// The other services.
+/// A client of the shop's other services.
 #[derive(Clone, Debug)]
 pub(crate) struct Backend(Http);
 
 /// A call to a service.
 #[derive(Debug)]
 pub(crate) struct CallOptions<'a> {
-    /// What customers miss if the service does not answer, such as "Ordering".
+    /// Names the feature in error messages, such as "Ordering" in "Ordering is not available".
     pub(crate) purpose: &'a str,
     /// The access token.
     pub(crate) token: Option<&'a str>,
-    /// Makes a repeated call harmless. So the call is repeated until it is known what happened, or
-    /// the time is up.
+    /// If set, the call is safe to repeat, and is retried until its outcome is known or
+    /// `CALL_TIMEOUT` has passed.
     pub(crate) idempotency_key: Option<&'a str>,
 }
 
 impl Backend {
     /// The services behind a balancer.
     pub(crate) fn new(args: &Args) -> Backend {
-        Backend(Http::new(&args.balancer, TIMEOUT))
+        Backend(Http::new(&args.balancer, CALL_TIMEOUT))
     }
 
     /// Sends a GET request.
@@ -73,7 +73,7 @@ impl Backend {
     ) -> Result<T, Problem> {
         let body = serde_json::to_vec(body).map_err(|error| outcome_unknown(&call, &error))?;
         let can_retry = call.idempotency_key.is_some();
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + CALL_TIMEOUT;
 
         let first_error = match self.send(Method::POST, path, &body, &call).await {
             Err(problem) if can_retry && problem.status == StatusCode::GATEWAY_TIMEOUT => problem,
@@ -123,11 +123,11 @@ impl Backend {
             StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
                 Err(outcome_unknown(call, &response.status()))
             }
-            // `reported` parses the error, unless it came from elsewhere, such as the balancer.
+            // `reported` parses the body, and returns `None` unless it is a service's error.
             status => Err(match Problem::reported(&response) {
                 Some(problem) => problem,
-                // The service has no instance, so the balancer has answered itself, or has asked
-                // another service, which does not know the path.
+                // The service has no instance, so the response is from the balancer, or from
+                // another service that does not know the path.
                 None if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED]
                     .contains(&status) =>
                 {
@@ -143,7 +143,7 @@ fn parse<T: DeserializeOwned>(json: &[u8], call: &CallOptions<'_>) -> Result<T, 
     serde_json::from_slice(json).map_err(|error| outcome_unknown(call, &error))
 }
 
-/// The service did not get the request.
+/// The error for a request that the service has not executed.
 fn not_available(call: &CallOptions<'_>) -> Problem {
     let message = format!(
         "{} is not available at the moment. Nothing has changed: try again soon.",
@@ -152,7 +152,7 @@ fn not_available(call: &CallOptions<'_>) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
 }
 
-/// The service may have done its work or not.
+/// The error for a request that the service may or may not have executed.
 fn outcome_unknown(call: &CallOptions<'_>, error: &dyn std::fmt::Display) -> Problem {
     tracing::warn!(purpose = call.purpose, %error, "no answer");
     let advice = match call.idempotency_key {

@@ -14,17 +14,17 @@ use serde::Deserialize;
 use crate::documents::{products, stock};
 use crate::rules::goods::{Item, Product, Stock};
 
-/// The longest that the staff page waits for changes that are known elsewhere.
+/// How long the staff page waits for the cache to include a change that was just saved.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The revisions of the newest product and the newest stock. In the query of a page, they say what
-/// it must show.
+/// The revisions of the newest product and the newest stock. In the query of a page, they are the
+/// minimum revisions that the page must show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(crate) struct GoodsVersion {
-    /// Of the products.
+    /// The highest revision of any product.
     pub(crate) products: i64,
-    /// Of the stock.
+    /// The highest revision of any product's stock.
     pub(crate) stock: i64,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct GoodsCache {
 }
 
 impl GoodsCache {
-    /// Starts to follow the goods.
+    /// Starts to load and watch the goods. The service is not ready until they have been loaded.
     pub(crate) fn watch(service: &Service) -> GoodsCache {
         GoodsCache {
             products: service.mirror(&products(&service.store)),
@@ -58,8 +58,8 @@ impl GoodsCache {
         }
     }
 
-    /// Like [`GoodsCache::watch`], for a service that answers from the store meanwhile, and
-    /// therefore need not wait for them.
+    /// Like [`GoodsCache::watch`], but does not delay readiness. For a service that reads from the
+    /// store until the goods have been loaded.
     pub(crate) fn watch_in_background(store: &Client) -> GoodsCache {
         GoodsCache {
             products: products(store).mirror(),
@@ -98,7 +98,7 @@ impl GoodsCache {
         both.ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, message))
     }
 
-    /// How new the goods are here, for [`GoodsCache::has_version`].
+    /// The revisions that this cache has reached.
     pub(crate) fn version(&self) -> GoodsVersion {
         GoodsVersion {
             products: latest_revision(&self.products),
@@ -106,13 +106,13 @@ impl GoodsCache {
         }
     }
 
-    /// Whether the goods are as new here as they were at another instance.
+    /// Whether this cache has reached `version`, which may come from another instance.
     pub(crate) fn has_version(&self, version: GoodsVersion) -> bool {
         let local = self.version();
         local.products >= version.products && local.stock >= version.stock
     }
 
-    /// Waits for a version, but not for long, so that staff see what they have just saved.
+    /// Waits up to `CATCH_UP_TIMEOUT` for `version`, so that staff see what they have just saved.
     pub(crate) async fn wait_for_version(&mut self, version: GoodsVersion) {
         let reached = async {
             while !self.has_version(version) {

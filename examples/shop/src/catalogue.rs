@@ -1,4 +1,4 @@
-//! The service `catalogue`: tells programs what there is to buy.
+//! The service `catalogue`: lists the products as JSON.
 //!
 //! | request | response |
 //! | --- | --- |
@@ -6,8 +6,8 @@
 //! | `GET /products?q=WORDS&category=NAME` | those with all the words in their name or description, and in this category |
 //! | `GET /products/{id}` | one product in the same form |
 //!
-//! Answers come from memory, where a watch keeps all goods fresh (`x-cache: hit`). The store is
-//! asked only for a product that is not there yet (`x-cache: miss`).
+//! Responses come from a cache that a watch keeps up to date (`x-cache: hit`). The store is read
+//! only for a product that is not in the cache yet (`x-cache: miss`).
 
 use axum::extract::{Path, Query, State};
 use axum::{Json, Router, routing::get};

@@ -1,13 +1,13 @@
-//! The service `catalogue-admin`: lets staff change what there is to buy.
+//! The service `catalogue-admin`: lets staff add and update products.
 //!
 //! `POST /admin/products` `{"name", "category", "price", "quantity", "picture", "description",
 //! "image_url"}` adds a product, or updates the one with this name. It answers 201 or 200 with
 //! `{"product_id", "revision"}`, and needs the access token of a member of staff. A new product
-//! needs the first four fields. An update needs only the name, and keeps what it leaves out. An
-//! empty `"description"` or `"image_url"` removes it.
+//! needs the first four fields. An update needs only the name, and omitted fields do not change.
+//! An empty `"description"` or `"image_url"` removes it.
 //!
-//! With `"expected_quantity"`, the stock changes only if exactly so many pieces are there, so that
-//! sales in the meantime are not lost. If it is the same as `"quantity"`, the stock stays as it is.
+//! With `"expected_quantity"`, the stock changes only if it still has that quantity, so that
+//! concurrent sales are not lost. If it is the same as `"quantity"`, the stock stays as it is.
 //! `"expected_price"` does the same for the price, and then name, category and picture do not
 //! change.
 
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::documents::{products, stock};
 use crate::rules::goods::{Product, Stock};
-use crate::rules::product_update::Delivery;
+use crate::rules::product_update::Delivery as ProductUpdate;
 use crate::token::{User, Verifier};
 
 /// The response.
@@ -61,11 +61,10 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     service.serve_api(&["/admin/products"], router).await
 }
 
-/// `Delivery` is the JSON body described above: a new product, or changes to an existing one.
 async fn save_product(
     State(service): State<CatalogueAdmin>,
     user: User,
-    Input(update): Input<Delivery>,
+    Input(update): Input<ProductUpdate>,
 ) -> Result<(StatusCode, Json<SavedProduct>), Problem> {
     if !user.is_staff {
         let message = "only staff can change products";
@@ -79,7 +78,8 @@ async fn save_product(
         let product = update.apply_to_product(existing.as_ref().map(|existing| &existing.value))?;
         let new_stock = update.apply_to_stock(stock.as_ref().map(|stock| stock.value))?;
 
-        // Both documents must be unchanged since they were read. Otherwise the loop tries again.
+        // `as_read` requires that a document is unchanged since it was read, or is still absent.
+        // Otherwise the loop tries again.
         let conditions = vec![
             service.products.as_read(&id, existing.as_ref()),
             service.stock.as_read(&id, stock.as_ref()),

@@ -10,12 +10,12 @@ pub(crate) fn products(store: &Client) -> Documents<Product> {
     Documents::new(store, "shop/products/")
 }
 
-/// All stock by ID of the product.
+/// The quantity in stock, by product ID.
 pub(crate) fn stock(store: &Client) -> Documents<Stock> {
     Documents::new(store, "shop/stock/")
 }
 
-/// The orders by `USER/ORDER`.
+/// The orders, named `USER/ORDER` after the IDs of the user and the order.
 pub(crate) fn orders(store: &Client) -> Documents<Order> {
     Documents::new(store, "shop/orders/")
 }
@@ -25,7 +25,7 @@ pub(crate) fn statuses(store: &Client) -> Documents<Status> {
     Documents::new(store, "shop/order-status/")
 }
 
-/// The queue: what is due, by order.
+/// The next task of each unfinished order, such as charging or shipping, by `USER/ORDER`.
 pub(crate) fn tasks(store: &Client) -> Documents<QueuedTask> {
     Documents::new(store, "shop/tasks/")
 }

@@ -13,7 +13,7 @@
 //! | [`payments`] | charges and ships orders | order status |
 //!
 //! [`setup`] gives each of them a user of the store that can write nothing else. [`provider`]
-//! stands for another company.
+//! simulates an external payment provider.
 //!
 //! The services share the rest: the [`rules`] of the shop, its [`documents`] in the store, a
 //! [`cache`] of the goods, and [`token`], which checks who sends a request. [`web`] and [`backend`]
@@ -97,8 +97,9 @@ async fn main() -> ExitCode {
         after_setup,
     } = example_service::parse();
     log.start(&args.host);
-    // Flushes the telemetry, logs an error, and returns the exit code.
-    log.finish(run(command, args, after_setup).await)
+    let outcome = run(command, args, after_setup).await;
+    // Exports buffered traces, reports the error if there is one, and returns the exit code.
+    log.finish(outcome)
 }
 
 async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Result<()> {
@@ -107,7 +108,7 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
         args.listen.set_port(0);
     }
 
-    let open = async |name| {
+    let open_service = async |name| {
         let service = Service::open(&args, name)?;
         if after_setup {
             anyhow::ensure!(args.secrets.is_some(), "--after-setup needs --secrets");
@@ -124,22 +125,26 @@ async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Res
             setup::write_passwords(args.secrets.as_deref().context("--secrets is missing")?)
         }
         Command::All { pages, payments } => tokio::try_join!(
-            async { storefront::run(open("storefront").await?, pages.clone()).await },
-            async { admin::run(open("admin").await?, pages.clone()).await },
-            async { catalogue::run(open("catalogue").await?).await },
-            async { catalogue_admin::run(open("catalogue-admin").await?).await },
-            async { accounts::run(open("accounts").await?).await },
-            async { orders::run(open("orders").await?).await },
-            async { payments::run(open("payments").await?, payments).await },
+            async { storefront::run(open_service("storefront").await?, pages.clone()).await },
+            async { admin::run(open_service("admin").await?, pages.clone()).await },
+            async { catalogue::run(open_service("catalogue").await?).await },
+            async { catalogue_admin::run(open_service("catalogue-admin").await?).await },
+            async { accounts::run(open_service("accounts").await?).await },
+            async { orders::run(open_service("orders").await?).await },
+            async { payments::run(open_service("payments").await?, payments).await },
         )
         .map(drop),
-        Command::Storefront(pages) => storefront::run(open("storefront").await?, pages).await,
-        Command::Admin(pages) => admin::run(open("admin").await?, pages).await,
-        Command::Catalogue => catalogue::run(open("catalogue").await?).await,
-        Command::CatalogueAdmin => catalogue_admin::run(open("catalogue-admin").await?).await,
-        Command::Accounts => accounts::run(open("accounts").await?).await,
-        Command::Orders => orders::run(open("orders").await?).await,
-        Command::Payments(args) => payments::run(open("payments").await?, args).await,
+        Command::Storefront(pages) => {
+            storefront::run(open_service("storefront").await?, pages).await
+        }
+        Command::Admin(pages) => admin::run(open_service("admin").await?, pages).await,
+        Command::Catalogue => catalogue::run(open_service("catalogue").await?).await,
+        Command::CatalogueAdmin => {
+            catalogue_admin::run(open_service("catalogue-admin").await?).await
+        }
+        Command::Accounts => accounts::run(open_service("accounts").await?).await,
+        Command::Orders => orders::run(open_service("orders").await?).await,
+        Command::Payments(args) => payments::run(open_service("payments").await?, args).await,
         Command::Provider(args) => provider::run(args).await,
     }
 }

@@ -1,4 +1,4 @@
-//! The service `orders`: customers place orders, and see what became of them.
+//! The service `orders`: customers place orders, and query their status.
 //!
 //! | request | response |
 //! | --- | --- |
@@ -12,8 +12,7 @@
 //! only if it costs exactly that.
 //!
 //! `Documents` are JSON values under a key prefix: `below` narrows the prefix, and `mirror` follows
-//! them in memory. A `Wish` is a requested product with its quantity, and a `Problem` is an HTTP
-//! error response.
+//! them in memory. A `Problem` is an HTTP error response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,7 @@ use crate::cache::GoodsCache;
 use crate::documents::{orders, products, statuses, stock, tasks};
 use crate::rules::goods::{Product, Stock};
 use crate::rules::money::Cents;
-use crate::rules::order::{Order, QueuedTask, Status, Task, Wish, validate_items};
+use crate::rules::order::{Order, QueuedTask, Status, Task, Wish as RequestedItem, validate_items};
 use crate::token::{User, Verifier};
 
 /// The longest that placing an order takes.
@@ -38,16 +37,16 @@ const PLACE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause after the store has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The most orders that `GET /orders` returns. The storefront's page of orders states this number.
-const HISTORY_MAX: u32 = 50;
+const LISTED_ORDERS_MAX: u32 = 50;
 /// The `field` of the `Problem` that is returned if the idempotency key belongs to another order.
-pub(crate) const KEY_FIELD: &str = "Idempotency-Key";
-const KEY_BYTES_MAX: usize = 64;
+pub(crate) const IDEMPOTENCY_KEY_FIELD: &str = "Idempotency-Key";
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewOrder {
     user_id: String,
-    products: Vec<Wish>,
+    products: Vec<RequestedItem>,
     /// The price that the customer has seen. `None` accepts any price.
     total_price: Option<Cents>,
 }
@@ -75,7 +74,7 @@ pub(crate) struct OrderView {
     /// The order.
     #[serde(flatten)]
     pub(crate) order: Order,
-    /// How far it has come.
+    /// Its current status.
     pub(crate) status: Status,
 }
 
@@ -142,8 +141,8 @@ async fn place_order(
     validate_items(&request.products)?;
 
     let order_id = order_id(&headers)?;
-    let name = format!("{}/{order_id}", user.id);
-    let placing = service.place(&name, &request);
+    let order_name = format!("{}/{order_id}", user.id);
+    let placing = service.place(&order_name, &request);
     let order = tokio::time::timeout(PLACE_TIMEOUT, placing)
         .await
         .map_err(|_| {
@@ -151,7 +150,7 @@ async fn place_order(
             Problem::new(StatusCode::GATEWAY_TIMEOUT, message)
         })??;
 
-    tracing::info!(order = name, total_price = %order.total_price, "placed");
+    tracing::info!(order = order_name, total_price = %order.total_price, "placed");
     let receipt = OrderReceipt {
         order_id,
         user_id: user.id,
@@ -160,18 +159,19 @@ async fn place_order(
     Ok((StatusCode::CREATED, Json(receipt)))
 }
 
-/// The ID of a new order: chosen by the client, so that it can repeat the request, or by us.
+/// The ID of a new order: chosen by the client, so that it can repeat the request, or generated.
 fn order_id(headers: &HeaderMap) -> Result<String, Problem> {
     let Some(key) = headers.get("idempotency-key") else {
         return Ok(new_id());
     };
     let key = key.to_str().unwrap_or_default();
     if key.is_empty()
-        || key.len() > KEY_BYTES_MAX
+        || key.len() > IDEMPOTENCY_KEY_BYTES_MAX
         || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     {
-        let message =
-            format!("Idempotency-Key: expected up to {KEY_BYTES_MAX} letters, digits and hyphens");
+        let message = format!(
+            "Idempotency-Key: expected up to {IDEMPOTENCY_KEY_BYTES_MAX} letters, digits and hyphens"
+        );
         return Err(Problem::new(StatusCode::BAD_REQUEST, message));
     }
     Ok(key.to_owned())
@@ -184,15 +184,21 @@ async fn get_order(
 ) -> Result<Json<OrderView>, Problem> {
     let order = service.orders.below(&user.id).get(&id).await?;
     let order = order.ok_or_else(|| Problem::not_found("such order"))?;
-    service.view(&user, order).await.map(Json)
+    service.with_status(&user, order).await.map(Json)
 }
 
 async fn list_orders(
     State(service): State<Orders>,
     user: User,
 ) -> Result<Json<Vec<OrderView>>, Problem> {
-    let orders = service.orders.below(&user.id).newest(HISTORY_MAX).await?;
-    let views = orders.into_iter().map(|order| service.view(&user, order));
+    let orders = service
+        .orders
+        .below(&user.id)
+        .newest(LISTED_ORDERS_MAX)
+        .await?;
+    let views = orders
+        .into_iter()
+        .map(|order| service.with_status(&user, order));
     futures::future::try_join_all(views).await.map(Json)
 }
 
@@ -205,14 +211,14 @@ struct PendingSale {
 }
 
 impl PendingSale {
-    /// Checks that there is enough for the item at this position of an order. `found` is `None` if
-    /// the product does not exist.
+    /// Checks that the stock covers `item`, which is at `index` in the order. `product_with_stock`
+    /// is `None` if the product does not exist.
     fn new(
         index: usize,
-        item: &Wish,
-        found: Option<(Document<Product>, Document<Stock>)>,
+        item: &RequestedItem,
+        product_with_stock: Option<(Document<Product>, Document<Stock>)>,
     ) -> Result<PendingSale, Problem> {
-        let Some((product, stock)) = found else {
+        let Some((product, stock)) = product_with_stock else {
             let message = format!("there is no product {:?}", item.product_id);
             return Err(Problem::invalid(
                 format!("products[{index}].product_id"),
@@ -233,7 +239,7 @@ impl PendingSale {
 }
 
 impl NewOrder {
-    /// The order at the prices that were read, unless the customer has seen others.
+    /// Builds the order at the prices that were read. Fails if the customer expects another total.
     fn to_order(&self, sales: &[PendingSale]) -> Result<Order, Problem> {
         let products = sales.iter().map(|sale| &sale.product);
         let quantities = self.products.iter().map(|item| item.quantity);
@@ -252,18 +258,20 @@ impl NewOrder {
 
 impl Orders {
     /// Places an order, at most once for each `name`, which is `USER/ORDER`. It tries again when
-    /// somebody else has bought the same product, and when the outcome is unknown.
+    /// a concurrent order has changed the stock, and when the outcome is unknown.
     async fn place(&self, name: &str, request: &NewOrder) -> Result<Order, Problem> {
         let mut retry_guard = None;
         let mut may_be_placed = false;
-        let mut attempt = self.place_from_memory(name, request).await;
+        let mut attempt = self.try_place_from_cache(name, request).await;
         if matches!(attempt, Ok(None)) {
-            attempt = self.try_place(name, request).await;
+            // The cache may be stale.
+            attempt = self.try_place_from_store(name, request).await;
         }
 
         loop {
             match attempt {
                 Ok(Some(order)) => return Ok(order),
+                // The transaction conflicted with another write. Retry while holding the lock.
                 Ok(None) if retry_guard.is_none() => {
                     retry_guard = Some(self.retry_lock.lock().await)
                 }
@@ -282,14 +290,14 @@ impl Orders {
                 }
                 Err(problem) => return Err(problem),
             }
-            attempt = self.try_place(name, request).await;
+            attempt = self.try_place_from_store(name, request).await;
         }
     }
 
     /// Tries to place an order with the goods in memory, which saves the reads for most orders.
     /// Returns `None` if the transaction's conditions fail, or if the goods in memory do not allow
     /// the order: they may be stale, so only the store can tell for sure.
-    async fn place_from_memory(
+    async fn try_place_from_cache(
         &self,
         name: &str,
         request: &NewOrder,
@@ -308,9 +316,13 @@ impl Orders {
         }
     }
 
-    /// Takes the goods and stores the order in one transaction, unless it is there already. None if
-    /// something has changed meanwhile.
-    async fn try_place(&self, name: &str, request: &NewOrder) -> Result<Option<Order>, Problem> {
+    /// Reads the goods from the store and commits the order, or returns the order if it already
+    /// exists. Returns `None` if the transaction conflicts with another write.
+    async fn try_place_from_store(
+        &self,
+        name: &str,
+        request: &NewOrder,
+    ) -> Result<Option<Order>, Problem> {
         let items = &request.products;
         let (existing, sales) = tokio::join!(self.orders.get(name), self.prepare_sales(items));
         if let Some(existing) = existing? {
@@ -330,8 +342,8 @@ impl Orders {
             .await
     }
 
-    /// Reads what is wanted, and checks that there is enough of it.
-    async fn prepare_sales(&self, items: &[Wish]) -> Result<Vec<PendingSale>, Problem> {
+    /// Reads the product and stock of each item, and checks that the stock suffices.
+    async fn prepare_sales(&self, items: &[RequestedItem]) -> Result<Vec<PendingSale>, Problem> {
         let reads = items
             .iter()
             .enumerate()
@@ -339,7 +351,11 @@ impl Orders {
         futures::future::try_join_all(reads).await
     }
 
-    async fn prepare_sale(&self, index: usize, item: &Wish) -> Result<PendingSale, Problem> {
+    async fn prepare_sale(
+        &self,
+        index: usize,
+        item: &RequestedItem,
+    ) -> Result<PendingSale, Problem> {
         let (product, stock) = tokio::try_join!(
             self.products.get(&item.product_id),
             self.stock.get(&item.product_id)
@@ -347,8 +363,8 @@ impl Orders {
         PendingSale::new(index, item, product.zip(stock))
     }
 
-    /// Stores an order, and takes its products from the stock. None if something has changed in
-    /// the meantime.
+    /// Stores an order, and takes its products from the stock. Returns `None` if the order already
+    /// exists, or if a product or its stock has changed since it was read.
     async fn commit_order(
         &self,
         name: &str,
@@ -381,8 +397,8 @@ impl Orders {
         Ok(revision.map(|_| order))
     }
 
-    /// An order of this user, named by its ID alone, with its status.
-    async fn view(&self, user: &User, order: Document<Order>) -> Result<OrderView, Problem> {
+    /// Adds the status to an order of `user`. `order.name` must be the ID, without `USER/`.
+    async fn with_status(&self, user: &User, order: Document<Order>) -> Result<OrderView, Problem> {
         let status = self.statuses.below(&user.id).get(&order.name).await?;
         Ok(OrderView {
             order_id: order.name,
@@ -397,8 +413,11 @@ impl Orders {
     async fn restock_declined_orders(&self) {
         let mut tasks = self.tasks.mirror();
         loop {
-            let due = tasks.changed().await;
-            for task in due.values().filter(|task| task.value.task == Task::Return) {
+            let queued = tasks.changed().await;
+            for task in queued
+                .values()
+                .filter(|task| task.value.task == Task::Return)
+            {
                 let action = format!("return the goods of {}", task.name);
                 let restocking = retry(&action, || self.restock_order(task));
                 RequestId::scope(task.value.request_id.clone(), restocking).await;
@@ -412,9 +431,9 @@ impl Orders {
         loop {
             let (current_task, order) =
                 tokio::try_join!(self.tasks.get(&task.name), self.orders.get(&task.name))?;
-            let is_due =
+            let is_still_queued =
                 current_task.is_some_and(|current_task| current_task.revision == task.revision);
-            if !is_due {
+            if !is_still_queued {
                 return Ok(());
             }
             // Only the order records which goods were taken, so without it there is nothing to do.
@@ -445,8 +464,9 @@ impl Orders {
     }
 }
 
-/// An order that was placed before, if it is for the same products.
-fn ensure_same_products(existing: Order, items: &[Wish]) -> Result<Order, Problem> {
+/// Returns `existing` if it has the requested items. Otherwise the idempotency key has been reused
+/// for a different order, which is a conflict.
+fn ensure_same_products(existing: Order, items: &[RequestedItem]) -> Result<Order, Problem> {
     let is_same = existing.products.len() == items.len()
         && existing.products.iter().zip(items).all(|(line, item)| {
             line.product_id == item.product_id && line.quantity == item.quantity
@@ -457,5 +477,5 @@ fn ensure_same_products(existing: Order, items: &[Wish]) -> Result<Order, Proble
 
     let message =
         "there is another order with this Idempotency-Key: check your orders, and use a new key";
-    Err(Problem::conflict(KEY_FIELD, message))
+    Err(Problem::conflict(IDEMPOTENCY_KEY_FIELD, message))
 }

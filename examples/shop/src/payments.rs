@@ -1,6 +1,6 @@
 //! The service `payments`: charges each order once, and has it shipped.
 //!
-//! All instances run for leader, and the leader works on what is due. If it dies or is paused for
+//! All instances run for leader, and the leader runs the queued tasks. If it dies or is paused for
 //! too long, another one takes over. Two things make sure that nobody pays twice: the provider
 //! knows the ID of each order and does not charge it again, and a leader can only write to the
 //! store while it leads.
@@ -27,7 +27,7 @@ use crate::rules::order::{QueuedTask, Status, Task};
 /// A leader that has not renewed its lease for so long is replaced.
 const LEASE_TTL_S: i64 = 3;
 /// Orders that are charged at the same time.
-const CHARGES_MAX: usize = 32;
+const CONCURRENT_CHARGES_MAX: usize = 32;
 /// How long the provider may take.
 const CHARGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the provider is asked again.
@@ -58,17 +58,18 @@ pub(crate) async fn run(service: Service, args: Args) -> anyhow::Result<()> {
         host: service.host.clone(),
         provider: Http::new(&args.provider, CHARGE_TIMEOUT),
         breaker: Mutex::new(Breaker::new(BreakerRules::default())),
-        charge_permits: Semaphore::new(CHARGES_MAX),
+        charge_permits: Semaphore::new(CONCURRENT_CHARGES_MAX),
     });
 
-    let lead = async {
+    let campaign_forever = async {
         loop {
             retry("lead", || payments.run_as_leader()).await;
         }
     };
+    // The service has no routes, and serves only its health check.
     tokio::select! {
         served = service.serve(&[], Router::new()) => served,
-        () = lead => Ok(()),
+        () = campaign_forever => Ok(()),
     }
 }
 
@@ -85,7 +86,7 @@ struct Payments {
 }
 
 impl Payments {
-    /// Waits until it leads, and then works until it no longer does.
+    /// Campaigns for leadership, and then processes tasks until the lease is lost.
     async fn run_as_leader(self: &Arc<Self>) -> Result<(), kv_client::Error> {
         let lease = self.store.lease(LEASE_TTL_S).await?;
         let leadership = self
@@ -101,21 +102,25 @@ impl Payments {
         Ok(())
     }
 
-    /// Works on everything that is due. Dropping it ends all work in progress.
+    /// Starts a worker for each queued task. Dropping the future aborts all workers.
     async fn process_tasks(self: &Arc<Self>, leadership: Arc<Leadership>) {
         let mut tasks = self.tasks.mirror();
-        let mut due = tasks.changed().await;
+        let mut queued = tasks.changed().await;
         // Tasks are tracked by revision, because one order has several tasks in sequence.
-        let mut started = HashSet::new();
+        let mut started_revisions = HashSet::new();
         let mut workers = JoinSet::new();
 
         loop {
-            let listed: HashSet<i64> = due.values().map(|task| task.revision).collect();
-            started.retain(|revision| listed.contains(revision));
+            let queued_revisions: HashSet<i64> =
+                queued.values().map(|task| task.revision).collect();
+            started_revisions.retain(|revision| queued_revisions.contains(revision));
 
             // Returning goods to the stock is left to the service `orders`.
-            for task in due.values().filter(|task| task.value.task != Task::Return) {
-                if started.insert(task.revision) {
+            for task in queued
+                .values()
+                .filter(|task| task.value.task != Task::Return)
+            {
+                if started_revisions.insert(task.revision) {
                     let payments = Arc::clone(self);
                     let leadership = Arc::clone(&leadership);
                     let id = task.value.request_id.clone();
@@ -126,18 +131,18 @@ impl Payments {
             }
 
             tokio::select! {
-                changed = tasks.changed() => due = changed,
+                changed = tasks.changed() => queued = changed,
                 Some(_) = workers.join_next() => {}
             }
         }
     }
 
-    /// Does one task, however often it must be tried.
+    /// Runs one task and stores its outcome, retrying until both succeed.
     async fn process_task(&self, task: &Document<QueuedTask>, leadership: &Leadership) {
-        let (status, next) = match task.value.task {
+        let (new_status, next_task) = match task.value.task {
             Task::Charge { amount } => match self.charge(&task.name, amount).await {
                 Verdict::Approved => (Some(Status::Paid), Some(Task::Ship)),
-                // The service `orders` takes over.
+                // The service `orders` restocks the goods, and then cancels the order.
                 Verdict::Declined => (None, Some(Task::Return)),
             },
             Task::Ship => {
@@ -149,7 +154,7 @@ impl Payments {
 
         let action = format!("store the status of {}", task.name);
         retry(&action, || {
-            self.store_outcome(task, leadership, status, next)
+            self.store_outcome(task, leadership, new_status, next_task)
         })
         .await;
     }
@@ -174,7 +179,8 @@ impl Payments {
         }
 
         let order = &task.name;
-        match (self.store.change_if(conditions, changes).await?, status) {
+        let revision = self.store.change_if(conditions, changes).await?;
+        match (revision, status) {
             (Some(_), Some(status)) => tracing::info!(order, "{status}"),
             (Some(_), None) => tracing::info!(order, "declined"),
             (None, _) => tracing::info!(
@@ -185,8 +191,8 @@ impl Payments {
         Ok(())
     }
 
-    /// Asks the provider until it gives a verdict. It charges an order once, however often it is
-    /// asked.
+    /// Retries the charge until the provider approves or declines it. The provider deduplicates
+    /// charges by order.
     async fn charge(&self, order: &str, amount: Cents) -> Verdict {
         // The semaphore is never closed.
         let _permit = self.charge_permits.acquire().await;

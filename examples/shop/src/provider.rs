@@ -57,14 +57,14 @@ pub(crate) enum Verdict {
     Declined,
 }
 
-/// A charge as the provider has it in its books.
+/// The provider's record of a charge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LedgerEntry {
     /// The amount.
     pub(crate) amount: Cents,
     /// The decision.
     pub(crate) verdict: Verdict,
-    /// How often it was asked for.
+    /// The number of requests for this charge, including repeated ones.
     pub(crate) requests: u32,
 }
 
@@ -104,18 +104,18 @@ async fn charge(
 ) -> Result<Json<Verdict>, Problem> {
     let simulated_failure =
         || Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "something went wrong");
-    let roll_percent = rand::random_range(0..100);
-    tokio::time::sleep(Duration::from_millis(rand::random_range(
-        0..=provider.args.slow,
-    )))
-    .await;
+    let random_percent = rand::random_range(0..100);
+    let failure_percent = provider.args.fail;
+    let delay_ms_max = provider.args.slow;
+    let delay = Duration::from_millis(rand::random_range(0..=delay_ms_max));
+    tokio::time::sleep(delay).await;
 
     // Half of the failures happen before the charge, and half after it.
-    if roll_percent < provider.args.fail / 2 {
+    if random_percent < failure_percent / 2 {
         return Err(simulated_failure());
     }
     let verdict = provider.record_charge(charge);
-    if roll_percent < provider.args.fail {
+    if random_percent < failure_percent {
         return Err(simulated_failure());
     }
     Ok(Json(verdict))

@@ -1,15 +1,15 @@
 //! Prepares the store for the shop: users and their permissions, public paths, a member of staff,
 //! and sample goods.
 //!
-//! The setup is idempotent: another run reserves the same paths, and changes nothing else that
-//! exists.
+//! The setup is idempotent: another run reserves the same paths, and leaves all other existing data
+//! unchanged.
 //!
 //! The last step of the setup enables authentication. So it needs no login itself, and a service
 //! that can log in knows that everything is prepared.
 //!
-//! Services wait for that. Nodes check passwords one at a time and with a low priority, so services
-//! that started earlier would all have to log in at once, within what is left of their leases, and
-//! in competition with the setup.
+//! Services wait for that step. If they started earlier, they would all have to log in at once
+//! before their leases expire. Nodes check passwords one at a time and at a low priority, so some
+//! leases would expire first.
 
 use std::io;
 use std::path::Path;
@@ -31,14 +31,14 @@ use crate::rules::goods::{Product, Stock, product_id_from_name};
 use crate::rules::money::Cents;
 
 /// The longest that the store may take to start.
-const STORE_TIMEOUT: Duration = Duration::from_secs(120);
+const STORE_STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest that a request may take. A node hashes one password at a time, with a low priority:
 /// on a busy machine, the usual timeout would end requests that are about to succeed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Each service with the documents that it can read, and those that it can also write. `orders`
-/// stands for the prefix `shop/orders/`.
-const SERVICES: [(&str, &[&str], &[&str]); 7] = [
+/// (service, read-only collections, read-write collections). The collection `orders` is the key
+/// prefix `shop/orders/`. `keys` and `private-keys` hold the key pair that signs access tokens.
+const SERVICE_PERMISSIONS: [(&str, &[&str], &[&str]); 7] = [
     ("storefront", &["products", "stock", "keys"], &[]),
     ("admin", &["products", "stock", "keys"], &[]),
     ("catalogue", &["products", "stock"], &[]),
@@ -63,7 +63,7 @@ const SERVICES: [(&str, &[&str], &[&str]); 7] = [
 /// The public paths of each service. They are reserved, and so is everything below them: otherwise
 /// any service could claim `/account/login` and get the customers' passwords. A new service with
 /// public paths needs an entry here.
-const PATHS: [(&str, &[&str]); 6] = [
+const RESERVED_PATHS: [(&str, &[&str]); 6] = [
     ("storefront", &["/"]),
     ("admin", &["/admin"]),
     ("catalogue", &["/products"]),
@@ -74,7 +74,7 @@ const PATHS: [(&str, &[&str]); 6] = [
 
 /// Name, category, price in cents, picture, pieces and description of the sample goods.
 #[rustfmt::skip]
-const GOODS: [(&str, &str, u64, &str, u32, &str); 12] = [
+const SAMPLE_GOODS: [(&str, &str, u64, &str, u32, &str); 12] = [
     ("Linen shirt", "Tops", 3990, "shirt", 40, "Light and airy, for hot days."),
     ("Oxford shirt", "Tops", 4590, "shirt", 25, "Sturdy cotton with a button-down collar."),
     ("Work jacket", "Jackets", 11900, "jacket", 12, "Heavy cotton twill with four pockets."),
@@ -108,7 +108,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     .context("--store")?;
 
     let auth_status = retry("reach the store", || store.auth_status());
-    let auth_status = tokio::time::timeout(STORE_TIMEOUT, auth_status).await;
+    let auth_status = tokio::time::timeout(STORE_STARTUP_TIMEOUT, auth_status).await;
     let is_auth_enabled = auth_status.context("the store did not answer")?.enabled;
 
     reserve_paths(&store).await?;
@@ -128,7 +128,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Creates the passwords of all users, unless they exist.
 pub(crate) fn write_passwords(secrets: &Path) -> anyhow::Result<()> {
-    let services = SERVICES.map(|(name, ..)| name);
+    let services = SERVICE_PERMISSIONS.map(|(name, ..)| name);
     let mut names = services.into_iter().chain(["balancer", "root", "staff"]);
     names.try_for_each(|name| read_or_create_password(secrets, name).map(drop))
 }
@@ -150,6 +150,7 @@ fn read_or_create_password(secrets: &Path, name: &str) -> anyhow::Result<String>
     let password = new_secret();
     // Services wait for the file, so it must appear complete. It must also survive a power failure,
     // because the store remembers the user: without the password, the service would be locked out.
+    // `private::replace` writes atomically and durably, with access for the owner only.
     private::create_dir(secrets)
         .and_then(|()| private::replace(&file, password.as_bytes()))
         .with_context(|| format!("cannot write {}", file.display()))?;
@@ -157,13 +158,13 @@ fn read_or_create_password(secrets: &Path, name: &str) -> anyhow::Result<String>
 }
 
 async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
-    let roles = SERVICES.map(|(name, reads, writes)| {
+    let roles = SERVICE_PERMISSIONS.map(|(name, reads, writes)| {
         let reads = reads
             .iter()
-            .map(|kind| (format!("shop/{kind}/"), Type::Read));
+            .map(|collection| (format!("shop/{collection}/"), Type::Read));
         let writes = writes
             .iter()
-            .map(|kind| (format!("shop/{kind}/"), Type::Readwrite));
+            .map(|collection| (format!("shop/{collection}/"), Type::Readwrite));
         // The keys with which the instances of a service tell balancers their addresses.
         let announcements = (format!("services/{name}/"), Type::Readwrite);
         add_role(store, name, reads.chain(writes).chain([announcements]))
@@ -171,7 +172,7 @@ async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
     try_join_all(roles).await?;
     add_role(store, "balancer", [("services/".to_owned(), Type::Read)]).await?;
 
-    let services = SERVICES.map(|(name, ..)| name);
+    let services = SERVICE_PERMISSIONS.map(|(name, ..)| name);
     for name in services.into_iter().chain(["balancer", "root"]) {
         add_user(store, name, read_or_create_password(secrets, name)?).await?;
     }
@@ -216,7 +217,7 @@ async fn add_user(store: &Client, name: &str, password: String) -> Result<(), Er
     store.user_grant_role(grant).await.map(drop)
 }
 
-/// What is already there was added by an earlier run that did not finish.
+/// Treats an existing user or role as success: an earlier, interrupted run has added it.
 fn ignore_already_exists<T>(result: Result<T, Error>) -> Result<(), Error> {
     match result {
         Err(Error::Rejected { message, .. }) if message.contains("already exists") => Ok(()),
@@ -224,11 +225,11 @@ fn ignore_already_exists<T>(result: Result<T, Error>) -> Result<(), Error> {
     }
 }
 
-/// Writes the keys `services/NAME`, which tell the balancer who may serve each of the `PATHS`. Only
+/// Writes the keys `services/NAME`, which tell the balancer who may serve each reserved path. Only
 /// `root` can write these keys: the services' own permissions begin at `services/NAME/`.
 async fn reserve_paths(store: &Client) -> Result<(), DocumentError> {
     let reservations = Documents::new(store, "services/");
-    let puts = PATHS
+    let puts = RESERVED_PATHS
         .into_iter()
         .map(|(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths })));
     // Write all reservations in one transaction. Otherwise the storefront's path `/` would briefly
@@ -243,7 +244,7 @@ async fn add_staff(store: &Client, password: &str) -> anyhow::Result<()> {
     let staff = Account {
         user_id: new_id(),
         email: "staff@example.com".to_owned(),
-        // The password file may start with a byte order mark, which nobody types at the login.
+        // The password file may start with a byte order mark, which staff cannot type.
         password_hash: hash_password(password.trim_start_matches('\u{feff}'))?,
         is_staff: true,
     };
@@ -258,7 +259,7 @@ async fn add_goods(store: &Client) -> anyhow::Result<()> {
     let products = products(store);
     let stocks = stock(store);
     let mut writes = Vec::new();
-    for (name, category, price, picture, quantity, description) in GOODS {
+    for (name, category, price, picture, quantity, description) in SAMPLE_GOODS {
         let product = Product {
             name: name.to_owned(),
             category: category.to_owned(),
@@ -292,6 +293,7 @@ mod tests {
         std::fs::write(&file, b"\xff\xfes\x003\0\r\0\n\0").unwrap();
         assert_eq!(read_or_create_password(dir.path(), "root").unwrap(), "s3");
 
+        // A file that is not valid UTF-8 causes an error, and keeps its contents.
         std::fs::write(&file, b"canary\xe9").unwrap();
         let message = format!(
             "{:#}",

@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use example_service::{Problem, Service};
 
 /// How long an access token is valid. Afterwards, clients get a new one with their refresh token.
-const TTL_S: u64 = 15 * 60;
-/// Valid tokens that are remembered.
+const ACCESS_TOKEN_TTL_S: u64 = 15 * 60;
+/// The capacity of the cache of verified tokens.
 const CACHED_TOKENS_MAX: usize = 10_000;
-/// The name of the documents with the keys.
-const KEY_NAME: &str = "accounts";
+/// The document name of both the public and the private key.
+const KEY_PAIR_NAME: &str = "accounts";
 
-/// Somebody who is logged in.
+/// A user who is logged in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct User {
     /// The ID of the account.
@@ -57,11 +57,11 @@ pub(crate) struct Issuer {
 }
 
 impl Issuer {
-    /// Reads the private key, which all instances share. The first one creates it.
+    /// Reads the private key, which all instances share. The first instance creates it.
     pub(crate) async fn open(store: &Client) -> anyhow::Result<Issuer> {
         let private_keys: Documents<Pem> = Documents::new(store, "shop/private-keys/");
         loop {
-            if let Some(stored) = private_keys.get(KEY_NAME).await? {
+            if let Some(stored) = private_keys.get(KEY_PAIR_NAME).await? {
                 return Ok(Issuer {
                     private_key: stored.value,
                 });
@@ -71,19 +71,19 @@ impl Issuer {
             let private = pair.serialize_pem();
             let public = pair.public_key_pem();
             let changes = vec![
-                private_keys.put(KEY_NAME, &Pem { pem: private })?,
-                public_keys(store).put(KEY_NAME, &Pem { pem: public })?,
+                private_keys.put(KEY_PAIR_NAME, &Pem { pem: private })?,
+                public_keys(store).put(KEY_PAIR_NAME, &Pem { pem: public })?,
             ];
             // Changes nothing if another instance was faster.
             store
-                .change_if(vec![private_keys.absent(KEY_NAME)], changes)
+                .change_if(vec![private_keys.absent(KEY_PAIR_NAME)], changes)
                 .await?;
         }
     }
 
     /// A token for a user who has logged in.
     pub(crate) fn issue(&self, user: User) -> Result<String, Problem> {
-        let exp = jsonwebtoken::get_current_timestamp() + TTL_S;
+        let exp = jsonwebtoken::get_current_timestamp() + ACCESS_TOKEN_TTL_S;
         EncodingKey::from_ec_pem(self.private_key.pem.as_bytes())
             .and_then(|key| encode(&Header::new(Algorithm::ES256), &Claims { user, exp }, &key))
             .map_err(|error| Problem::internal(&error, "cannot sign a token"))
@@ -95,12 +95,12 @@ impl Issuer {
 pub(crate) struct Verifier {
     /// A copy of the public keys in memory, which a watch keeps up to date.
     keys: Mirror<Pem>,
-    /// Tokens that were valid: to check a signature takes longer than most requests.
+    /// A cache of verified tokens, because checking a signature takes longer than most requests.
     verified_tokens: Arc<Mutex<HashMap<String, Claims>>>,
 }
 
 impl Verifier {
-    /// Starts to follow the public key.
+    /// Starts to watch the public key in the store.
     pub(crate) fn watch(service: &Service) -> Verifier {
         Verifier {
             keys: service.mirror(&public_keys(&service.store)),
@@ -127,7 +127,7 @@ impl Verifier {
 
     fn verify(&self, token: &str) -> Result<Claims, Problem> {
         let keys = self.keys.documents().unwrap_or_default();
-        let key = keys.get(KEY_NAME).ok_or_else(|| {
+        let key = keys.get(KEY_PAIR_NAME).ok_or_else(|| {
             let message = "tokens cannot be checked yet: try again in a moment";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
         })?;

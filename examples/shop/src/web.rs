@@ -24,7 +24,7 @@ use crate::token::{User, Verifier};
 const COOKIE_MAX_AGE_S: u32 = 30 * 24 * 3600;
 /// Only the images of products are loaded from elsewhere, nothing inline runs, and no other site
 /// can frame the pages.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
+const PAGE_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
                       img-src 'self' http: https:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 /// The message for a request that none of the pages would send.
 pub(crate) const MALFORMED_REQUEST: &str =
@@ -32,7 +32,7 @@ pub(crate) const MALFORMED_REQUEST: &str =
 
 const SVG: &str = "image/svg+xml";
 /// The name, content type and contents of each static file.
-const FILES: [(&str, &str, &str); 13] = [
+const STATIC_FILES: [(&str, &str, &str); 13] = [
     ("style.css", "text/css", include_str!("../assets/style.css")),
     (
         "live.js",
@@ -133,12 +133,13 @@ impl WebContext {
     pub(crate) async fn log_out(&self, visitor: &Visitor) -> Cookies {
         if let Some(refresh_token) = &visitor.refresh_token {
             let body = serde_json::json!({ "refresh_token": refresh_token });
-            // The browser forgets its tokens in any case.
+            // Errors are ignored, because the cookies are deleted in any case.
             let _: Result<(), Problem> = self
                 .backend
                 .post("/logout", &body, anonymous_call("Logging out"))
                 .await;
         }
+        // Empty values delete the cookies.
         token_cookies("", "")
     }
 
@@ -150,7 +151,7 @@ impl WebContext {
         (problem.status, render(&ProblemPage { frame, message })).into_response()
     }
 
-    /// The frame of a page.
+    /// The data for the header that all pages share.
     pub(crate) fn frame(&self, visitor: &Visitor, cart_quantity: u32) -> PageFrame {
         PageFrame {
             host: Arc::clone(&self.host),
@@ -169,11 +170,14 @@ impl WebContext {
         };
         let authenticate = |token: &String| self.verifier.authenticate(token).ok();
         visitor.user = visitor.token.as_ref().and_then(authenticate);
-        let (None, Some(old_token)) = (&visitor.user, &visitor.refresh_token) else {
+        if visitor.user.is_some() {
+            return (visitor, Cookies::new());
+        }
+        let Some(old_token) = &visitor.refresh_token else {
             return (visitor, Cookies::new());
         };
 
-        // The access token has expired.
+        // The access token is missing or no longer valid, so request a new one.
         let body = serde_json::json!({ "refresh_token": old_token });
         let refreshed = self
             .backend
@@ -199,7 +203,7 @@ impl WebContext {
     }
 }
 
-/// A call for somebody who is not logged in.
+/// Options for a call without an access token. `purpose` names the feature in error messages.
 pub(crate) fn anonymous_call(purpose: &str) -> CallOptions<'_> {
     CallOptions {
         purpose,
@@ -215,6 +219,7 @@ pub(crate) async fn page_middleware(
     mut request: Request,
     next: Next,
 ) -> Response {
+    // `origin::is_another` tells whether a page of another origin sent the request.
     let is_cross_site_form =
         !request.method().is_safe() && origin::is_another(request.uri(), request.headers());
     let mut response = if is_cross_site_form {
@@ -224,7 +229,7 @@ pub(crate) async fn page_middleware(
             Problem::new(StatusCode::FORBIDDEN, message),
         )
     } else {
-        let (visitor, cookies) = web.identify_visitor(request.headers()).await;
+        let (visitor, refreshed_cookies) = web.identify_visitor(request.headers()).await;
         request.extensions_mut().insert(visitor.clone());
         let mut response = next.run(request).await;
         if let Some(problem) = take_problem(&mut response) {
@@ -237,12 +242,15 @@ pub(crate) async fn page_middleware(
         if has_token_cookies {
             response
         } else {
-            with_cookies(response, cookies)
+            with_cookies(response, refreshed_cookies)
         }
     };
 
     let headers = response.headers_mut();
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(
+        CONTENT_SECURITY_POLICY,
+        HeaderValue::from_static(PAGE_SECURITY_POLICY),
+    );
     // The servers of images need not know which page shows them.
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.insert(
@@ -259,8 +267,9 @@ pub(crate) async fn page_middleware(
 /// queries with a plain text response, and wrong methods with an empty one.
 fn take_problem(response: &mut Response) -> Option<Problem> {
     let content_type = response.headers().get(CONTENT_TYPE);
-    let is_plain = content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/plain"));
-    if is_plain || response.status() == StatusCode::METHOD_NOT_ALLOWED {
+    let is_plain_text =
+        content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/plain"));
+    if is_plain_text || response.status() == StatusCode::METHOD_NOT_ALLOWED {
         return Some(Problem::new(response.status(), MALFORMED_REQUEST));
     }
     response.extensions_mut().remove()
@@ -274,7 +283,9 @@ pub(crate) fn static_files<S: Clone + Send + Sync + 'static>() -> Router<S> {
 async fn serve_file(
     Path(name): Path<String>,
 ) -> Result<([(HeaderName, &'static str); 2], &'static str), StatusCode> {
-    let file = FILES.iter().find(|(candidate, ..)| *candidate == name);
+    let file = STATIC_FILES
+        .iter()
+        .find(|(candidate, ..)| *candidate == name);
     let (_, content_type, text) = file.ok_or(StatusCode::NOT_FOUND)?;
     Ok((
         [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "max-age=300")],
@@ -299,7 +310,7 @@ pub(crate) fn render_with_problem(problem: Option<&Problem>, template: &impl Tem
     (status, render(template)).into_response()
 }
 
-/// A message as a sentence.
+/// Capitalizes a message, and ends it with a period.
 pub(crate) fn to_sentence(message: &str) -> String {
     let mut chars = message.chars();
     let first = chars
@@ -310,7 +321,7 @@ pub(crate) fn to_sentence(message: &str) -> String {
     format!("{first}{}{end}", chars.as_str())
 }
 
-/// A problem with what somebody has typed, with the name of the field.
+/// Formats a problem as a sentence, which starts with the name of the invalid field, if any.
 pub(crate) fn describe_problem(problem: &Problem) -> String {
     match &problem.field {
         Some(field) => to_sentence(&format!(
@@ -324,11 +335,11 @@ pub(crate) fn describe_problem(problem: &Problem) -> String {
 
 /// The value of a cookie.
 pub(crate) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
-    let all = headers
+    let cookie_headers = headers
         .get_all(COOKIE)
         .iter()
         .filter_map(|value| value.to_str().ok());
-    let mut pairs = all
+    let mut pairs = cookie_headers
         .flat_map(|value| value.split("; "))
         .filter_map(|pair| pair.split_once('='));
     let (_, value) = pairs.find(|(candidate, value)| *candidate == name && !value.is_empty())?;

@@ -33,7 +33,7 @@ const QUANTITY_MAX: u32 = 1_000_000;
 pub(crate) struct Product {
     /// The name as people see it.
     pub(crate) name: String,
-    /// What it is listed under.
+    /// The category under which it is listed.
     pub(crate) category: String,
     /// The price of one piece.
     pub(crate) price: Cents,
@@ -42,8 +42,8 @@ pub(crate) struct Product {
     /// Plain text, which may be empty.
     #[serde(default)]
     pub(crate) description: String,
-    /// Where its image is. Empty in the store if it has none; an [`Item`] then has the picture
-    /// here.
+    /// The URL of a photo. If there is none, it is empty in the store, and [`Item::new`] replaces
+    /// it with `picture`.
     #[serde(default)]
     pub(crate) image_url: String,
 }
@@ -83,8 +83,7 @@ impl Item {
     }
 }
 
-/// What somebody is looking for: the query of the home page and of `GET /products`. Case does not
-/// matter.
+/// A case-insensitive product search: the query of the home page and of `GET /products`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Filter {
@@ -127,9 +126,8 @@ impl Filter {
     }
 }
 
-/// The value of a field after staff have entered `new` on a page that has shown `expected`. If they
-/// left the field alone, it keeps its `current` value. Fails if both they and somebody else have
-/// changed it. If `expected` is `None`, the result is always `new`.
+/// Three-way merge of a form field: the page showed `expected`, staff submitted `new`, and the
+/// store now has `current`. If `expected` is `None`, the result is always `new`.
 pub(crate) fn merge_edit<T>(
     field: &str,
     current: T,
@@ -140,7 +138,9 @@ where
     T: PartialEq + Display,
 {
     match expected {
+        // Staff did not edit the field.
         Some(expected) if expected == new => Ok(current),
+        // Staff edited the field, but it has also changed in the store.
         Some(expected) if expected != current => {
             let message = format!("it is {current} now: enter yours again");
             Err(Problem::conflict(field, message))
@@ -149,7 +149,7 @@ where
     }
 }
 
-/// What the items are listed under.
+/// The distinct categories of `items`.
 pub(crate) fn categories(items: &[Item]) -> BTreeSet<String> {
     let categories = items.iter().map(|item| &item.product.category);
     categories.cloned().collect()
@@ -183,7 +183,7 @@ fn is_valid_label(text: &str) -> bool {
         && (1..=NAME_CHARS_MAX).contains(&text.chars().count())
 }
 
-/// Whether browsers take this for a path of the shop, or for the URL of a web server.
+/// Whether browsers interpret `text` as a path on the shop's own host, or as an HTTP(S) URL.
 fn is_image_url(text: &str) -> bool {
     // Browsers skip tabs and line breaks, and read a backslash as a slash: `/\host` is another
     // server.
@@ -196,7 +196,7 @@ fn is_image_url(text: &str) -> bool {
         return !text.starts_with("//");
     }
 
-    // `Uri` takes only ASCII. Browsers encode the rest themselves.
+    // `Uri` accepts only ASCII. Browsers encode other characters, so substitute a valid one.
     let ascii = text.replace(|c: char| !c.is_ascii(), "x");
     ascii.parse::<Uri>().is_ok_and(|url| {
         // Reject `user:password@host`, because every visitor could read the password in the URL.
@@ -209,8 +209,8 @@ fn is_image_url(text: &str) -> bool {
 }
 
 impl Product {
-    /// Whether this is its name, apart from case, spaces and hyphens. `C++ shirt` and `C# shirt`
-    /// have the same ID, but not the same name.
+    /// Whether `name` is the product's name, ignoring case, spaces and hyphens. This is stricter
+    /// than comparing IDs: `C++ shirt` and `C# shirt` have the same ID, but not the same name.
     pub(crate) fn has_name(&self, name: &str) -> bool {
         let normalize = |name: &str| name.to_lowercase().replace([' ', '-'], "");
         normalize(&self.name) == normalize(name)
@@ -271,18 +271,23 @@ impl Stock {
         Ok(Stock { quantity })
     }
 
-    /// What is left after a sale. If there are too few pieces, the problem concerns this field of
-    /// the order.
-    pub(crate) fn sell(self, pieces: u32, name: &str, field: &str) -> Result<Stock, Problem> {
+    /// Returns the stock after a sale. If there are too few pieces, the error names `error_field`
+    /// as the invalid field of the request.
+    pub(crate) fn sell(
+        self,
+        pieces: u32,
+        product_name: &str,
+        error_field: &str,
+    ) -> Result<Stock, Problem> {
         let message = match self.quantity.checked_sub(pieces) {
             Some(quantity) => return Ok(Stock { quantity }),
-            None if self.quantity == 0 => format!("{name} is sold out"),
-            None => format!("only {} of {name} left", self.quantity),
+            None if self.quantity == 0 => format!("{product_name} is sold out"),
+            None => format!("only {} of {product_name} left", self.quantity),
         };
-        Err(Problem::conflict(field, message))
+        Err(Problem::conflict(error_field, message))
     }
 
-    /// The stock after pieces have come back.
+    /// The stock after the pieces of a cancelled order have been returned.
     pub(crate) fn restock(self, pieces: u32) -> Stock {
         Stock {
             quantity: (self.quantity + pieces).min(QUANTITY_MAX),

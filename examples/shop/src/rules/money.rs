@@ -1,4 +1,4 @@
-//! Amounts of money in euros: whole cents inside, `19.99` in JSON, and €19.99 on pages.
+//! Amounts of money in euros: stored as whole cents, `19.99` in JSON, and €19.99 on pages.
 
 use std::fmt;
 use std::str::FromStr;
@@ -34,6 +34,7 @@ impl FromStr for Cents {
             return Err(ParseAmountError);
         }
 
+        // Pad the fraction to two digits, so that `19.9` becomes 1990.
         match format!("{whole}{fraction:0<2}").parse::<u64>() {
             Ok(cents) if Cents(cents) <= MAX => Ok(Cents(cents)),
             _ => Err(ParseAmountError),
@@ -50,9 +51,9 @@ impl Cents {
             return Err("it cannot be negative".to_owned());
         }
 
-        // A decimal mark is followed by at most two digits.
+        // The last `.` or `,` is the decimal mark if at most two digits follow it.
         let (whole, decimal_mark, fraction) = match text.rfind(['.', ',']) {
-            Some(index) if text.len() - index <= 3 => (
+            Some(index) if text[index + 1..].len() <= 2 => (
                 &text[..index],
                 text[index..].chars().next(),
                 &text[index + 1..],
@@ -84,22 +85,22 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|digit| digit.is_ascii_digit())
 }
 
-/// The digits of a whole number, which may be in groups of three. The decimal mark cannot also
-/// separate groups.
+/// Removes the thousands separators from a whole number: `1,299` becomes `1299`. Returns `None` if
+/// the digits are not grouped in threes, or if the separator is also the decimal mark.
 fn strip_group_separators(whole: &str, decimal_mark: Option<char>) -> Option<String> {
     let Some(separator) = whole.chars().find(|c| !c.is_ascii_digit()) else {
         return is_digits(whole).then(|| whole.to_owned());
     };
 
-    let is_separator =
+    let is_valid_separator =
         (separator.is_whitespace() || ".,".contains(separator)) && decimal_mark != Some(separator);
-    let (first, rest) = whole.split_once(separator)?;
-    let is_grouped = (1..=3).contains(&first.len())
-        && !first.starts_with('0')
-        && rest
+    let (first_group, other_groups) = whole.split_once(separator)?;
+    let is_grouped = (1..=3).contains(&first_group.len())
+        && !first_group.starts_with('0')
+        && other_groups
             .split(separator)
             .all(|group| group.len() == 3 && is_digits(group));
-    (is_separator && is_grouped).then(|| whole.replace(separator, ""))
+    (is_valid_separator && is_grouped).then(|| whole.replace(separator, ""))
 }
 
 impl Serialize for Cents {

@@ -1,14 +1,13 @@
 //! What an order is, and the steps that it goes through.
 //!
 //! ```text
-//!            paid            shipped
-//!   new ───► charge ───────► ship ─────► (done)
-//!              │ declined
-//!              └───────────► return the stock ───► cancelled
+//!  new ──► Task::Charge ──► paid ──► Task::Ship ──► shipped
+//!               │ declined
+//!               └──► Task::Return ──► cancelled
 //! ```
 //!
 //! An order is three documents under the same name, `USER/ORDER`: the order itself, which never
-//! changes, its status, and the [`Task`] that is due next. Services follow the tasks, so that they
+//! changes, its status, and the [`Task`] that is due next. Services watch the tasks, so that they
 //! only see orders that need work.
 
 use std::fmt;
@@ -53,7 +52,7 @@ pub(crate) struct OrderLine {
     pub(crate) price: Cents,
 }
 
-/// How far an order has come.
+/// The status of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Status {
@@ -73,7 +72,7 @@ impl Status {
         matches!(self, Status::Shipped | Status::Cancelled)
     }
 
-    /// What it means for a customer whose order is of this age.
+    /// The text that the order page shows for this status. `age` is the time since the order.
     pub(crate) fn explanation(self, age: TimeDelta) -> &'static str {
         match self {
             Status::New if age > PAYMENT_DELAY_THRESHOLD => {
@@ -125,7 +124,7 @@ pub(crate) struct QueuedTask {
 }
 
 impl QueuedTask {
-    /// A task that follows from the request that is being worked on.
+    /// Tags `task` with the ID of the current request.
     pub(crate) fn new(task: Task) -> QueuedTask {
         QueuedTask {
             task,
@@ -134,7 +133,8 @@ impl QueuedTask {
     }
 }
 
-/// An item that a customer wants to buy: a product and its quantity.
+/// A requested item: a product and its quantity. Serde quotes the name of this type in error
+/// responses, so other modules import it as `RequestedItem`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wish {
@@ -144,7 +144,7 @@ pub(crate) struct Wish {
     pub(crate) quantity: u32,
 }
 
-/// Checks what can be checked without the store.
+/// Checks the number of items and their quantities, and that no product is listed twice.
 pub(crate) fn validate_items(items: &[Wish]) -> Result<(), Problem> {
     if items.is_empty() || items.len() > LINES_MAX {
         let message = format!("expected 1 to {LINES_MAX} products, not {}", items.len());
@@ -175,18 +175,18 @@ pub(crate) fn validate_items(items: &[Wish]) -> Result<(), Problem> {
 }
 
 impl Order {
-    /// The names of what was bought.
+    /// The names of the products, separated by commas.
     pub(crate) fn names(&self) -> String {
         let names: Vec<&str> = self.products.iter().map(|line| &*line.name).collect();
         names.join(", ")
     }
 
-    /// The order for pieces of these products, unless it is too expensive.
+    /// Builds an order at the products' current prices. Fails if the total exceeds `money::MAX`.
     pub(crate) fn new<'a>(
-        wanted: impl IntoIterator<Item = (&'a Document<Product>, u32)>,
+        products_with_quantities: impl IntoIterator<Item = (&'a Document<Product>, u32)>,
         created_at: DateTime<Utc>,
     ) -> Result<Order, Problem> {
-        let products: Vec<OrderLine> = wanted
+        let products: Vec<OrderLine> = products_with_quantities
             .into_iter()
             .map(|(product, quantity)| OrderLine {
                 product_id: product.name.clone(),
@@ -217,8 +217,9 @@ impl Order {
 mod tests {
     use super::*;
 
-    fn items(all: &[(&str, u32)]) -> Vec<Wish> {
-        all.iter()
+    fn items(ids_with_quantities: &[(&str, u32)]) -> Vec<Wish> {
+        ids_with_quantities
+            .iter()
             .map(|(id, quantity)| Wish {
                 product_id: (*id).to_owned(),
                 quantity: *quantity,

@@ -11,7 +11,9 @@ use super::money::Cents;
 /// The picture of a new product for which staff have chosen none.
 pub(crate) const DEFAULT_PICTURE: &str = "/pictures/hanger.svg";
 
-/// A new product, or changes to the one with this name. What is left out stays as it is.
+/// A product update: a new product, or changes to the one with this name. Omitted fields do not
+/// change. Serde quotes the name of this type in error responses, so other modules import it as
+/// `ProductUpdate`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Delivery {
@@ -23,8 +25,9 @@ pub(crate) struct Delivery {
     image_url: Option<String>,
     #[serde(default, deserialize_with = "deserialize_quantity")]
     quantity: Option<u32>,
-    /// What the staff's page showed, to detect concurrent changes. Likewise for the price.
+    /// The quantity that the staff's page showed, to detect concurrent changes.
     expected_quantity: Option<u32>,
+    /// The price that the staff's page showed.
     expected_price: Option<Cents>,
 }
 
@@ -94,10 +97,11 @@ impl Delivery {
 
         let mut product = existing.clone();
         if let Some(price) = self.price {
+            // Fails if both staff and a concurrent request have changed the price.
             product.price = merge_edit("price", existing.price, self.expected_price, price)?;
         }
-        // A request with `expected_price` comes from a page that may be out of date, so it must not
-        // undo changes to these fields.
+        // A request with `expected_price` comes from a row of the product list, which may be out of
+        // date. It must not undo concurrent changes to the name, category or picture.
         if self.expected_price.is_none() {
             product.name.clone_from(&self.name);
             product.category = self.category.clone().unwrap_or(product.category);
@@ -127,11 +131,11 @@ mod tests {
         fields: &Value,
         existing: Option<&(Product, Stock)>,
     ) -> Result<(Product, Stock), Problem> {
-        let delivery: Delivery = serde_json::from_value(fields.clone()).unwrap();
-        let product = delivery.apply_to_product(existing.map(|(product, _)| product))?;
+        let update: Delivery = serde_json::from_value(fields.clone()).unwrap();
+        let product = update.apply_to_product(existing.map(|(product, _)| product))?;
         Ok((
             product,
-            delivery.apply_to_stock(existing.map(|(_, stock)| *stock))?,
+            update.apply_to_stock(existing.map(|(_, stock)| *stock))?,
         ))
     }
 

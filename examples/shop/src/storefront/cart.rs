@@ -5,12 +5,12 @@ use example_service::{Problem, new_id};
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use crate::rules::money::Cents;
-use crate::rules::order::{LINES_MAX, PIECES_MAX, Wish};
+use crate::rules::order::{LINES_MAX, PIECES_MAX, Wish as RequestedItem};
 use crate::web::{MALFORMED_REQUEST, cookie, set_cookie};
 
 const COOKIE_NAME: &str = "cart";
 /// Browsers drop cookies of more than 4096 bytes.
-const BYTES_MAX: usize = 3800;
+const COOKIE_BYTES_MAX: usize = 3800;
 
 /// What a visitor wants to buy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub(crate) struct Cart {
     /// The ID of the order that this cart becomes. It stays the same until the order is confirmed,
     /// so that buying again after an error makes no second order.
     pub(crate) order_id: String,
-    /// The lines of the cart. A `Wish` is a product and the quantity that the visitor wants.
-    pub(crate) items: Vec<Wish>,
+    /// The lines of the cart.
+    pub(crate) items: Vec<RequestedItem>,
 }
 
 impl Cart {
@@ -33,10 +33,12 @@ impl Cart {
         };
 
         let pairs: Vec<(String, u32)> = serde_urlencoded::from_str(pairs).unwrap_or_default();
-        let items = pairs.into_iter().map(|(product_id, quantity)| Wish {
-            product_id,
-            quantity,
-        });
+        let items = pairs
+            .into_iter()
+            .map(|(product_id, quantity)| RequestedItem {
+                product_id,
+                quantity,
+            });
         Cart {
             order_id,
             items: items.take(LINES_MAX).collect(),
@@ -51,7 +53,7 @@ impl Cart {
     }
 
     /// Sets how many pieces of a product are in the cart; 0 removes it. Fails if the cart is full.
-    pub(crate) fn set(&mut self, product_id: &str, quantity: u32) -> Result<(), Problem> {
+    pub(crate) fn set_quantity(&mut self, product_id: &str, quantity: u32) -> Result<(), Problem> {
         if quantity > PIECES_MAX {
             return Err(Problem::invalid(
                 "quantity",
@@ -65,14 +67,14 @@ impl Cart {
             .find(|item| item.product_id == product_id)
         {
             Some(item) => item.quantity = quantity,
-            None => self.items.push(Wish {
+            None => self.items.push(RequestedItem {
                 product_id: product_id.to_owned(),
                 quantity,
             }),
         }
         self.items.retain(|item| item.quantity > 0);
 
-        if self.items.len() > LINES_MAX || self.cookie_value().len() > BYTES_MAX {
+        if self.items.len() > LINES_MAX || self.cookie_value().len() > COOKIE_BYTES_MAX {
             return Err(Problem::invalid(
                 "product_id",
                 "your cart is full: buy or remove something first",
@@ -82,8 +84,8 @@ impl Cart {
     }
 
     /// Adds a piece of a product.
-    pub(crate) fn add(&mut self, product_id: &str) -> Result<(), Problem> {
-        self.set(product_id, self.quantity(product_id).saturating_add(1))
+    pub(crate) fn add_one(&mut self, product_id: &str) -> Result<(), Problem> {
+        self.set_quantity(product_id, self.quantity(product_id).saturating_add(1))
     }
 
     /// Pieces of a product in the cart.
@@ -94,7 +96,7 @@ impl Cart {
 
     /// The cookie that stores the cart, or deletes it if it is empty. `None` if the cookie is not a
     /// valid header value.
-    pub(crate) fn cookie(&self) -> Option<HeaderValue> {
+    pub(crate) fn to_cookie(&self) -> Option<HeaderValue> {
         set_cookie(COOKIE_NAME, &self.cookie_value())
     }
 
@@ -112,12 +114,14 @@ impl Cart {
 
 /// The form on the page of the cart. All its buttons send all lines, so that no typed quantity is
 /// lost.
+///
+/// It holds the names and values of the fields, in order, because names repeat for each line.
 #[derive(Debug)]
 pub(super) struct CartForm(pub(super) Vec<(String, String)>);
 
 impl CartForm {
     /// The quantity of each line. It is 0 for a line whose Remove button was pressed.
-    pub(super) fn items(&self) -> Result<Vec<Wish>, Problem> {
+    pub(super) fn items(&self) -> Result<Vec<RequestedItem>, Problem> {
         let ids = self.values("product_id");
         let quantities = self.values("quantity");
         if ids.len() != quantities.len() {
@@ -132,7 +136,7 @@ impl CartForm {
                 let message = "enter a number of pieces, or 0 to remove the product";
                 return Err(Problem::invalid("quantity", message));
             };
-            items.push(Wish {
+            items.push(RequestedItem {
                 product_id: id.to_owned(),
                 quantity,
             });
@@ -173,14 +177,15 @@ mod tests {
     #[test]
     fn cart_round_trips_through_its_cookie() {
         let mut cart = Cart::from_headers(&HeaderMap::new());
-        cart.add("hat").unwrap();
-        cart.add("hat").unwrap();
-        cart.set("écharpe-n-5", 3).unwrap();
-        cart.set("shoes", 1).unwrap();
-        cart.set("shoes", 0).unwrap();
+        cart.add_one("hat").unwrap();
+        cart.add_one("hat").unwrap();
+        cart.set_quantity("écharpe-n-5", 3).unwrap();
+        cart.set_quantity("shoes", 1).unwrap();
+        cart.set_quantity("shoes", 0).unwrap();
         assert_eq!(cart.total_quantity(), 5);
 
-        let cookie = cart.cookie().unwrap();
+        let cookie = cart.to_cookie().unwrap();
+        // A browser sends back only `NAME=VALUE`, without the attributes.
         let pair = cookie
             .to_str()
             .unwrap()
@@ -220,14 +225,14 @@ mod tests {
     fn a_cart_has_limits() {
         let mut cart = Cart::from_headers(&HeaderMap::new());
         for index in 0..LINES_MAX {
-            cart.add(&format!("product-{index}")).unwrap();
+            cart.add_one(&format!("product-{index}")).unwrap();
         }
 
-        assert!(cart.clone().add("one-more").is_err());
-        assert!(cart.set("product-1", PIECES_MAX + 1).is_err());
+        assert!(cart.clone().add_one("one-more").is_err());
+        assert!(cart.set_quantity("product-1", PIECES_MAX + 1).is_err());
         assert!(
             Cart::from_headers(&HeaderMap::new())
-                .add(&"é".repeat(700))
+                .add_one(&"é".repeat(700))
                 .is_err(),
             "no browser would keep the cookie"
         );

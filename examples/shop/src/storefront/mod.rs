@@ -5,12 +5,12 @@
 //! | `/` | all goods; `?q=` searches, `?category=` filters |
 //! | `/cart` | the cart |
 //! | `/account` | registering and logging in |
-//! | `/my-orders`, `/my-orders/{id}` | what became of orders |
+//! | `/my-orders`, `/my-orders/{id}` | the user's orders and their status |
 //! | `/events` | an event for each change of the goods, as a stream |
 //!
-//! Goods come from memory, so visitors can browse even if nothing else works. Everything else is
-//! done by other services, and a page says what is missing while one of them is gone. All pages
-//! work without JavaScript.
+//! Goods are cached in memory, so visitors can browse even if the store and the other services are
+//! down. Accounts and orders need other services, and a page says which feature is unavailable
+//! while one of them is down. All pages work without JavaScript.
 
 mod cart;
 
@@ -34,17 +34,17 @@ use tokio_util::sync::CancellationToken;
 use crate::accounts::Login;
 use crate::backend::{self, CallOptions};
 use crate::cache::{GoodsCache, GoodsVersion};
-use crate::orders::{KEY_FIELD, OrderReceipt, OrderView};
+use crate::orders::{IDEMPOTENCY_KEY_FIELD, OrderReceipt, OrderView};
 use crate::rules::goods::{Filter, Item, categories};
 use crate::rules::money::Cents;
-use crate::rules::order::Wish;
+use crate::rules::order::Wish as RequestedItem;
 use crate::web::{
     PageFrame, Visitor, WebContext, anonymous_call, describe_problem, page_middleware, render,
     render_with_problem, static_files, to_sentence, with_cookies,
 };
 use cart::{Cart, CartForm, malformed_form};
 
-/// Changes that come faster are one event.
+/// Changes within this interval are combined into one event.
 const EVENT_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
@@ -90,7 +90,7 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
     service.serve(&["/", "/events"], router).await
 }
 
-/// Who asks for a page, and what the page is made of.
+/// What a page handler needs: the visitor, the request's headers and the service's shared state.
 struct PageContext {
     web: WebContext,
     goods: GoodsCache,
@@ -151,8 +151,8 @@ async fn show_home(
     Query(filter): Query<Filter>,
 ) -> Result<Response, Problem> {
     if !context.goods.has_version(version) {
-        // Another instance has told the page of a change that has not arrived here yet. The page's
-        // script asks again.
+        // The browser has learned of this version through `/events` on another instance, whose
+        // cache is ahead of this one. The page's script retries.
         let message = "these goods have not arrived yet: try again in a moment";
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
@@ -187,6 +187,8 @@ async fn show_home(
 
 /// Tells open pages that the goods have changed.
 async fn stream_events(State(shop): State<Storefront>) -> impl IntoResponse {
+    // After a change, wait `EVENT_INTERVAL` for more, and then send the cache's version. The stream
+    // ends when the service stops.
     let changes = futures::stream::unfold((shop.goods, shop.stop), async |(mut goods, stop)| {
         stop.run_until_cancelled(goods.changed()).await?;
         stop.run_until_cancelled(tokio::time::sleep(EVENT_INTERVAL))
@@ -209,7 +211,7 @@ async fn stream_events(State(shop): State<Storefront>) -> impl IntoResponse {
 #[derive(Debug, Deserialize)]
 struct AddToCartForm {
     product_id: String,
-    /// The filter of the page, to return there.
+    /// The query string of the page that sent the form, to redirect back to it.
     #[serde(default)]
     from: String,
 }
@@ -234,6 +236,7 @@ struct CartPage {
 struct CartLine {
     item: Item,
     quantity: u32,
+    /// The price times the quantity.
     sum: Cents,
 }
 
@@ -241,20 +244,24 @@ async fn add_to_cart(
     context: PageContext,
     Form(form): Form<AddToCartForm>,
 ) -> Result<Response, Problem> {
-    context.check_product(&form.product_id)?;
+    context.ensure_product_exists(&form.product_id)?;
     let mut cart = context.cart();
-    cart.add(&form.product_id)?;
+    cart.add_one(&form.product_id)?;
 
     let filter: Filter = serde_urlencoded::from_str(&form.from).unwrap_or_default();
-    // The fragment keeps the visitor's place. It is encoded, because IDs can have letters of any
-    // script. The encoder takes only pairs, so the ID gets an empty name, whose `=` is removed.
-    let id = serde_urlencoded::to_string([("", form.product_id.as_str())]).unwrap_or_default();
+    // The fragment scrolls the page back to the product. IDs can contain non-ASCII letters.
     let location = format!(
         "/?{}#product-{}",
         filter.to_query(),
-        id.trim_start_matches('=')
+        url_encode(&form.product_id)
     );
-    Ok(with_cookies(Redirect::to(&location), cart.cookie()))
+    Ok(with_cookies(Redirect::to(&location), cart.to_cookie()))
+}
+
+fn url_encode(text: &str) -> String {
+    // The encoder accepts only pairs, so encode one with an empty name, and remove its `=`.
+    let pair = serde_urlencoded::to_string([("", text)]).unwrap_or_default();
+    pair.trim_start_matches('=').to_owned()
 }
 
 async fn set_quantities(
@@ -269,7 +276,7 @@ async fn set_quantities(
     let cart = context.cart_with_quantities(&items)?;
     Ok(with_cookies(
         Redirect::to("/cart?after=update"),
-        cart.cookie(),
+        cart.to_cookie(),
     ))
 }
 
@@ -284,11 +291,12 @@ async fn show_cart(
         ),
         _ => None,
     };
-    context.cart_page(notice, None)
+    let problem = None;
+    context.cart_page(notice, problem)
 }
 
 impl PageContext {
-    fn check_product(&self, id: &str) -> Result<(), Problem> {
+    fn ensure_product_exists(&self, id: &str) -> Result<(), Problem> {
         match self.goods.item(id)? {
             Some(_) => Ok(()),
             None => Err(Problem::invalid(
@@ -298,17 +306,22 @@ impl PageContext {
         }
     }
 
-    /// The cart with these items, each a product and its quantity. Other lines stay as they are.
-    fn cart_with_quantities(&self, items: &[Wish]) -> Result<Cart, Problem> {
+    /// The visitor's cart with the quantities of `items` applied. Other lines do not change.
+    fn cart_with_quantities(&self, items: &[RequestedItem]) -> Result<Cart, Problem> {
         let mut cart = self.cart();
         for entry in items {
             // A product that is no longer sold can still be removed.
             if entry.quantity > 0 {
-                self.check_product(&entry.product_id)?;
+                self.ensure_product_exists(&entry.product_id)?;
             }
-            cart.set(&entry.product_id, entry.quantity)?;
+            cart.set_quantity(&entry.product_id, entry.quantity)?;
         }
         Ok(cart)
+    }
+
+    fn cart_page_with_problem(&self, problem: Problem) -> Result<Response, Problem> {
+        let notice = None;
+        self.cart_page(notice, Some(problem))
     }
 
     fn cart_page(
@@ -375,8 +388,8 @@ async fn check_out(
     let form = CartForm(fields);
     let total_price = form.total_price()?;
 
-    let stored = context.cart();
-    if stored.items.is_empty() {
+    let cookie_cart = context.cart();
+    if cookie_cart.items.is_empty() {
         // This was sent from an old page, and the cart has been bought or emptied since.
         let is_logged_in = context.visitor.user.is_some();
         let next = if is_logged_in {
@@ -391,19 +404,19 @@ async fn check_out(
     let Some(user) = &context.visitor.user else {
         return Ok(with_cookies(
             Redirect::to("/account?next=cart"),
-            cart.cookie(),
+            cart.to_cookie(),
         ));
     };
 
-    if cart.items != stored.items {
-        // The form has changed quantities. Show the cart again, so that nobody pays a total that no
-        // page has shown.
+    if cart.items != cookie_cart.items {
+        // The form has changed quantities. Show the cart again, so that the customer sees the new
+        // total before paying.
         let next = if cart.items.is_empty() {
             "/cart?after=update"
         } else {
             "/cart?after=checkout"
         };
-        return Ok(with_cookies(Redirect::to(next), cart.cookie()));
+        return Ok(with_cookies(Redirect::to(next), cart.to_cookie()));
     }
 
     let order = serde_json::json!({
@@ -416,18 +429,18 @@ async fn check_out(
         Ok(OrderReceipt { order_id, .. }) => {
             let redirect = Redirect::to(&format!("/my-orders/{order_id}"));
             cart.items.clear();
-            Ok(with_cookies(redirect, cart.cookie()))
+            Ok(with_cookies(redirect, cart.to_cookie()))
         }
-        Err(problem) if problem.field.as_deref() == Some(KEY_FIELD) => {
-            // The idempotency key belongs to another order.
-            // An earlier attempt did work, and the cart has changed since.
+        Err(problem) if problem.field.as_deref() == Some(IDEMPOTENCY_KEY_FIELD) => {
+            // An earlier checkout with this order ID succeeded, and the cart has changed since.
+            // Give the cart a new ID, so that it can be bought as a separate order.
             let message = "you have already bought an earlier version of this cart: check your orders. \
                            To buy this as well, press the button again";
             cart.order_id = new_id();
-            let page = context.cart_page(None, Some(Problem::new(problem.status, message)))?;
-            Ok(with_cookies(page, cart.cookie()))
+            let page = context.cart_page_with_problem(Problem::new(problem.status, message))?;
+            Ok(with_cookies(page, cart.to_cookie()))
         }
-        Err(problem) => context.cart_page(None, Some(problem)),
+        Err(problem) => context.cart_page_with_problem(problem),
     }
 }
 
@@ -488,7 +501,8 @@ struct AccountPage {
 }
 
 async fn show_account(context: PageContext, Query(form): Query<AccountForm>) -> Response {
-    context.account_page(form, None)
+    let problem = None;
+    context.account_page(form, problem)
 }
 
 async fn register(context: PageContext, Form(form): Form<AccountForm>) -> Response {

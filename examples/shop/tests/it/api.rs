@@ -11,9 +11,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::goods;
-use crate::shop::{Customer, Shop, wait_until};
+use crate::shop::{ANONYMOUS, Customer, Shop, wait_until};
 
-const ANONYMOUS: Option<&Customer> = None;
 const EMPTY_CART: &str = "";
 
 fn field_names(value: &Value) -> BTreeSet<&str> {
@@ -27,8 +26,9 @@ fn field_names(value: &Value) -> BTreeSet<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn programs_can_buy() {
-    let shop = Shop::open().await;
+    let shop = Shop::start().await;
 
+    // The catalogue needs no login.
     let (_, hat) = shop.get("/products/straw-hat", ANONYMOUS).await.unwrap();
     let expected = json!({
         "product_id": "straw-hat", "name": "Straw hat", "category": "Accessories", "price": 29.9,
@@ -42,8 +42,9 @@ async fn programs_can_buy() {
     assert!(all["products"].as_array().unwrap().contains(&hat), "{all}");
     wait_for_cache_status(&shop, "hit").await;
 
+    // A customer places an order, which is charged and shipped.
     let ada = shop.register_customer("Ada").await;
-    let order = ada.order(&[("straw-hat", 2), ("merino-socks", 3)]);
+    let order = ada.order_body(&[("straw-hat", 2), ("merino-socks", 3)]);
     let (status, placed) = shop.post("/orders", Some(&ada), order).await.unwrap();
     assert_eq!(
         (status, field_names(&placed)),
@@ -76,7 +77,11 @@ async fn programs_can_buy() {
 
     // The provider declines amounts above €1000, and the shoes return to the stock.
     let (_, declined) = shop
-        .post("/orders", Some(&ada), ada.order(&[("leather-shoes", 9)]))
+        .post(
+            "/orders",
+            Some(&ada),
+            ada.order_body(&[("leather-shoes", 9)]),
+        )
         .await
         .unwrap();
     let path = format!("/orders/{}", declined["order_id"].as_str().unwrap());
@@ -141,7 +146,7 @@ async fn check_idempotency_keys_are_per_customer(shop: &Shop, ada: &Customer) {
     let order = async |customer: &Customer, product: &str| {
         let token = format!("Bearer {}", customer.access_token);
         let headers = [("authorization", &*token), ("idempotency-key", "same")];
-        let order = customer.order(&[(product, 1)]);
+        let order = customer.order_body(&[(product, 1)]);
         shop.send(Method::POST, "/orders", &headers, order)
             .await
             .unwrap()
@@ -195,13 +200,19 @@ async fn check_price_and_quantity_are_independent(shop: &Shop) {
     };
 
     // The stock is 8, but the page shows 9. The page shows the price 149 in all requests.
-    assert_eq!(save(139.5, 9, 9).await.0, 200);
+    // Staff edit only the price, so the stock is not overwritten.
+    let (price, quantity, shown_quantity) = (139.5, 9, 9);
+    assert_eq!(save(price, quantity, shown_quantity).await.0, 200);
     wait_for_jacket(139.5, 8).await;
-    assert_eq!(save(149.0, 20, 8).await.0, 200);
+
+    // Now the page's price is outdated. Staff edit only the quantity, so the new price remains.
+    let (price, quantity, shown_quantity) = (149.0, 20, 8);
+    assert_eq!(save(price, quantity, shown_quantity).await.0, 200);
     wait_for_jacket(139.5, 20).await;
 
+    // Both values on that page are now outdated, so editing either one is a conflict.
     for (price, quantity, field) in [(149.0, 30, "quantity"), (129.0, 8, "price")] {
-        let (status, problem) = save(price, quantity, 8).await;
+        let (status, problem) = save(price, quantity, shown_quantity).await;
         assert_eq!((status, &problem["field"]), (409, &json!(field)));
     }
 }
@@ -223,8 +234,9 @@ async fn wait_for_cache_status(shop: &Shop, expected: &str) {
 }
 
 async fn check_cache_miss_reads_from_the_store(shop: &Shop) {
-    // A catalogue that starts now can read this product, but not all of them.
-    let root = shop.store("root");
+    // Restrict the catalogue's role to one product, so that it can read that product, but cannot
+    // load its cache.
+    let root = shop.store_client_as("root");
     let role = "catalogue";
     for prefix in ["shop/products/", "shop/stock/"] {
         let all = AuthRoleRevokePermissionRequest {
@@ -250,16 +262,16 @@ async fn check_cache_miss_reads_from_the_store(shop: &Shop) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_process_can_run_all_services() {
-    let shop = Shop::start(&["--monolith"]).await;
+    let shop = Shop::start_with_flags(&["--monolith"]).await;
     let ada = shop.register_customer("ada").await;
-    let order = ada.order(&[("straw-hat", 1)]);
+    let order = ada.order_body(&[("straw-hat", 1)]);
     let (status, placed) = shop.post("/orders", Some(&ada), order).await.unwrap();
     assert_eq!(status, 201, "{placed}");
     let path = format!("/orders/{}", placed["order_id"].as_str().unwrap());
     shop.poll_until(&path, Some(&ada), |order| order["status"] == "shipped")
         .await;
 
-    let output = shop.output();
+    let output = shop.script_output();
     let (_, addresses) = output.split_once("Ready after").unwrap();
     for expected_text in ["the staff page", "log in as \"root\" with the password in "] {
         assert!(addresses.contains(expected_text), "{addresses}");
@@ -324,7 +336,7 @@ async fn check_invalid_forms_change_nothing(shop: &Shop, ada: &Customer) {
     let assert_rejected =
         async |customer: &Customer, path: &str, form: &str, status: u16, expected_text: &str| {
             let response = shop
-                .submit(path, customer, "cart-1.straw-hat=1", form)
+                .submit_form(path, customer, "cart-1.straw-hat=1", form)
                 .await;
             let actual = (
                 response.status().as_u16(),
@@ -427,14 +439,14 @@ async fn check_registration_survives_failed_login(shop: &Shop) {
         key: "shop/sessions/".into(),
         range_end: prefix_end(b"shop/sessions/"),
     };
-    shop.store("root")
+    shop.store_client_as("root")
         .role_revoke_permission(sessions)
         .await
         .unwrap();
 
     let form = "username=grace&password=correct+horse&email=grace@example.com";
     let response = shop
-        .submit("/account/register", &Customer::default(), EMPTY_CART, form)
+        .submit_form("/account/register", &Customer::default(), EMPTY_CART, form)
         .await;
 
     let page = response.text().await.unwrap();
@@ -444,7 +456,7 @@ async fn check_registration_survives_failed_login(shop: &Shop) {
     );
 }
 
-/// Wherever people go, there is a page that says what to do.
+/// Pages show the expected text, and invalid URLs get a page that explains the error.
 async fn check_page_messages(shop: &Shop, customer: &Customer) {
     for (path, status, expected_text) in [
         ("/nowhere", 404, "There is no such page."),
@@ -458,7 +470,7 @@ async fn check_page_messages(shop: &Shop, customer: &Customer) {
         // The storefront does not wait for a version that may never come.
         ("/?products=999999999", 409, "try again in a moment"),
     ] {
-        let (actual, page) = shop.page(path, customer).await;
+        let (actual, page) = shop.get_page(path, customer).await;
         assert!(
             actual == status && page.contains(expected_text),
             "{path}: {actual} {page}"
@@ -468,7 +480,8 @@ async fn check_page_messages(shop: &Shop, customer: &Customer) {
 
 /// A token of the shop that expired two seconds ago.
 async fn expired_token(shop: &Shop, user_id: &str) -> String {
-    let keys: Documents<Value> = Documents::new(&shop.store("accounts"), "shop/private-keys/");
+    let keys: Documents<Value> =
+        Documents::new(&shop.store_client_as("accounts"), "shop/private-keys/");
     let key = keys.get("accounts").await.unwrap().unwrap();
     let key = EncodingKey::from_ec_pem(key.value["pem"].as_str().unwrap().as_bytes()).unwrap();
     let exp = jsonwebtoken::get_current_timestamp() - 2;
@@ -481,6 +494,7 @@ async fn check_rejected_requests_change_nothing(shop: &Shop) {
     let eve = shop.register_customer("eve").await;
     let (_, before) = shop.get("/products", ANONYMOUS).await.unwrap();
 
+    // Invalid orders are rejected with the name of the invalid field.
     let order_with_quantity = |quantity: Value| json!({"user_id": ada.id, "products": [{"product_id": "straw-hat", "quantity": quantity}]});
     for (body, status, field) in [
         (order_with_quantity(json!(-1)), 422, "products[0].quantity"),
@@ -491,23 +505,23 @@ async fn check_rejected_requests_change_nothing(shop: &Shop) {
             "products[0].quantity",
         ),
         (
-            ada.order(&[("no-such-thing", 1)]),
+            ada.order_body(&[("no-such-thing", 1)]),
             422,
             "products[0].product_id",
         ),
         (
-            ada.order(&[("straw-hat", 999)]),
+            ada.order_body(&[("straw-hat", 999)]),
             409,
             "products[0].quantity",
         ),
-        (ada.order(&[]), 422, "products"),
+        (ada.order_body(&[]), 422, "products"),
         (
             json!({"user_id": ada.id, "products": [{"product_id": "straw-hat", "quantity": 1}], "total_price": 1}),
             409,
             "total_price",
         ),
-        (ada.order(&[("straw-hat", 1); 10_000]), 422, "products"),
-        (eve.order(&[("straw-hat", 1)]), 403, "user_id"),
+        (ada.order_body(&[("straw-hat", 1); 10_000]), 422, "products"),
+        (eve.order_body(&[("straw-hat", 1)]), 403, "user_id"),
     ] {
         let (actual, problem) = shop
             .post("/orders", Some(&ada), body.clone())
@@ -520,20 +534,22 @@ async fn check_rejected_requests_change_nothing(shop: &Shop) {
         );
     }
 
-    // At 40 bytes per line, this is just above the limit of 512 KiB: a service that leaves much
-    // unread could close the connection before its response arrives.
-    let huge = ada.order(&[("straw-hat", 1); 13_120]);
+    // At 40 bytes per line, this is just above the limit of 512 KiB. With a much larger body, the
+    // service could close the connection before its response arrives.
+    let huge = ada.order_body(&[("straw-hat", 1); 13_120]);
     let (status, problem) = shop.post("/orders", Some(&ada), huge).await.unwrap();
     assert!(status == 413 && problem["error"].is_string(), "{problem}");
 
+    // Ordering needs an access token that has not expired.
     let mut expired_customer = shop.log_in("ada", "correct horse").await;
     expired_customer.access_token = expired_token(shop, &expired_customer.id).await;
     for customer in [None, Some(&expired_customer)] {
-        let order = ada.order(&[("straw-hat", 1)]);
+        let order = ada.order_body(&[("straw-hat", 1)]);
         let (status, problem) = shop.post("/orders", customer, order).await.unwrap();
         assert_eq!(status, 401, "{problem}");
     }
 
+    // Invalid products are rejected too.
     let product = |name: &str, price: Value, quantity: Value| json!({"name": name, "category": "Hats", "price": price, "quantity": quantity, "picture": "/pictures/hat.svg"});
     let staff = shop.log_in("staff", &shop.password("staff")).await;
     for (body, field) in [
@@ -555,6 +571,7 @@ async fn check_rejected_requests_change_nothing(shop: &Shop) {
         );
     }
 
+    // Only staff can change products.
     let (status, _) = shop
         .post(
             "/admin/products",
@@ -575,12 +592,12 @@ async fn check_rejected_requests_change_nothing(shop: &Shop) {
 
     assert_eq!(shop.get("/products", ANONYMOUS).await.unwrap().1, before);
     check_price_and_quantity_are_independent(shop).await;
-    check_services_cannot_write_foreign_keys(shop).await;
+    check_services_cannot_write_other_services_keys(shop).await;
 }
 
-/// The store itself keeps services from writing what is not theirs.
-async fn check_services_cannot_write_foreign_keys(shop: &Shop) {
-    let payments = shop.store("payments");
+/// The store's permissions restrict each service to its own keys.
+async fn check_services_cannot_write_other_services_keys(shop: &Shop) {
+    let payments = shop.store_client_as("payments");
     for key in [
         "shop/products/straw-hat",
         "services/storefront/intruder",
@@ -613,8 +630,8 @@ async fn check_refresh_and_logout(shop: &Shop) {
         )
     );
 
-    // The old token works for some more seconds, for requests that were sent at the same time. It
-    // starts no other session.
+    // The old token stays valid for a few seconds, for concurrent requests. Until it expires, it
+    // yields the same new token each time.
     wait_until("the old token ends", async || {
         let (status, repeated) = refresh(&ada.refresh_token).await;
         assert!(
@@ -625,10 +642,12 @@ async fn check_refresh_and_logout(shop: &Shop) {
     })
     .await;
 
-    // Logging out ends the session, and the token that has just been replaced with it.
+    // Concurrent refreshes get the same new token.
     let replaced = refreshed["refresh_token"].as_str().unwrap();
     let ((_, newest), (_, concurrent)) = tokio::join!(refresh(replaced), refresh(replaced));
     assert_eq!(newest["refresh_token"], concurrent["refresh_token"]);
+
+    // Logging out invalidates both the new token and the one that it replaced, and is idempotent.
     for token in [newest["refresh_token"].as_str().unwrap(), replaced] {
         let logout = shop.post("/logout", ANONYMOUS, json!({"refresh_token": token}));
         assert_eq!(logout.await.unwrap().0, 204);

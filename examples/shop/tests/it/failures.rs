@@ -9,7 +9,7 @@ use kv_process::child::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::shop::{Customer, Shop, TIMEOUT, wait_until};
+use crate::shop::{ANONYMOUS, Customer, Shop, TIMEOUT, wait_until};
 
 const BUYERS: u32 = 200;
 /// The straw hats of the sample goods.
@@ -21,61 +21,69 @@ const CHECKOUTS: u32 = 24;
 const CONCURRENCY: usize = 4;
 /// Pause before a buyer tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
-/// For requests without a login.
-const ANONYMOUS: Option<&Customer> = None;
 /// Makes `Shop::payments_leader` accept any instance, instead of waiting for a successor.
 const NO_PREVIOUS_LEADER: &str = "";
 
-/// Orders as a program would. True if the order was placed, false if the hats are sold out, and
-/// none without a clear answer.
-async fn order_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bool> {
+enum OrderOutcome {
+    Placed,
+    SoldOut,
+    Unknown,
+}
+
+/// Orders a hat through the JSON API. `order_id` is also the idempotency key.
+async fn order_hat(shop: &Shop, customer: &Customer, order_id: &str) -> OrderOutcome {
     let token = format!("Bearer {}", customer.access_token);
-    let headers = [("authorization", &*token), ("idempotency-key", key)];
-    let order = customer.order(&[("straw-hat", 1)]);
+    let headers = [("authorization", &*token), ("idempotency-key", order_id)];
+    let order = customer.order_body(&[("straw-hat", 1)]);
 
     match shop.send(Method::POST, "/orders", &headers, order).await {
         Ok((201, placed))
-            if placed == json!({"order_id": key, "user_id": customer.id, "total_price": 29.9}) =>
+            if placed
+                == json!({"order_id": order_id, "user_id": customer.id, "total_price": 29.9}) =>
         {
-            Some(true)
+            OrderOutcome::Placed
         }
-        Ok((409, problem)) if problem["error"] == "Straw hat is sold out" => Some(false),
-        Ok((500.., _)) | Err(_) => None,
+        Ok((409, problem)) if problem["error"] == "Straw hat is sold out" => OrderOutcome::SoldOut,
+        Ok((500.., _)) | Err(_) => OrderOutcome::Unknown,
         Ok(other) => panic!("{other:?}"),
     }
 }
 
 /// Like [`order_hat`], but through the storefront's pages.
-async fn check_out_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bool> {
-    let (path, page) = shop.check_out(customer, key).await;
-    if path == format!("/my-orders/{key}") {
-        Some(true)
+async fn check_out_hat(shop: &Shop, customer: &Customer, order_id: &str) -> OrderOutcome {
+    let (path, page) = shop.check_out_straw_hat(customer, order_id).await;
+    if path == format!("/my-orders/{order_id}") {
+        OrderOutcome::Placed
     } else if page.contains("Straw hat is sold out") {
-        Some(false)
+        OrderOutcome::SoldOut
     } else {
-        None
+        OrderOutcome::Unknown
     }
 }
 
-/// Buyers come several at a time, half of them as programs and half on the pages, and try until
-/// they have a clear answer. When the first one has it, the victims are killed. Returns the orders
-/// that were confirmed, as `USER/ORDER`.
+/// Orders one hat for each number in `buyers`, several at a time, half through the API and half
+/// through the pages. Each buyer retries until the outcome is known. When the first has finished,
+/// the processes in `victims` are killed. Returns the confirmed orders, as `USER/ORDER`.
 async fn buy_while_killing(
     shop: &Shop,
-    [program, person]: &[Customer; 2],
+    [api_customer, page_customer]: &[Customer; 2],
     buyers: Range<u32>,
     victims: &[&str],
 ) -> Vec<String> {
     let buy = async |number: u32| {
-        let key = format!("hat-{number}");
+        let order_id = format!("hat-{number}");
         loop {
             let (customer, outcome) = match number % 2 {
-                0 => (program, order_hat(shop, program, &key).await),
-                _ => (person, check_out_hat(shop, person, &key).await),
+                0 => (api_customer, order_hat(shop, api_customer, &order_id).await),
+                _ => (
+                    page_customer,
+                    check_out_hat(shop, page_customer, &order_id).await,
+                ),
             };
             match outcome {
-                Some(is_placed) => return is_placed.then(|| format!("{}/{key}", customer.id)),
-                None => tokio::time::sleep(RETRY_INTERVAL).await,
+                OrderOutcome::Placed => return Some(format!("{}/{order_id}", customer.id)),
+                OrderOutcome::SoldOut => return None,
+                OrderOutcome::Unknown => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     };
@@ -101,7 +109,7 @@ fn is_shipped(order: &Value) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_sold_or_charged_twice() {
-    let shop = Shop::open().await;
+    let shop = Shop::start().await;
     let customers = [
         shop.register_customer("program").await,
         shop.register_customer("person").await,
@@ -140,8 +148,8 @@ async fn nothing_is_sold_or_charged_twice() {
         .collect();
     assert_eq!(approved_charges(&shop).await, amounts);
 
-    let socks = pause_payments_leader_during_charge(&shop, &customers[0]).await;
-    amounts.insert(socks, json!(12.9));
+    let socks_order = pause_payments_leader_during_charge(&shop, &customers[0]).await;
+    amounts.insert(socks_order, json!(12.9));
     assert_eq!(approved_charges(&shop).await, amounts);
 }
 
@@ -160,7 +168,7 @@ async fn approved_charges(shop: &Shop) -> BTreeMap<String, Value> {
 /// instance takes over, and then the first wakes up. Returns the order as `USER/ORDER`.
 async fn pause_payments_leader_during_charge(shop: &Shop, customer: &Customer) -> String {
     shop.signal("provider", Signal::STOP);
-    let order = customer.order(&[("merino-socks", 1)]);
+    let order = customer.order_body(&[("merino-socks", 1)]);
     let (status, placed) = shop.post("/orders", Some(customer), order).await.unwrap();
     assert_eq!(status, 201, "{placed}");
     let id = placed["order_id"].as_str().unwrap();
@@ -180,7 +188,7 @@ async fn pause_payments_leader_during_charge(shop: &Shop, customer: &Customer) -
     shop.signal("provider", Signal::CONT);
     shop.poll_until(&path, Some(customer), is_shipped).await;
 
-    let leadership_losses = || shop.log(&paused).matches("no longer leads").count();
+    let leadership_losses = || shop.process_log(&paused).matches("no longer leads").count();
     let before = leadership_losses();
     shop.signal(&paused, Signal::CONT);
     wait_until("the old leader gives up", async || {
@@ -196,7 +204,7 @@ async fn pause_payments_leader_during_charge(shop: &Shop, customer: &Customer) -
 /// orders.
 async fn check_checkouts_survive_a_crash(shop: &Shop, customer: &Customer) {
     let kill = async {
-        // The first of them are buying by now.
+        // Wait for the first sale, so that checkouts are in progress.
         shop.poll_until("/products/straw-hat", ANONYMOUS, |hat| {
             hat["quantity"] != HATS_IN_STOCK
         })
@@ -204,7 +212,10 @@ async fn check_checkouts_survive_a_crash(shop: &Shop, customer: &Customer) {
         shop.signal("orders-1", Signal::KILL);
     };
     let checkouts = futures::stream::iter(0..CHECKOUTS)
-        .map(|number: u32| async move { shop.check_out(customer, &format!("hat-{number}")).await })
+        .map(|number: u32| async move {
+            shop.check_out_straw_hat(customer, &format!("hat-{number}"))
+                .await
+        })
         .buffered(CONCURRENCY);
     let (pages, ()) = tokio::join!(checkouts.collect::<Vec<_>>(), kill);
 
@@ -220,7 +231,7 @@ async fn check_checkouts_survive_a_crash(shop: &Shop, customer: &Customer) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shop_keeps_serving_while_a_service_is_down() {
-    let shop = Shop::open().await;
+    let shop = Shop::start().await;
     let ada = shop.register_customer("ada").await;
     check_checkouts_survive_a_crash(&shop, &ada).await;
 
@@ -228,7 +239,7 @@ async fn shop_keeps_serving_while_a_service_is_down() {
     for name in ["payments-1", "payments-2"] {
         shop.signal(name, Signal::STOP);
     }
-    let order = ada.order(&[("straw-hat", 1)]);
+    let order = ada.order_body(&[("straw-hat", 1)]);
     let (status, placed) = shop.post("/orders", Some(&ada), order).await.unwrap();
     assert_eq!(status, 201, "{placed}");
 
@@ -237,7 +248,7 @@ async fn shop_keeps_serving_while_a_service_is_down() {
     assert_eq!(waiting["status"], "new");
     wait_until("the page says that payments are missing", async || {
         let (_, page) = shop
-            .page(&path.replace("/orders", "/my-orders"), &ada)
+            .get_page(&path.replace("/orders", "/my-orders"), &ada)
             .await;
         page.contains("Payments are delayed") && page.contains("Your order is safe")
     })
@@ -259,14 +270,16 @@ async fn shop_keeps_serving_while_a_service_is_down() {
         ..ada.clone()
     };
 
-    let (orders, goods) = tokio::join!(
-        shop.page("/my-orders", &ada),
-        shop.page("/", &expired_customer)
+    let (orders_response, home_response) = tokio::join!(
+        shop.get_page("/my-orders", &ada),
+        shop.get_page("/", &expired_customer)
     );
+    let (status, page) = &orders_response;
     for part in ["<h1>Sorry</h1>", "Ordering "] {
-        assert!(orders.0 >= 500 && orders.1.contains(part), "{orders:?}");
+        assert!(*status >= 500 && page.contains(part), "{orders_response:?}");
     }
+    let (status, page) = &home_response;
     for part in ["Straw hat", "We cannot verify your login"] {
-        assert!(goods.0 == 200 && goods.1.contains(part), "{goods:?}");
+        assert!(*status == 200 && page.contains(part), "{home_response:?}");
     }
 }

@@ -2,9 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::shop::{Customer, Shop};
+use crate::shop::{ANONYMOUS, Shop};
 
-const ANONYMOUS: Option<&Customer> = None;
 const EMPTY_CART: &str = "";
 
 pub(crate) async fn check_search(shop: &Shop) {
@@ -40,6 +39,7 @@ pub(crate) async fn check_search(shop: &Shop) {
 pub(crate) async fn check_updates_keep_omitted_fields(shop: &Shop) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
     let (_, mut scarf) = shop.get("/products/silk-scarf", ANONYMOUS).await.unwrap();
+    // Applies `changed` to the expected product, and waits until the catalogue shows exactly that.
     let mut expect_changes = async |changed: Value| {
         let changed = changed.as_object().unwrap().clone();
         scarf.as_object_mut().unwrap().extend(changed);
@@ -59,14 +59,17 @@ pub(crate) async fn check_updates_keep_omitted_fields(shop: &Shop) {
     expect_changes(json!({"image_url": url})).await;
 
     for (form, changed) in [
+        // The form "Add or update" ignores empty fields.
         (
             "category=&price=30&quantity=&picture=&image_url=&description=",
             json!({"price": 30.0}),
         ),
+        // The form in a row of the product list.
         (
             "price=30&quantity=7&expected_price=30&expected_quantity=35",
             json!({"quantity": 7}),
         ),
+        // In the form "Edit", an empty image URL removes the image, so the picture is shown again.
         (
             "is_edit=true&category=Scarves&picture=/pictures/scarf.svg&image_url=&description=Red%0D%0Asilk",
             json!({"category": "Scarves", "image_url": "/pictures/scarf.svg", "description": "Red\nsilk"}),
@@ -74,7 +77,7 @@ pub(crate) async fn check_updates_keep_omitted_fields(shop: &Shop) {
     ] {
         let form = format!("name=Silk+scarf&{form}");
         assert_eq!(
-            shop.submit("/admin", &staff, EMPTY_CART, &form)
+            shop.submit_form("/admin", &staff, EMPTY_CART, &form)
                 .await
                 .status(),
             200,

@@ -7,15 +7,15 @@ use std::process::Command;
 use quorate_needs::Need;
 use serde_json::Value;
 
-use crate::shop::{SERVICES, Shop, TIMEOUT, wait_until};
+use crate::shop::{SERVICE_INSTANCES, Shop, TIMEOUT, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_id_traces_an_order_through_the_logs() {
-    let shop = Shop::start(&["--log-format", "json"]).await;
+    let shop = Shop::start_with_flags(&["--log-format", "json"]).await;
     check_readme_example(&shop).await;
     check_declined_order_keeps_request_id(&shop).await;
 
-    for name in SERVICES.into_iter().chain(["setup", "provider"]) {
+    for name in SERVICE_INSTANCES.into_iter().chain(["setup", "provider"]) {
         let lines = log_lines(&shop, name);
         assert!(!lines.is_empty(), "{name}");
         for line in lines {
@@ -28,14 +28,15 @@ async fn request_id_traces_an_order_through_the_logs() {
         }
     }
 
-    for name in SERVICES {
+    // The script writes a PID file for each instance.
+    for name in SERVICE_INSTANCES {
         let pid_file = fs::read_to_string(shop.data_dir().join("pids").join(name)).unwrap();
         assert_eq!(pid_file.trim().parse().ok(), shop.pid(name), "{name}");
     }
 }
 
 fn log_lines(shop: &Shop, name: &str) -> Vec<Value> {
-    let log = shop.log(name);
+    let log = shop.process_log(name);
     // The last line may be incomplete, because the process is still writing it.
     let complete = log
         .split_inclusive('\n')
@@ -49,7 +50,9 @@ fn log_lines(shop: &Shop, name: &str) -> Vec<Value> {
 fn readme_example(heading: &str) -> (&'static str, &'static str) {
     let (_, section) = include_str!("../../README.md").split_once(heading).unwrap();
     let parts: Vec<&str> = section.split("```").collect();
-    (parts[1].strip_prefix("sh").unwrap(), parts[3].trim())
+    // The parts alternate between prose and code blocks.
+    let (commands, output) = (parts[1], parts[3]);
+    (commands.strip_prefix("sh").unwrap(), output.trim())
 }
 
 /// The lines of the output without the numbers in names such as `orders-1`, because either instance
@@ -96,17 +99,17 @@ async fn check_declined_order_keeps_request_id(shop: &Shop) {
     let token = format!("Bearer {}", ada.access_token);
     let headers = [("authorization", &*token), ("x-request-id", "nine-pairs")];
     // Nine pairs cost more than €1000, which the provider declines.
-    let order = ada.order(&[("leather-shoes", 9)]);
+    let order = ada.order_body(&[("leather-shoes", 9)]);
     let placed = shop.send(reqwest::Method::POST, "/orders", &headers, order);
     assert_eq!(placed.await.unwrap().0, 201);
 
     wait_until(
         "the return of the goods is logged with the ID",
         async || {
-            let mut all = log_lines(shop, "orders-1")
+            let mut lines = log_lines(shop, "orders-1")
                 .into_iter()
                 .chain(log_lines(shop, "orders-2"));
-            all.any(|line| {
+            lines.any(|line| {
                 line["msg"] == "cancelled, and the goods returned"
                     && line["request_id"] == "nine-pairs"
             })

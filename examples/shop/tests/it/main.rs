@@ -1,7 +1,7 @@
 //! The whole shop, started as its README says: storage nodes, the balancer and every service as
 //! processes of their own.
 
-// A test ends at the first thing that is not as it should be, in its helpers too.
+// Helpers may unwrap too: a panic fails the test.
 #![allow(clippy::unwrap_used)]
 
 mod api;

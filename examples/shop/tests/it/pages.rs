@@ -1,31 +1,30 @@
 //! The pages of the shop, in a real browser.
 //!
-//! `Browser::wait_for_text` waits for a text, and `wait_for_element` for an element by XPath. `act`
-//! sends a WebDriver command to such an element. `fill` completes and submits the form with a
-//! heading.
+//! `Browser::act` sends a WebDriver command to the element at an XPath. `fill` completes and
+//! submits the form that has the given heading, and `run` executes JavaScript.
 
 use quorate_browser::{Browser, ENTER};
 use serde_json::json;
 
-use crate::shop::{Shop, wait_until};
+use crate::shop::{ANONYMOUS, Shop, wait_until};
 
 const WITH_SCRIPTS: bool = true;
 const WITHOUT_SCRIPTS: bool = false;
 const DESKTOP_WIDTH: u32 = 1200;
 const PHONE_HEIGHT: u32 = 900;
 const PHONE_WIDTH: u32 = 390;
-/// Notes when the new item appears. The note is lost if the page is loaded again.
+/// Records when the new item appears. The recorded time is lost if the page is reloaded.
 const RECORD_APPEARANCE_TIME: &str = "new MutationObserver(() => { \
                                    if (document.body.textContent.includes('Night cap')) window.appearedAt ??= Date.now() \
                                }).observe(document.body, {childList: true, subtree: true})";
-/// The first stream of events gets an error response, after which a browser does not reconnect by
-/// itself.
+/// Makes the first event stream get an error response. Browsers do not reconnect after that, so the
+/// page's script must.
 const FAIL_FIRST_STREAM: &str = "const Source = EventSource;
     window.EventSource = function () {
         window.EventSource = Source;
         return new Source('/events/missing');
     }";
-/// Notes when a form is sent.
+/// Records when a form is sent.
 const RECORD_SUBMISSION_TIME: &str =
     "addEventListener('submit', () => sessionStorage.sentAt = Date.now())";
 
@@ -35,7 +34,7 @@ async fn people_can_buy() {
         return;
     }
 
-    let shop = Shop::open().await;
+    let shop = Shop::start().await;
     let visitor = Browser::open(DESKTOP_WIDTH, WITH_SCRIPTS).await;
     visitor.add_init_script(FAIL_FIRST_STREAM).await;
     visitor.go(&shop.url).await;
@@ -73,14 +72,15 @@ async fn people_can_buy() {
 
     let focused = visitor.run("return document.activeElement.ariaLabel").await;
     assert_eq!(focused, "Add Canvas shoes to the cart");
-    let is_kept = visitor.run("return window.before.isConnected").await;
-    assert_eq!(is_kept, true, "an unchanged product was replaced");
+    let is_same_element = visitor.run("return window.before.isConnected").await;
+    assert_eq!(is_same_element, true, "an unchanged product was replaced");
 
     check_description_and_image(&staff, &visitor, &shop).await;
     staff.resize(PHONE_WIDTH, PHONE_HEIGHT).await;
     assert_fits_viewport(&staff, &shop, "/admin?edit=night-cap").await;
     assert_fits_viewport(&staff, &shop, "/admin").await;
 
+    // The visitor registers, buys two products, and sees the status of the order change.
     visitor.press("Log in or register").await;
     let account = [
         ("username", "grace"),
@@ -116,7 +116,7 @@ async fn forms_keep_input_and_scroll_position() {
         return;
     }
 
-    let shop = Shop::start(&["--monolith"]).await;
+    let shop = Shop::start_with_flags(&["--monolith"]).await;
     shop.register_customer("ada").await;
     let browser = Browser::open(DESKTOP_WIDTH, WITH_SCRIPTS).await;
     browser.go(&shop.url).await;
@@ -124,7 +124,8 @@ async fn forms_keep_input_and_scroll_position() {
     browser.press("Add Canvas shoes to the cart").await;
     browser.press("Cart 2").await;
 
-    // Each button sends the quantity that was typed. The first line is the product that stays.
+    // Each button also submits the quantity typed into the first line, whose product stays in the
+    // cart. The badge in the page's header shows the total quantity.
     type_quantity(&browser, "4").await;
     browser.press("Remove Canvas shoes").await;
     browser.wait_for_element("//*[@class='badge'][.='4']").await;
@@ -143,6 +144,7 @@ async fn forms_keep_input_and_scroll_position() {
     browser.wait_for_text("Your cart").await;
     browser.wait_for_element("//*[@class='badge'][.='2']").await;
 
+    // If the quantity has changed, "Buy now" first shows the new total, and must be pressed again.
     type_quantity(&browser, "3").await;
     browser.press("Buy now").await;
     browser.wait_for_text("nothing has been bought yet").await;
@@ -164,11 +166,11 @@ async fn check_adding_keeps_scroll_position(browser: &Browser) {
         .await;
 
     browser.wait_for_text("1 in cart").await;
-    let is_kept = "const before = Number(sessionStorage.before); \
+    let is_position_restored = "const before = Number(sessionStorage.before); \
                    return before > 0 && Math.abs(scrollY - before) < 2 \
                        && document.activeElement.matches('.goods li:last-child button')";
     wait_until("the page keeps its place", async || {
-        browser.run(is_kept).await == true
+        browser.run(is_position_restored).await == true
     })
     .await;
 }
@@ -203,8 +205,7 @@ async fn check_saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
         .wait_for_element(&format!("{row}//*[@id='saved']"))
         .await;
     assert_eq!(browser.run("return location.hash").await, "#saved");
-    let no_customer = None;
-    shop.poll_until("/products/straw-hat", no_customer, |hat| {
+    shop.poll_until("/products/straw-hat", ANONYMOUS, |hat| {
         hat["price"] == 19.99
     })
     .await;
@@ -231,7 +232,7 @@ async fn check_description_and_image(staff: &Browser, visitor: &Browser, shop: &
     })
     .await;
 
-    // The form as the browser sends it, with its empty fields.
+    // The browser also sends the empty fields, which must not reset the hat's picture.
     staff.wait_for_text("Add or update").await;
     staff
         .fill(
@@ -239,9 +240,8 @@ async fn check_description_and_image(staff: &Browser, visitor: &Browser, shop: &
             &[("name", "Straw hat"), ("quantity", "60")],
         )
         .await;
-    let no_customer = None;
     let hat = shop
-        .poll_until("/products/straw-hat", no_customer, |hat| {
+        .poll_until("/products/straw-hat", ANONYMOUS, |hat| {
             hat["quantity"] == 60
         })
         .await;

@@ -14,14 +14,18 @@ use tempfile::TempDir;
 /// Timeout for any event except the start and the end of the shop.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The distance of the payment provider's port from the base port.
+/// The offsets of the balancer's HTTP port and of the payment provider's port from the base port.
+const HTTP_PORT_OFFSET: u16 = 1;
 const PROVIDER_PORT_OFFSET: u16 = 5;
+
+/// For requests without a login.
+pub(crate) const ANONYMOUS: Option<&Customer> = None;
 
 /// The number of sample products that the setup adds.
 const SAMPLE_PRODUCTS: usize = 12;
 
 /// The instances that `scripts/example shop` starts.
-pub(crate) const SERVICES: [&str; 13] = [
+pub(crate) const SERVICE_INSTANCES: [&str; 13] = [
     "storefront-1",
     "storefront-2",
     "admin-1",
@@ -53,28 +57,31 @@ pub(crate) async fn wait_until(description: &str, condition: impl AsyncFn() -> b
 pub(crate) struct Shop {
     /// The URL of the balancer.
     pub(crate) url: String,
-    port: u16,
+    /// The store listens here, and all other ports are offsets from it.
+    base_port: u16,
     http: Client,
+    /// The process of `scripts/example`.
     script: Running,
-    // The last field, because fields are dropped in order.
+    // The last field, so that the directory is deleted after the script has been stopped.
     dir: TempDir,
 }
 
 impl Shop {
     /// Starts a shop, and waits until it has goods.
-    pub(crate) async fn open() -> Shop {
-        Shop::start(&[]).await
+    pub(crate) async fn start() -> Shop {
+        Shop::start_with_flags(&[]).await
     }
 
-    /// Like [`Shop::open`], with more flags for the script.
-    pub(crate) async fn start(flags: &[&str]) -> Shop {
+    /// Like [`Shop::start`], with more flags for the script.
+    pub(crate) async fn start_with_flags(flags: &[&str]) -> Shop {
         // The demo uses ports up to 61 above the first.
         let port = kv_process::ports::reserve(64).unwrap();
         Shop::start_in(tempfile::tempdir().unwrap(), port, flags).await
     }
 
-    /// Like [`Shop::start`], with a data directory and its base port.
+    /// Like [`Shop::start_with_flags`], with a data directory and its base port.
     pub(crate) async fn start_in(dir: TempDir, port: u16, flags: &[&str]) -> Shop {
+        // Builds the `quorate` binary into the directory of the `shop` binary.
         let quorate = programs::build_sibling(Path::new(env!("CARGO_BIN_EXE_shop")), "quorate");
         let binaries = quorate.parent().unwrap();
         let arguments = [
@@ -100,8 +107,8 @@ impl Shop {
 
         let log = File::create(dir.path().join("script.log")).unwrap();
         let shop = Shop {
-            url: format!("http://127.0.0.1:{}", port + 1),
-            port,
+            url: format!("http://127.0.0.1:{}", port + HTTP_PORT_OFFSET),
+            base_port: port,
             http: Client::builder()
                 .no_proxy()
                 .timeout(TIMEOUT)
@@ -114,13 +121,13 @@ impl Shop {
         let instances = if flags.contains(&"--monolith") {
             &["shop"][..]
         } else {
-            &SERVICES
+            &SERVICE_INSTANCES
         };
         eventually("the shop opens", || async {
             if shop.is_ready(instances).await {
                 Ok(())
             } else {
-                Err(shop.output())
+                Err(shop.script_output())
             }
         })
         .await;
@@ -129,16 +136,17 @@ impl Shop {
 
     /// Whether these instances serve requests, and customers can log in and buy.
     async fn is_ready(&self, instances: &[&str]) -> bool {
-        // The script waits for only one instance of each service.
-        let is_announced = self.output().contains("Ready after")
+        // The script reports readiness after only one instance of each service, so also wait until
+        // each instance has logged that it has announced its address to the balancer.
+        let is_announced = self.script_output().contains("Ready after")
             && instances
                 .iter()
-                .all(|name| self.log(name).contains("announced"));
+                .all(|name| self.process_log(name).contains("announced"));
         if !is_announced {
             return false;
         }
 
-        let Ok((status, goods)) = self.get("/products", None).await else {
+        let Ok((status, goods)) = self.get("/products", ANONYMOUS).await else {
             return false;
         };
         let has_goods = match (status, goods["products"].as_array()) {
@@ -147,9 +155,9 @@ impl Shop {
             _ => false,
         };
 
-        // Customers can log in as soon as there is a key for tokens.
+        // `accounts` serves only once it has the signing key, so a 401 shows that logins work.
         let login = json!({"username": "nobody", "password": "x"});
-        let Ok((status, _)) = self.post("/login", None, login).await else {
+        let Ok((status, _)) = self.post("/login", ANONYMOUS, login).await else {
             return false;
         };
         let can_log_in = status == 401;
@@ -169,7 +177,7 @@ impl Shop {
     }
 
     /// Stops the shop, and waits until all its processes have ended.
-    pub(crate) async fn close(mut self) {
+    pub(crate) async fn stop(mut self) {
         self.script.signal(Signal::TERM).unwrap();
         let exit_status = tokio::time::timeout(DEADLINE, self.script.wait()).await;
         assert!(exit_status.unwrap().unwrap().success());
@@ -227,7 +235,7 @@ impl Shop {
     }
 
     /// The status and the text of a page, for a customer who is logged in.
-    pub(crate) async fn page(&self, path: &str, customer: &Customer) -> (u16, String) {
+    pub(crate) async fn get_page(&self, path: &str, customer: &Customer) -> (u16, String) {
         let request = self.http.get(format!("{}{path}", self.url));
         let response = request
             .header("cookie", customer.cookies())
@@ -238,7 +246,7 @@ impl Shop {
     }
 
     /// Sends a form as a browser would, with this cookie for the cart, and follows redirects.
-    pub(crate) async fn submit(
+    pub(crate) async fn submit_form(
         &self,
         path: &str,
         customer: &Customer,
@@ -254,10 +262,14 @@ impl Shop {
 
     /// Buys a straw hat on the page of the cart. Returns the path and the text of the page that
     /// follows.
-    pub(crate) async fn check_out(&self, customer: &Customer, order_id: &str) -> (String, String) {
+    pub(crate) async fn check_out_straw_hat(
+        &self,
+        customer: &Customer,
+        order_id: &str,
+    ) -> (String, String) {
         let cart = format!("{order_id}.straw-hat=1");
         let response = self
-            .submit("/checkout", customer, &cart, "total_price=29.90")
+            .submit_form("/checkout", customer, &cart, "total_price=29.90")
             .await;
         (
             response.url().path().to_owned(),
@@ -271,35 +283,35 @@ impl Shop {
     }
 
     /// What the process of this name has logged.
-    pub(crate) fn log(&self, name: &str) -> String {
+    pub(crate) fn process_log(&self, name: &str) -> String {
         fs::read_to_string(self.dir.path().join(format!("cluster/logs/{name}.log"))).unwrap()
     }
 
     /// Whether a request has reached the payment provider, which has not read it yet.
     pub(crate) fn provider_has_unread_request(&self) -> bool {
-        let port = format!(":{:04X}", self.port + PROVIDER_PORT_OFFSET);
+        let port = format!(":{:04X}", self.base_port + PROVIDER_PORT_OFFSET);
         fs::read_to_string("/proc/net/tcp")
             .unwrap()
             .lines()
             .any(|socket| {
-                // Column 1 is the local address, column 3 the state (01 is "established"), and
-                // column 4 the bytes in the queues, as `SEND:RECEIVE`.
                 let columns: Vec<&str> = socket.split_whitespace().collect();
-                columns[1].ends_with(&port)
-                    && columns[3] == "01"
-                    && !columns[4].ends_with(":00000000")
+                let (local_address, state, queue_sizes) = (columns[1], columns[3], columns[4]);
+                let is_established = state == "01";
+                // The sizes have the form `SEND:RECEIVE`.
+                let has_unread_bytes = !queue_sizes.ends_with(":00000000");
+                local_address.ends_with(&port) && is_established && has_unread_bytes
             })
     }
 
     /// What the script has printed.
-    pub(crate) fn output(&self) -> String {
+    pub(crate) fn script_output(&self) -> String {
         fs::read_to_string(self.dir.path().join("script.log")).unwrap()
     }
 
     /// Registers a customer and logs in.
     pub(crate) async fn register_customer(&self, name: &str) -> Customer {
         let account = json!({"username": name, "password": "correct horse", "email": format!("{name}@example.com")});
-        let (status, registered) = self.post("/register", None, account).await.unwrap();
+        let (status, registered) = self.post("/register", ANONYMOUS, account).await.unwrap();
         assert_eq!(status, 201, "{registered}");
         self.log_in(name, "correct horse").await
     }
@@ -307,7 +319,7 @@ impl Shop {
     /// Logs in.
     pub(crate) async fn log_in(&self, name: &str, password: &str) -> Customer {
         let login = json!({"username": name, "password": password});
-        let (status, tokens) = self.post("/login", None, login).await.unwrap();
+        let (status, tokens) = self.post("/login", ANONYMOUS, login).await.unwrap();
         assert_eq!(status, 200, "{tokens}");
         Customer::from_tokens(&tokens)
     }
@@ -317,11 +329,11 @@ impl Shop {
         fs::read_to_string(self.dir.path().join("secrets").join(user)).unwrap()
     }
 
-    /// All charges, by order, as the payment provider has them in its books.
+    /// All charges, by order, as the payment provider has recorded them.
     pub(crate) async fn charges(&self) -> Value {
         let url = format!(
             "http://127.0.0.1:{}/charges",
-            self.port + PROVIDER_PORT_OFFSET
+            self.base_port + PROVIDER_PORT_OFFSET
         );
         self.http
             .get(url)
@@ -367,7 +379,7 @@ impl Shop {
             .join(name)
             .display()
             .to_string();
-        let store = format!("http://127.0.0.1:{}", self.port);
+        let store = format!("http://127.0.0.1:{}", self.base_port);
 
         let processes = fs::read_dir("/proc")
             .unwrap()
@@ -377,18 +389,20 @@ impl Shop {
                 let command = fs::read_to_string(path.join("cmdline")).unwrap_or_default();
                 let words: Vec<&str> = command.split('\0').collect();
                 // A node is identified by its directory, and a service by its name and store.
-                words.contains(&&*data_dir) || words.contains(&name) && words.contains(&&*store)
+                let is_node = words.contains(&&*data_dir);
+                let is_service = words.contains(&name) && words.contains(&&*store);
+                is_node || is_service
             })
             .filter_map(|path| path.file_name()?.to_str()?.parse().ok());
         found.next()
     }
 
     /// A client of the store, logged in as a user that the setup has created.
-    pub(crate) fn store(&self, user: &str) -> kv_client::Client {
+    pub(crate) fn store_client_as(&self, user: &str) -> kv_client::Client {
         let credentials = Credentials::new(user, Some(&self.password(user)));
         let config = Config {
             credentials: Some(credentials),
-            ..Config::new([format!("127.0.0.1:{}", self.port)])
+            ..Config::new([format!("127.0.0.1:{}", self.base_port)])
         };
         kv_client::Client::new(config).unwrap()
     }
@@ -396,7 +410,9 @@ impl Shop {
     /// The name of the payments instance that leads, as soon as it is not `previous`.
     pub(crate) async fn payments_leader(&self, previous: &str) -> String {
         let wait = Wait::new("a leader of payments", TIMEOUT);
-        let mut leaders = self.store("payments").observe(b"shop/payments-leader");
+        let mut leaders = self
+            .store_client_as("payments")
+            .observe(b"shop/payments-leader");
         loop {
             // On a busy machine, logging in can take longer than the timeout of a request.
             match leaders.next().await {
@@ -413,7 +429,7 @@ impl Shop {
     pub(crate) async fn leader_node(&self) -> String {
         for node in 1..=3 {
             // The client port of node N is 10 × N above the base port.
-            let url = format!("http://127.0.0.1:{}/metrics", self.port + 10 * node);
+            let url = format!("http://127.0.0.1:{}/metrics", self.base_port + 10 * node);
             let metrics = self
                 .http
                 .get(url)
@@ -436,6 +452,7 @@ impl Shop {
 
 impl Drop for Shop {
     fn drop(&mut self) {
+        // If the test has failed, print the end of each log.
         if std::thread::panicking() {
             let logs = fs::read_dir(self.dir.path().join("cluster/logs"))
                 .into_iter()
@@ -452,7 +469,7 @@ impl Drop for Shop {
             }
         }
 
-        // A test may have paused them.
+        // Resume the processes that a test may have paused, so that they can shut down.
         for name in [
             "accounts-1",
             "accounts-2",
@@ -469,7 +486,7 @@ impl Drop for Shop {
     }
 }
 
-/// Somebody who is logged in. The default is a visitor who is not.
+/// A user who is logged in. The default value is an anonymous visitor.
 #[derive(Clone, Default)]
 pub(crate) struct Customer {
     pub(crate) id: String,
@@ -500,7 +517,7 @@ impl Customer {
     }
 
     /// The JSON of an order.
-    pub(crate) fn order(&self, products: &[(&str, u32)]) -> Value {
+    pub(crate) fn order_body(&self, products: &[(&str, u32)]) -> Value {
         let lines: Vec<_> = products
             .iter()
             .map(|(id, quantity)| json!({"product_id": id, "quantity": quantity}))

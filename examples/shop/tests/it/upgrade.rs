@@ -10,10 +10,7 @@ use std::fs;
 use quorate_harness::fixtures::{demo, difference, read_json_lines, unpack_for_each_build};
 use serde_json::{Value, json};
 
-use crate::shop::{Customer, Shop, wait_until};
-
-/// For a request without an access token.
-const ANONYMOUS: Option<&Customer> = None;
+use crate::shop::{ANONYMOUS, Customer, Shop, wait_until};
 
 async fn log_in(shop: &Shop, name: &str) -> Customer {
     shop.log_in(name, &format!("{name}-secret")).await
@@ -25,14 +22,16 @@ async fn wait_until_shipped(shop: &Shop, customer: &Customer, order_id: &str) ->
         .await
 }
 
-/// Goods and orders are as they were, except that the open orders are completed.
+/// Repeats each recorded request, and expects the recorded response. A recording has the path in
+/// `get` and the response in `answer`. One with a `username` lists that user's orders, of which the
+/// unfinished ones must now be shipped.
 async fn check_recorded_responses(shop: &Shop, recordings: Vec<Value>) {
-    for mut line in recordings {
+    for mut recording in recordings {
         let mut customer = None;
-        if let Some(name) = line["username"].as_str() {
+        if let Some(name) = recording["username"].as_str() {
             let logged_in = log_in(shop, name).await;
-            assert_eq!(line["user_id"], logged_in.id);
-            for order in line["answer"].as_array_mut().unwrap() {
+            assert_eq!(recording["user_id"], logged_in.id);
+            for order in recording["answer"].as_array_mut().unwrap() {
                 if order["status"] == "new" || order["status"] == "paid" {
                     wait_until_shipped(shop, &logged_in, order["order_id"].as_str().unwrap()).await;
                     order["status"] = "shipped".into();
@@ -41,10 +40,10 @@ async fn check_recorded_responses(shop: &Shop, recordings: Vec<Value>) {
             customer = Some(logged_in);
         }
 
-        let path = line["get"].as_str().unwrap();
+        let path = recording["get"].as_str().unwrap();
         let (status, response) = shop.get(path, customer.as_ref()).await.unwrap();
         assert_eq!(status, 200, "{path}: {response}");
-        assert_eq!(difference(&line["answer"], &response), None, "{path}");
+        assert_eq!(difference(&recording["answer"], &response), None, "{path}");
     }
 }
 
@@ -54,7 +53,7 @@ async fn check_no_double_charge(shop: &Shop) {
     let customer = log_in(shop, "customer-3").await;
     let token = format!("Bearer {}", customer.access_token);
     let headers = [("authorization", &*token), ("idempotency-key", "paid")];
-    let order = customer.order(&[("wool-trousers", 1)]);
+    let order = customer.order_body(&[("wool-trousers", 1)]);
     let repeated = shop.send(reqwest::Method::POST, "/orders", &headers, order);
     assert_eq!(repeated.await.unwrap().0, 201);
     let (_, order) = shop.get("/orders/paid", Some(&customer)).await.unwrap();
@@ -66,17 +65,17 @@ async fn check_no_double_charge(shop: &Shop) {
 }
 
 /// A browser is still logged in, and buys the cart that it has filled. A session that had ended
-/// stays so.
+/// stays invalid.
 async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
-    let refresh = |name: &str| {
+    let refresh_with_cookie = |name: &str| {
         shop.post(
             "/refresh",
             ANONYMOUS,
             json!({"refresh_token": cookies[name]}),
         )
     };
-    assert_eq!(refresh("logged_out").await.unwrap().0, 401);
-    let (status, tokens) = refresh("refresh").await.unwrap();
+    assert_eq!(refresh_with_cookie("logged_out").await.unwrap().0, 401);
+    let (status, tokens) = refresh_with_cookie("refresh").await.unwrap();
     assert_eq!(status, 200, "{tokens}");
     let customer = Customer::from_tokens(&tokens);
 
@@ -89,7 +88,7 @@ async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
     wait_until(
         "the storefront knows the goods and the customer",
         async || {
-            let (status, page) = shop.page("/", &visitor).await;
+            let (status, page) = shop.get_page("/", &visitor).await;
             status == 200 && page.contains("Béret") && page.contains("customer-1")
         },
     )
@@ -98,7 +97,7 @@ async fn check_old_session_and_cart(shop: &Shop, cookies: &Value) {
     let cart = cookies["cart"].as_str().unwrap();
     let (order_id, _) = cart.split_once('.').unwrap();
     let bought = shop
-        .submit("/checkout", &customer, cart, "total_price=59.40")
+        .submit_form("/checkout", &customer, cart, "total_price=59.40")
         .await;
     assert_eq!(bought.url().path(), format!("/my-orders/{order_id}"));
 
@@ -145,12 +144,13 @@ async fn shop_opens_data_of_earlier_releases() {
         let cookies = read_json_lines(&dir.path().join("cookies.json")).remove(0);
         let password = fs::read_to_string(dir.path().join("secrets/staff")).unwrap();
 
+        // The nodes must get the ports that are recorded in their data.
         let (port, _port_lock) = demo::base_port(dir.path()).await;
-        // With one instance of each service, what has answered once is ready.
+        // `--monolith` runs one instance of each service, so one response proves that it is ready.
         let shop = Shop::start_in(dir, port, &["--monolith"]).await;
         // The setup runs at every start, and must not undo what staff have changed.
         wait_until("the setup has ended", async || {
-            shop.log("setup").contains("the shop is ready")
+            shop.process_log("setup").contains("the shop is ready")
         })
         .await;
 
@@ -159,6 +159,6 @@ async fn shop_opens_data_of_earlier_releases() {
         check_old_session_and_cart(&shop, &cookies).await;
         check_staff_can_change_a_price(&shop, &password).await;
         shop.register_customer("customer-4").await;
-        shop.close().await;
+        shop.stop().await;
     }
 }
