@@ -187,7 +187,7 @@ pub enum AuthCommand {
 type Header<'a> = Option<&'a ResponseHeader>;
 
 impl Session {
-    /// Prints a response that only confirms success. `message` is one line, without its end.
+    /// Prints a response that only confirms success. `message` has no trailing newline.
     fn show_confirmation(
         &self,
         header: Header<'_>,
@@ -201,7 +201,8 @@ impl Session {
         )
     }
 
-    /// A missing file or an unset variable must not lock a user out silently.
+    /// An empty password locks the user out, and usually comes from a missing file or an unset
+    /// shell variable.
     fn warn_of_empty_password(&self, user: &str, password: &str) {
         if password.is_empty() && self.caller != Caller::Etcdctl {
             errln!(
@@ -302,7 +303,7 @@ impl Session {
         let response = self.client.user_get(request).await?;
 
         if detail {
-            // Omitted for JSON, because the output would no longer be valid.
+            // The text between the roles is omitted for JSON output, which it would make invalid.
             let print_unless_json = |text: String| match self.write_out {
                 Some(WriteOut::Json) => Ok(()),
                 _ => print(text),
@@ -318,7 +319,7 @@ impl Session {
 
         let user = plain(user);
         let roles: Vec<String> = response.roles.iter().map(plain).collect();
-        let formats = OutputFormats::new(|| user_json(&response), || user_lines(&user, &roles))
+        let formats = OutputFormats::new(|| user_json(&response), || user_text(&user, &roles))
             .table(|| user_table(&user, &roles))
             .protobuf(&response);
         self.show(formats)
@@ -407,7 +408,7 @@ impl Session {
             .await?;
 
         self.show(
-            OutputFormats::new(|| role_json(&response), || role_lines(&role, &response))
+            OutputFormats::new(|| role_json(&response), || role_text(&role, &response))
                 .table(|| role_table(&role, &response))
                 .fields(|| fields::role(response.header.as_ref(), &response.perm))
                 .protobuf(&response),
@@ -428,7 +429,7 @@ impl Session {
                 let response = self.client.auth_status().await?;
                 let formats = OutputFormats::new(
                     || auth_status_json(&response),
-                    || auth_status_lines(&response),
+                    || auth_status_text(&response),
                 )
                 .table(|| auth_status_table(&response))
                 .protobuf(&response);
@@ -487,7 +488,7 @@ fn user_table(user: &str, roles: &[String]) -> String {
     format!("{table}\n")
 }
 
-fn user_lines(user: &str, roles: &[String]) -> String {
+fn user_text(user: &str, roles: &[String]) -> String {
     let roles: String = roles.iter().map(|role| format!(" {role}")).collect();
     format!("User: {user}\nRoles:{roles}\n")
 }
@@ -509,7 +510,7 @@ fn auth_status_table(response: &AuthStatusResponse) -> String {
     format!("{table}\n")
 }
 
-fn auth_status_lines(response: &AuthStatusResponse) -> String {
+fn auth_status_text(response: &AuthStatusResponse) -> String {
     let enabled = response.enabled;
     let revision = response.auth_revision;
     format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n")
@@ -540,8 +541,9 @@ fn role_table(role: &str, response: &AuthRoleGetResponse) -> String {
 }
 
 /// The permissions of a role, with reading and writing listed separately, as in etcdctl.
-fn role_lines(role: &str, response: &AuthRoleGetResponse) -> String {
+fn role_text(role: &str, response: &AuthRoleGetResponse) -> String {
     let mut out = format!("Role {}\n", Plain(role));
+    // A read-write permission appears under both headings.
     for (heading, excluded_type) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         out.push_str(heading);
         out.push('\n');
@@ -563,7 +565,8 @@ fn role_lines(role: &str, response: &AuthRoleGetResponse) -> String {
 fn format_permitted_keys(permission: &Permission) -> String {
     let Permission { key, range_end, .. } = permission;
     let range = format_range(key, range_end);
-    if !range_end.is_empty() && &range_end[..] != ZERO_KEY && *range_end == prefix_end(key) {
+    let is_bounded_range = !range_end.is_empty() && &range_end[..] != ZERO_KEY;
+    if is_bounded_range && *range_end == prefix_end(key) {
         return format!("{range} (prefix {})", text::format_key(key));
     }
     range

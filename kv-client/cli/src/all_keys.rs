@@ -2,7 +2,8 @@
 //! an accident.
 //!
 //! Scripts also clear a store in this way on purpose, and some of them have a terminal, as with
-//! `docker exec -t`. A question would block them, so a terminal only gets time to cancel.
+//! `docker exec -t`. A confirmation prompt would block them, so on a terminal `del` only warns and
+//! then pauses, which lets the user cancel it.
 
 use kv_client::internals::ZERO_KEY;
 use kv_process::{errln, words::count};
@@ -32,7 +33,7 @@ pub(crate) fn has_deleted_keys(response: &TxnResponse) -> bool {
     })
 }
 
-/// `key_count` is the number of keys in the store, if it is known.
+/// Warns that `del` is about to delete all keys. `key_count` is their number, if it is known.
 pub(crate) fn warn_of_deletion(key_count: Option<usize>) {
     let count_suffix = key_count.map(|key_count| format!(" ({})", count(key_count, "key")));
     errln!(

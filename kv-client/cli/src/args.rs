@@ -1,9 +1,10 @@
 //! The command-line arguments of all commands.
 //!
-//! The types that are defined here can grow. Those that the crate exports, such as [`PutArgs`] and
-//! [`crate::LeaseCommand`], are released and cannot. So a new flag goes beside the released ones,
-//! as in [`Action::Put`], and so does a new subcommand, as in [`BenchAction`]. To change a released
-//! subcommand, give its group an enum here, such as [`EndpointAction`].
+//! Types that the crate exports, such as [`PutArgs`] and [`crate::LeaseCommand`], are frozen once
+//! released. The `…Action` enums are internal, and can change. A new flag therefore goes into a
+//! separate field or `…Extra` struct, as in [`Action::Put`], and a new subcommand into an enum such
+//! as [`BenchAction`]. To change a released subcommand, define an internal enum for its group, such
+//! as [`EndpointAction`].
 
 use clap::{Parser, Subcommand};
 use kv_client::When;
@@ -54,6 +55,7 @@ pub(crate) enum Action {
     )]
     #[command(mut_arg("rev", |rev| rev.visible_alias("at")))]
     Get {
+        // `RevOrTime` lets `--rev` accept a time as well as a revision.
         #[command(flatten)]
         get: RevOrTime<GetArgs>,
         #[command(flatten)]
@@ -219,6 +221,7 @@ pub(crate) enum EndpointAction {
 /// The subcommands of `bench`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BenchAction {
+    // The released subcommands, such as `put` and `range`.
     #[command(flatten)]
     Basic(BenchCommand),
     /// Read random keys, and write each unless it has changed since the read; retry on conflict

@@ -1,8 +1,7 @@
 //! `cluster autopilot`: the members as the leader sees them, and the changes that it makes
 //! automatically.
 //!
-//! Names come from the cluster, so `plain` and `Plain` escape their control characters. `duration`
-//! and `health` format a value for display, and `Next` is the change that is planned for a member.
+//! Names come from the cluster, so `plain` and `Plain` escape their control characters.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,7 +15,9 @@ use super::{
 };
 use kv_client::{Autopilot, AutopilotDecision, AutopilotMember};
 use kv_process::plain::{self, Plain, plain};
-use kv_proto::cluster::{Next, duration, health};
+use kv_proto::cluster::{
+    Next as PlannedChange, duration as format_duration, health as format_health,
+};
 
 /// Commands about the cluster as a whole.
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -69,6 +70,7 @@ fn format_report(report: &Autopilot, now: SystemTime) -> String {
 }
 
 fn format_summary(report: &Autopilot) -> String {
+    // A negative tolerance is the number of voters that are missing for a quorum.
     let health = match report.failure_tolerance {
         ..0 => "no quorum",
         _ if report.healthy => "healthy",
@@ -87,7 +89,7 @@ fn format_summary(report: &Autopilot) -> String {
         0 => "unreachable members are kept".to_owned(),
         after_ms => format!(
             "a member that is unreachable for {} is replaced or removed",
-            duration(after_ms)
+            format_duration(after_ms)
         ),
     };
 
@@ -103,22 +105,24 @@ fn member_cells(report: &Autopilot, member: &AutopilotMember) -> [String; 7] {
         member.name.clone(),
         member.zone.clone(),
         member.role.clone(),
-        health(&member.health),
-        duration(member.for_ms),
+        format_health(&member.health),
+        // How long the member has been in that state of health.
+        format_duration(member.for_ms),
         member
             .next
             .as_ref()
-            .map_or_else(String::new, |next| format_planned_action(report, next)),
+            .map_or_else(String::new, |next| format_planned_change(report, next)),
     ]
     .map(plain)
 }
 
-fn format_planned_action(report: &Autopilot, next: &Next) -> String {
+fn format_planned_change(report: &Autopilot, change: &PlannedChange) -> String {
+    let replacement_id = change.by.as_ref();
     let replacement = report
         .members
         .iter()
-        .find(|member| Some(&member.id) == next.by.as_ref());
-    next.in_words(replacement.map(|member| &*member.name))
+        .find(|member| Some(&member.id) == replacement_id);
+    change.in_words(replacement.map(|member| &*member.name))
 }
 
 /// `2 min ago: n2 was replaced by n4`.
@@ -141,7 +145,7 @@ fn format_decision(decision: &AutopilotDecision, now: SystemTime) -> String {
 
     format!(
         "{} ago: {}\n",
-        duration(ago.as_millis() as u64),
+        format_duration(ago.as_millis() as u64),
         Plain(description + &error_note)
     )
 }
@@ -161,12 +165,12 @@ mod tests {
             for_ms,
             next,
         };
-        let next = |action: &str, in_ms, by: Option<&str>, why: Option<&str>| {
-            Some(Next {
+        let planned = |action: &str, in_ms, replacement_id: Option<&str>, reason: Option<&str>| {
+            Some(PlannedChange {
                 action: action.to_owned(),
                 in_ms,
-                by: by.map(str::to_owned),
-                why: why.map(str::to_owned),
+                by: replacement_id.map(str::to_owned),
+                why: reason.map(str::to_owned),
             })
         };
 
@@ -186,7 +190,7 @@ mod tests {
                     "voter",
                     "silent",
                     30_000,
-                    next("replace", Some(570_000), Some("4"), None),
+                    planned("replace", Some(570_000), Some("4"), None),
                 ),
                 member("4", "learner", "healthy", 900, None),
                 member(
@@ -194,14 +198,14 @@ mod tests {
                     "learner",
                     "catching_up",
                     0,
-                    next("promote", None, None, Some("once it can")),
+                    planned("promote", None, None, Some("once it can")),
                 ),
                 member(
                     "6",
                     "learner",
                     "silent",
                     30_000,
-                    next("keep", None, None, Some("of a client")),
+                    planned("keep", None, None, Some("of a client")),
                 ),
             ],
             decisions: vec![AutopilotDecision {

@@ -1,8 +1,8 @@
-//! Keeps a restore from silently taking the timeline of a practice cluster.
+//! Prevents a restore from silently choosing the timeline that a restore drill has left behind.
 //!
 //! A *timeline* is the part of an archive that one cluster wrote, and a *lineage* is one continuous
 //! sequence of revisions. A restore starts a new one of each, so a cluster that was restored only
-//! for practice can own the latest timeline. A `Point` is the state to restore.
+//! for practice can own the latest timeline. A `Point` is the revision or time to restore.
 
 use kv_archive::{
     Point, Timeline,
@@ -13,9 +13,9 @@ use kv_process::errln;
 use super::missing_writes::last_revision;
 use crate::exit::{Exit, Failure};
 
-/// Fails if only the operator can know which timeline is meant, and warns if the default passes
-/// over another lineage.
-pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), Failure> {
+/// Checks the timeline that a restore of `point` would choose. Fails if the choice is ambiguous,
+/// and warns if a superseded timeline may have writes that the chosen one lacks.
+pub(super) fn check_unambiguous(timelines: &[Timeline], point: Point) -> Result<(), Failure> {
     // If no timeline has the point, the restore itself reports that.
     let Some(chosen) = timeline_for(timelines, point) else {
         return Ok(());
@@ -33,7 +33,7 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
         ));
     }
 
-    // These are earlier timelines that `chosen` has left through a restore, recovery or rollback.
+    // These are earlier timelines that `chosen` replaced in a restore, recovery or rollback.
     if let Some(other) = superseded_timelines(timelines, chosen, point).last() {
         errln!(
             "warning: timeline {number} is the latest, but timeline {0} may have other writes, up to revision {1}; to restore those, pass --timeline {0}",
@@ -46,8 +46,9 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
 
 /// The timeline from which the newest point is restored without `--timeline`. That is the last one
 /// in the archive's order, or `None` if the operator must choose between it and another.
-pub(super) fn default_number(timelines: &[Timeline]) -> Option<u32> {
+pub(super) fn default_timeline_number(timelines: &[Timeline]) -> Option<u32> {
     let last = timelines.last()?;
+    // `conflicts` are timelines of other lineages that were written at the same time.
     let is_unambiguous = last.conflicts().is_empty()
         && alternative_timelines(timelines, last, Point::Newest).is_empty();
     is_unambiguous.then_some(last.number)

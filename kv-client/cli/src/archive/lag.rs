@@ -3,8 +3,8 @@
 //! The lag is the age of the first write that the archive lacks. The age of its newest point would
 //! mislead, because an idle cluster uploads nothing.
 //!
-//! A *timeline* is the part of an archive that one cluster wrote. The *copies* in a cluster report
-//! are the status of its archive and its standby. `Plain` escapes control characters.
+//! A *timeline* is the part of an archive that one cluster wrote. `Plain` escapes control
+//! characters.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::exit::{Exit, Failure};
 /// Interval between polls of an archive that may still catch up.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The revision that an archive must have.
+/// Checks that an archive has reached the revision that the cluster had `max_lag` ago.
 pub(super) struct LagCheck {
     required_revision: i64,
     max_lag: Duration,
@@ -37,8 +37,8 @@ impl LagCheck {
     pub(super) async fn start(client: &Client, max_lag: Duration) -> Result<LagCheck, Failure> {
         let (required_revision, grace_period) = match client.revision_at(When::Ago(max_lag)).await {
             Ok(moment) => (moment.revision, Duration::ZERO),
-            // The time is compacted, unrecorded or ambiguous. Waiting for the current revision
-            // needs no recorded time.
+            // The cluster cannot map that time to a revision, for example after a compaction.
+            // Instead, require the current revision to arrive within `max_lag`.
             Err(_) => (fetch_header(client).await?.revision, max_lag),
         };
 
@@ -50,8 +50,9 @@ impl LagCheck {
         })
     }
 
-    /// Reads a timeline again until it has the revision, or its time is up. `timeline` was read
-    /// before the cluster was asked.
+    /// Polls the archive until it has the required revision or the grace period ends, and returns
+    /// the timeline as last read. `timeline` was read before the cluster was queried, so it is read
+    /// again if it is behind, even without a grace period.
     pub(super) async fn wait_for_revision(
         &self,
         archive: &Archive,
@@ -97,7 +98,8 @@ impl LagCheck {
     /// no revision, so only the leader can tell that they have not been uploaded yet.
     pub(super) async fn warn_of_reported_lag(&self, client: &Client) {
         let report = client.cluster_with_copies().await.ok();
-        let Some(archive) = report.and_then(|(_, copies)| copies.archive) else {
+        let Some(archive) = report.and_then(|(_, archive_and_standby)| archive_and_standby.archive)
+        else {
             return;
         };
 

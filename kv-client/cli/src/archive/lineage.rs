@@ -1,4 +1,5 @@
-//! Reads a point of an archive that is in the past of a running cluster.
+//! Restores an earlier state of a running cluster from an archive, and ensures that this state
+//! belongs to the cluster's own lineage.
 //!
 //! A lineage is one continuous sequence of revisions, identified by a random ID. A restore or a
 //! forced promotion of a standby forks a new one. A timeline is the part of an archive that one
@@ -24,22 +25,21 @@ pub(crate) async fn restore_from_cluster_lineage(
 ) -> Result<Restored, Failure> {
     let archive = read_flags.open(url)?;
     let point = resolve_point(Some(when))?;
-    let dir = std::env::temp_dir();
+    let scratch_dir = std::env::temp_dir();
     let mut timelines = read_flags.timelines(&archive).await?;
     if read_flags.timeline.is_some() {
-        return restore_point(&archive, &timelines, point, &dir).await;
+        return restore_point(&archive, &timelines, point, &scratch_dir).await;
     }
 
-    // `copies` is the archive and standby status, whose `history` is the ID of the cluster's
-    // lineage.
-    let (cluster, copies) = client.cluster_with_copies().await?;
+    let (cluster, archive_and_standby) = client.cluster_with_copies().await?;
+    let cluster_lineage_id = archive_and_standby.history;
     let cluster_lineage = timelines
         .iter()
         .filter_map(Timeline::lineage)
-        .find(|lineage| copies.history == Some(format!("{:x}", lineage.id)))
+        .find(|lineage| cluster_lineage_id == Some(format!("{:x}", lineage.id)))
         .cloned();
 
-    // The last revision of a timeline that the cluster has had too: `i64::MAX` if they have not
+    // The last revision that a timeline shares with the cluster: `i64::MAX` if they have not
     // diverged, and `None` if they are unrelated.
     let last_shared_revision = |timeline: &Timeline| match timeline.lineage() {
         Some(lineage) => cluster_lineage.as_ref()?.last_shared_revision(lineage.id),
@@ -58,7 +58,8 @@ pub(crate) async fn restore_from_cluster_lineage(
         ));
     }
 
-    let restored = restore_point(&archive, &timelines, point, &dir).await?;
+    let restored = restore_point(&archive, &timelines, point, &scratch_dir).await?;
+    // A timeline's revisions after the fork are writes that this cluster never had.
     let fork_revision = timelines
         .iter()
         .find(|timeline| timeline.number == restored.timeline)
@@ -73,13 +74,17 @@ pub(crate) async fn restore_from_cluster_lineage(
         return Err(Failure::new(Exit::Other, message, OTHER_LINEAGE_HINT));
     }
 
-    check_not_behind(client, point, restored.reached).await?;
+    check_archive_covers_time(client, point, restored.reached).await?;
     Ok(restored)
 }
 
-/// Fails if the cluster has writes up to the wanted time that the archive lacks. Keys would
-/// otherwise go back further than was asked for.
-async fn check_not_behind(client: &Client, point: Point, reached: Reached) -> Result<(), Failure> {
+/// Fails if the cluster has writes up to the requested time that the archive lacks. Keys would
+/// otherwise be reverted to an earlier state than was requested.
+async fn check_archive_covers_time(
+    client: &Client,
+    point: Point,
+    reached: Reached,
+) -> Result<(), Failure> {
     let unix_ms = match point {
         Point::Time(unix_ms) if unix_ms > reached.unix_ms => unix_ms,
         _ => return Ok(()),

@@ -16,7 +16,7 @@ pub(super) enum MissingWrites {
     LostSegments { timeline: u32 },
     /// Another timeline has later writes, but cannot be restored.
     NoBackup { timeline: u32, later_timeline: u32 },
-    /// Another cluster has taken over by force.
+    /// A standby was promoted by force, and has replaced the cluster that wrote the timeline.
     Replaced { timeline: u32, successor_id: u64 },
 }
 
@@ -84,9 +84,10 @@ impl fmt::Display for MissingWrites {
     }
 }
 
-/// The last revision that a timeline has.
+/// The highest revision in a timeline's segments and backups, or 0 if it has none.
 pub(super) fn last_revision(timeline: &Timeline) -> i64 {
-    let segment_revision = timeline.head.as_ref().map(|head| head.to.revision);
+    let newest_segment_end = timeline.head.as_ref().map(|header| &header.to);
+    let segment_revision = newest_segment_end.map(|end| end.revision);
     let backup_revision = timeline
         .backups
         .last()

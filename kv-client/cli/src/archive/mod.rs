@@ -112,33 +112,33 @@ async fn verify_archive(
     let archive = &read_flags.open(url)?;
     let mut timeline = verify::choose_timeline(archive, read_flags).await?;
 
-    let mut cluster = None;
+    let mut cluster_check = None;
     if let Some(max_lag) = options.max_lag {
         let client = global.connect(global.config())?;
         let lag_check = LagCheck::start(&client, max_lag).await?;
         timeline = lag_check
             .wait_for_revision(archive, read_flags, timeline)
             .await?;
-        cluster = Some((client, lag_check));
+        cluster_check = Some((client, lag_check));
     }
 
-    let first_index = verify::first_backup_index(&mut timeline, options.check_all_backups)?;
+    let first_backup_index = verify::first_backup_index(&mut timeline, options.check_all_backups)?;
     let timeline = &timeline;
     let dir = &options.scratch_dir.unwrap_or_else(std::env::temp_dir);
-    let (reached, contents) = RestoreCheck {
+    let (reached, restored_contents) = RestoreCheck {
         archive,
         timeline,
         dir,
     }
-    .run(&timeline.backups[first_index..])
+    .run(&timeline.backups[first_backup_index..])
     .await?;
 
-    if let Some((client, lag_check)) = &cluster {
+    if let Some((client, lag_check)) = &cluster_check {
         let header = verify::fetch_header(client).await?;
         let add_hint =
-            |failure| verify::explain_other_cluster(failure, timeline, header.cluster_id);
+            |failure| verify::add_hint_if_other_cluster(failure, timeline, header.cluster_id);
         lag_check.check(reached.revision).map_err(add_hint)?;
-        verify::compare_with_cluster(client, header.revision, reached.revision, contents)
+        verify::compare_with_cluster(client, header.revision, reached.revision, restored_contents)
             .await
             .map_err(add_hint)?;
         lag_check.warn_of_reported_lag(client).await;
@@ -147,7 +147,7 @@ async fn verify_archive(
     let spans = archive.spans(timeline).await?;
     verify::check_gaps(
         &spans,
-        timeline.backups[first_index].position.revision,
+        timeline.backups[first_backup_index].position.revision,
         options.allow_gaps,
     )?;
 
@@ -160,7 +160,7 @@ async fn list(global: &Global, url: &str) -> CommandResult {
     let mut listing = Vec::new();
     let archive = read_flags.open(url)?;
     let timelines = read_flags.timelines(&archive).await?;
-    let default_number = default_timeline::default_number(&timelines);
+    let default_timeline_number = default_timeline::default_timeline_number(&timelines);
 
     for timeline in timelines {
         listing.push((archive.spans(&timeline).await?, timeline));
@@ -168,8 +168,8 @@ async fn list(global: &Global, url: &str) -> CommandResult {
     listing.sort_by_key(|(_, timeline)| timeline.number);
 
     print(match global.write_out {
-        Some(WriteOut::Json) => format_json(&listing, default_number),
-        _ => format_table(&listing, default_number),
+        Some(WriteOut::Json) => format_json(&listing, default_timeline_number),
+        _ => format_table(&listing, default_timeline_number),
     })?;
 
     for problem in listing
@@ -193,19 +193,19 @@ fn describe_problems(timeline: &Timeline) -> Vec<String> {
     problems
 }
 
-fn format_json(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) -> String {
-    let point =
+fn format_json(listing: &[(Vec<Span>, Timeline)], default_timeline_number: Option<u32>) -> String {
+    let point_json =
         |point: Reached| json!({"revision": point.revision, "time": time::utc(point.unix_ms)});
     let timelines = listing.iter().map(|(spans, timeline)| {
         let spans = spans.iter().map(
-            |span| json!({"first": point(span.first), "last": point(span.last), "backups": span.backups}),
+            |span| json!({"first": point_json(span.first), "last": point_json(span.last), "backups": span.backups}),
         );
         json!({
             "timeline": timeline.number,
             "cluster_id": timeline.cluster_id().map(|id| format!("{id:x}")),
             "history": timeline.lineage().map(|lineage| format!("{:x}", lineage.id)),
             "rivals": timeline.conflicts(),
-            "is_default": Some(timeline.number) == default_number,
+            "is_default": Some(timeline.number) == default_timeline_number,
             "replaced_by": timeline.replaced_by.map(|id| format!("{id:x}")),
             "bytes": timeline.bytes(),
             "spans": spans.collect::<Vec<_>>(),
@@ -216,7 +216,7 @@ fn format_json(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) -
     format!("{}\n", json!({"timelines": timelines.collect::<Vec<_>>()}))
 }
 
-fn format_table(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) -> String {
+fn format_table(listing: &[(Vec<Span>, Timeline)], default_timeline_number: Option<u32>) -> String {
     let mut rows = new_table(["TIMELINE", "FROM", "TO", "REVISIONS", "FULL BACKUPS"]);
     let mut notes = String::new();
     for (spans, timeline) in listing {
@@ -236,12 +236,12 @@ fn format_table(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) 
             ]);
         }
 
-        let remarks = format_remarks(timeline, spans, default_number);
+        let remarks = format_remarks(timeline, spans, default_timeline_number);
         let number = timeline.number;
         let cluster_id = timeline.cluster_id().unwrap_or(0);
         notes += &format!(
             "Timeline {number}: cluster {cluster_id:x}, {}{}{remarks}\n",
-            describe_origin(timeline, listing),
+            describe_fork(timeline, listing),
             format_size(timeline.bytes())
         );
     }
@@ -250,9 +250,13 @@ fn format_table(listing: &[(Vec<Span>, Timeline)], default_number: Option<u32>) 
 }
 
 /// What to know about a timeline before restoring it. Each remark begins with a comma.
-fn format_remarks(timeline: &Timeline, spans: &[Span], default_number: Option<u32>) -> String {
+fn format_remarks(
+    timeline: &Timeline,
+    spans: &[Span],
+    default_timeline_number: Option<u32>,
+) -> String {
     let mut remarks = String::new();
-    if Some(timeline.number) == default_number {
+    if Some(timeline.number) == default_timeline_number {
         remarks += ", the default for a restore";
     }
 
@@ -266,7 +270,7 @@ fn format_remarks(timeline: &Timeline, spans: &[Span], default_number: Option<u3
             ", diverged from {}, so a restore needs --timeline",
             diverged.join(" and ")
         );
-    } else if default_number.is_none() {
+    } else if default_timeline_number.is_none() {
         remarks += ", a restore needs --timeline";
     }
 
@@ -284,7 +288,7 @@ fn format_remarks(timeline: &Timeline, spans: &[Span], default_number: Option<u3
 
 /// Describes where a timeline's lineage forked from its parent, with a trailing comma. Empty if it
 /// has no parent in this archive.
-fn describe_origin(timeline: &Timeline, listing: &[(Vec<Span>, Timeline)]) -> String {
+fn describe_fork(timeline: &Timeline, listing: &[(Vec<Span>, Timeline)]) -> String {
     let fork = timeline
         .lineage()
         .and_then(|lineage| lineage.ancestors.first());

@@ -1,4 +1,4 @@
-//! The arguments that select an archive.
+//! Opens an archive according to the flags, and restores a point from it.
 //!
 //! An archive has full backups and the changes between them. A timeline is the part that one
 //! cluster wrote, and a `Point` is a revision or time to restore. `Plain` escapes control
@@ -85,10 +85,10 @@ impl StepProgress {
         StepProgress(progress_bar)
     }
 
-    pub(crate) fn show(&self, step: &'static str, bytes: u64, total: u64) {
+    pub(crate) fn show(&self, step: &'static str, done_bytes: u64, total_bytes: u64) {
         self.0.set_message(step);
-        self.0.set_length(total);
-        self.0.set_position(bytes);
+        self.0.set_length(total_bytes);
+        self.0.set_position(done_bytes);
     }
 }
 
@@ -106,7 +106,7 @@ impl ReadFlags {
         Ok(archive.decrypting(self.load_identities()?))
     }
 
-    /// The timelines that may be read; at least one.
+    /// The archive's timelines, or only the one that `--timeline` names. Fails if there is none.
     pub(crate) async fn timelines(&self, archive: &Archive) -> Result<Vec<Timeline>, Failure> {
         let mut timelines = archive.timelines().await?;
         timelines.retain(|timeline| self.timeline.is_none_or(|number| number == timeline.number));
@@ -125,7 +125,7 @@ impl ReadFlags {
         ))
     }
 
-    /// The state at a point, by default the newest, with its files in a directory.
+    /// Restores the state at `when`, or the newest if it is `None`. Its files are written to `dir`.
     pub(crate) async fn restore(
         &self,
         archive: &Archive,
@@ -134,12 +134,12 @@ impl ReadFlags {
     ) -> Result<Restored, Failure> {
         let point = resolve_point(when)?;
         let timelines = self.timelines(archive).await?;
-        default_timeline::check_default(&timelines, point)?;
+        default_timeline::check_unambiguous(&timelines, point)?;
         restore_point(archive, &timelines, point, dir).await
     }
 }
 
-/// The state at a point of one of these timelines.
+/// Restores the state at `point` from one of `timelines`, and prints progress and warnings.
 pub(super) async fn restore_point(
     archive: &Archive,
     timelines: &[Timeline],
@@ -154,10 +154,10 @@ pub(super) async fn restore_point(
         .await?;
     drop(progress);
 
-    for corruption in &restored.skipped {
+    for damaged_backup in &restored.skipped {
         errln!(
             "warning: {}, so an earlier full backup was used",
-            Plain(corruption)
+            Plain(damaged_backup)
         );
     }
     if timelines.len() > 1 {
@@ -166,14 +166,14 @@ pub(super) async fn restore_point(
             restored.timeline
         );
     }
-    warn_of_later_writes(timelines, point, &restored);
+    warn_of_missing_writes(timelines, point, &restored);
 
     Ok(restored)
 }
 
-/// Says so if the archive ends before the point that was asked for, or is known to lack writes
+/// Warns if the archive ends before the requested point, or is known to lack writes
 /// after its end.
-fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restored) {
+fn warn_of_missing_writes(timelines: &[Timeline], point: Point, restored: &Restored) {
     // Warn only if the restore has reached the end of the default timeline, which is the last one.
     let Some(timeline) = timelines.last() else {
         return;
@@ -189,6 +189,7 @@ fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restore
             timeline.number,
             restored.reached
         ),
+        // The archive covers the requested point, so later writes do not matter.
         _ => return,
     }
 

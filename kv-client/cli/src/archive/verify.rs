@@ -11,7 +11,7 @@ use kv_archive::{
     Archive, ArchiveError, BackupInfo, Digest, Point, Reached, Span, Timeline, scratch_file,
 };
 use kv_backup::etcd::Database;
-use kv_client::Client;
+use kv_client::{Client, internals::ZERO_KEY};
 use kv_core::{KeyValue, Record};
 use kv_process::{errln, plain::Plain, words::count};
 use kv_proto::etcdserverpb::{RangeRequest, ResponseHeader};
@@ -36,7 +36,7 @@ const BACKUP_MISMATCH_HINT: &str =
 const CLUSTER_MISMATCH_HINT: &str = "keep this archive: if `status` reports that the cluster has lost data, it may be the only copy. Otherwise \
                                save a backup, and start a new archive at another URL";
 
-/// The number of keys and their hash.
+/// The number of keys and their hash, as computed by a `Digest`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct KeyspaceHash {
     key_count: usize,
@@ -58,14 +58,14 @@ struct RestoreResult {
     restored_contents: KeyspaceHash,
 }
 
-/// The timeline that a restore of the newest point would take. Fails if the archive shows that it
+/// The timeline that a restore of the newest point would choose. Fails if the archive shows that it
 /// lacks later writes.
 pub(super) async fn choose_timeline(
     archive: &Archive,
     read_flags: &ReadFlags,
 ) -> Result<Timeline, Failure> {
     let mut timelines = read_flags.timelines(archive).await?;
-    let has_default = default_timeline::default_number(&timelines).is_some();
+    let has_default = default_timeline::default_timeline_number(&timelines).is_some();
     let timeline = timelines.pop().expect("there is one");
 
     if let Some(diverged) = timeline.conflicts().first()
@@ -98,26 +98,26 @@ pub(super) async fn choose_timeline(
 }
 
 /// The index of the full backup at which the check begins: the oldest if `check_all` is set. Fails
-/// if objects are known to be damaged from there on.
+/// if the timeline has damaged or missing objects, unless the check begins after them.
 pub(super) fn first_backup_index(
     timeline: &mut Timeline,
     check_all: bool,
 ) -> Result<usize, Failure> {
     // Damage that precedes a full backup only prevents restores to points before that backup.
-    let first_intact = timeline.first_intact_backup_index();
-    let has_backup_after_damage = !check_all && timeline.has_backup_after_damage();
-    if !has_backup_after_damage && !timeline.problems.is_empty() {
+    let first_intact_index = timeline.first_intact_backup_index();
+    let can_skip_damage = !check_all && timeline.has_backup_after_damage();
+    if !can_skip_damage && !timeline.problems.is_empty() {
         // Report the first problem. Missing objects are listed last, and a later full backup may
         // have made them harmless.
         return Err(timeline.problems.swap_remove(0).into());
     }
 
-    for corruption in &timeline.problems {
+    for problem in &timeline.problems {
+        // `Plain` escapes control characters.
         errln!(
-            // `Plain` escapes control characters.
             "warning: {}, so only points from {} on are checked",
-            Plain(corruption),
-            timeline.backups[first_intact].reached()
+            Plain(problem),
+            timeline.backups[first_intact_index].reached()
         );
     }
 
@@ -125,7 +125,11 @@ pub(super) fn first_backup_index(
         0
     } else {
         // Start with the second newest backup, so that the result can be compared with the newest.
-        timeline.backups.len().saturating_sub(2).max(first_intact)
+        timeline
+            .backups
+            .len()
+            .saturating_sub(2)
+            .max(first_intact_index)
     })
 }
 
@@ -167,23 +171,24 @@ impl RestoreCheck<'_> {
         &self,
         backups: &[BackupInfo],
     ) -> Result<(Reached, KeyspaceHash), Failure> {
-        let mut expected = None;
-        let mut last = None;
+        let mut expected_backup_contents = None;
+        let mut last_result = None;
         for (index, backup) in backups.iter().enumerate() {
-            let next = backups.get(index + 1).map(|next| next.position.revision);
-            let point = next.map_or(Point::Newest, Point::UpTo);
+            let next_backup_revision = backups.get(index + 1).map(|next| next.position.revision);
+            let point = next_backup_revision.map_or(Point::Newest, Point::UpTo);
             let RestoreResult {
                 backup_contents,
                 reached,
                 restored_contents,
             } = self.restore(backup, point).await?;
 
-            if let Some(expected) = expected {
+            if let Some(expected) = expected_backup_contents {
                 let name = format!("the full backup {}", backup.name);
                 compare_hashes(expected, backup_contents, &name, BACKUP_MISMATCH_HINT)?;
             }
             // The next backup cannot be compared if a gap precedes it.
-            expected = (next == Some(reached.revision)).then_some(restored_contents);
+            let has_reached_next_backup = next_backup_revision == Some(reached.revision);
+            expected_backup_contents = has_reached_next_backup.then_some(restored_contents);
 
             let keys = count(restored_contents.key_count, "key");
             let hash = restored_contents.hash;
@@ -191,10 +196,10 @@ impl RestoreCheck<'_> {
             print(format!(
                 "Restored {reached} from the full backup of revision {from}: {keys}, hash {hash:032x}\n"
             ))?;
-            last = Some((reached, restored_contents));
+            last_result = Some((reached, restored_contents));
         }
 
-        last.ok_or_else(|| {
+        last_result.ok_or_else(|| {
             Failure::new(
                 Exit::Other,
                 "the archive has no full backup yet",
@@ -203,8 +208,8 @@ impl RestoreCheck<'_> {
         })
     }
 
-    /// Returns the contents of the backup, and the point with its contents, as read back from the
-    /// restored file.
+    /// Restores `point` from `backup` into a scratch file. Hashes both the backup and the records
+    /// read back from that file.
     async fn restore(
         &self,
         backup: &BackupInfo,
@@ -260,7 +265,7 @@ fn compare_hashes(
 /// The ID and the current revision of a cluster.
 pub(super) async fn fetch_header(client: &Client) -> Result<ResponseHeader, Failure> {
     let request = RangeRequest {
-        key: Bytes::from_static(&[0]),
+        key: Bytes::from_static(ZERO_KEY),
         count_only: true,
         ..RangeRequest::default()
     };
@@ -289,15 +294,15 @@ pub(super) async fn compare_with_cluster(
 }
 
 /// Replaces the hint if another cluster has written the timeline, which is then the likely cause.
-pub(super) fn explain_other_cluster(
+pub(super) fn add_hint_if_other_cluster(
     failure: Failure,
     timeline: &Timeline,
     cluster_id: u64,
 ) -> Failure {
     match timeline.cluster_id() {
-        Some(writer) if writer != cluster_id && failure.exit == Exit::Other => Failure {
+        Some(writer_id) if writer_id != cluster_id && failure.exit == Exit::Other => Failure {
             hint: format!(
-                "check --endpoints and --timeline: this is cluster {cluster_id:x}, and timeline {} belongs to cluster {writer:x}",
+                "check --endpoints and --timeline: this is cluster {cluster_id:x}, and timeline {} belongs to cluster {writer_id:x}",
                 timeline.number
             ),
             ..failure
@@ -306,11 +311,11 @@ pub(super) fn explain_other_cluster(
     }
 }
 
-/// The contents of a cluster at a revision.
+/// Hashes all keys of a cluster at a revision.
 async fn hash_cluster(client: &Client, revision: i64) -> Result<KeyspaceHash, Failure> {
     let mut request = RangeRequest {
-        key: Bytes::from_static(&[0]),
-        range_end: Bytes::from_static(&[0]),
+        key: Bytes::from_static(ZERO_KEY),
+        range_end: Bytes::from_static(ZERO_KEY),
         limit: PAGE_KEYS,
         revision,
         ..RangeRequest::default()
@@ -320,6 +325,7 @@ async fn hash_cluster(client: &Client, revision: i64) -> Result<KeyspaceHash, Fa
     loop {
         let response = client.range(request.clone()).await?;
         for kv in response.kvs {
+            // The next page starts at the smallest key after this one.
             request.key = [&kv.key[..], &[0]].concat().into();
             digest.add(&Record::Put(KeyValue {
                 key: kv.key,

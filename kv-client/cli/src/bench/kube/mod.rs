@@ -95,7 +95,7 @@ impl<'a> KubeBench<'a> {
             &results.writes,
             started.elapsed(),
         )];
-        self.report_writes(
+        self.report_write_phase(
             "kube create",
             &writer,
             watchers,
@@ -127,8 +127,8 @@ impl<'a> KubeBench<'a> {
         let watchers = Watchers::start(global, args).await?;
 
         let (total, duration) = match (args.duration, args.rate) {
-            // Convert the duration to a number of updates, so that those that are late at the end
-            // are still sent. Without them, a server would look better the more it lags.
+            // Convert the duration to a number of updates, so that updates that are overdue when
+            // the time ends are still sent. Dropping them would hide the worst latencies.
             (Some(duration), Some(rate)) => {
                 ((duration.as_secs_f64() * rate as f64).round() as u64, None)
             }
@@ -144,6 +144,7 @@ impl<'a> KubeBench<'a> {
             .take(client_count)
             .enumerate()
             .map(|(index, connection)| {
+                // Assign the pods round-robin, so that no two clients write the same pod.
                 let assigned_pods = working_set
                     .iter()
                     .skip(index)
@@ -155,16 +156,16 @@ impl<'a> KubeBench<'a> {
         let bar = progress_bar("update", duration.is_none().then_some(total));
 
         // Lists and compactions run until the updates are done.
-        let mut lists = LoadResults::new();
-        let mut compactions = LoadResults::new();
+        let mut list_results = LoadResults::new();
+        let mut compaction_results = LoadResults::new();
         let reader = self.reader();
         let background = async {
             let listing = args
                 .list_every
-                .map(|interval| reader.list_periodically(interval, &mut lists));
+                .map(|interval| reader.list_periodically(interval, &mut list_results));
             let compacting = args
                 .compact_every
-                .map(|interval| reader.compact_periodically(interval, &mut compactions));
+                .map(|interval| reader.compact_periodically(interval, &mut compaction_results));
             join(OptionFuture::from(listing), OptionFuture::from(compacting)).await;
             std::future::pending().await
         };
@@ -176,16 +177,20 @@ impl<'a> KubeBench<'a> {
         let elapsed = started.elapsed();
         let mut rows = vec![summarize_latencies("update", &results.writes, elapsed)];
         if args.list_every.is_some() {
-            rows.push(summarize_latencies("page", &lists.reads, elapsed));
+            rows.push(summarize_latencies("page", &list_results.reads, elapsed));
         }
         if args.compact_every.is_some() {
-            rows.push(summarize_latencies("compact", &compactions.writes, elapsed));
+            rows.push(summarize_latencies(
+                "compact",
+                &compaction_results.writes,
+                elapsed,
+            ));
         }
-        for (kind, error_count) in lists.errors.iter().chain(&compactions.errors) {
+        for (kind, error_count) in list_results.errors.iter().chain(&compaction_results.errors) {
             results.count_errors(kind, *error_count);
         }
 
-        self.report_writes(
+        self.report_write_phase(
             "kube update",
             &writer,
             watchers,
@@ -194,7 +199,9 @@ impl<'a> KubeBench<'a> {
             &mut results,
         )
         .await?;
-        exit_status(results.writes.histogram.is_empty() && !results.errors.is_empty()).map(drop)
+        let have_all_updates_failed =
+            results.writes.histogram.is_empty() && !results.errors.is_empty();
+        exit_status(have_all_updates_failed).map(drop)
     }
 
     /// The pods to update, or `None` if the load was interrupted.
@@ -210,7 +217,7 @@ impl<'a> KubeBench<'a> {
             return Ok(None);
         };
 
-        self.report_reads(
+        self.report_sequential_phase(
             "kube get",
             "pods",
             working_set.len() as u64,
@@ -223,23 +230,25 @@ impl<'a> KubeBench<'a> {
 
     async fn list(&mut self) -> Result<(), Failure> {
         let started = Instant::now();
-        let mut pages = Latencies::new();
+        let mut page_latencies = Latencies::new();
         let bar = progress_bar("list", Some(self.args.pods));
         let reader = self.reader();
 
         let listed = self
             .interrupt_handler
-            .run_until_interrupted(reader.list(&mut pages, |count| bar.set_position(count)))
+            .run_until_interrupted(
+                reader.list(&mut page_latencies, |count| bar.set_position(count)),
+            )
             .await;
         bar.finish_and_clear();
 
         match listed.transpose()? {
-            Some(count) => self.report_reads(
+            Some(count) => self.report_sequential_phase(
                 "kube list",
                 "pods",
                 count,
                 "page",
-                &pages,
+                &page_latencies,
                 started.elapsed(),
             ),
             None => Ok(()),
@@ -261,7 +270,7 @@ impl<'a> KubeBench<'a> {
             return Ok(());
         }
 
-        self.report_reads(
+        self.report_sequential_phase(
             "kube compact",
             "revisions",
             revision.unsigned_abs(),
@@ -288,9 +297,9 @@ impl<'a> KubeBench<'a> {
     }
 
     /// Prints the results of a phase of writes, once the watchers have all its events.
-    async fn report_writes(
+    async fn report_write_phase(
         &self,
-        load: &'static str,
+        report_name: &'static str,
         writer: &PodWriter,
         watchers: Watchers,
         started: Instant,
@@ -298,7 +307,7 @@ impl<'a> KubeBench<'a> {
         results: &mut LoadResults,
     ) -> Result<(), Failure> {
         let events = watchers
-            .finish(writer.latest_revision.load(Relaxed), results)
+            .wait_for_revision(writer.latest_revision.load(Relaxed), results)
             .await;
 
         let settings = [
@@ -309,7 +318,7 @@ impl<'a> KubeBench<'a> {
             ("value_bytes", writer.written_bytes.load(Relaxed)),
         ];
         self.show(&BenchReport::new(
-            load,
+            report_name,
             settings,
             started.elapsed(),
             rows,
@@ -319,9 +328,9 @@ impl<'a> KubeBench<'a> {
 
     /// Prints the results of a get, list or compact phase, which has processed `count` of `unit`.
     /// There are no error counts, because the first error ends such a phase.
-    fn report_reads(
+    fn report_sequential_phase(
         &self,
-        load: &'static str,
+        report_name: &'static str,
         unit: &'static str,
         count: u64,
         row_name: &'static str,
@@ -330,7 +339,7 @@ impl<'a> KubeBench<'a> {
     ) -> Result<(), Failure> {
         let rows = vec![summarize_latencies(row_name, latencies, elapsed)];
         self.show(&BenchReport::new(
-            load,
+            report_name,
             [(unit, count)],
             elapsed,
             rows,

@@ -1,5 +1,5 @@
-//! What an API server does besides writing and watching: it reads pods, lists them, and compacts
-//! the store.
+//! The parts of a Kubernetes API server's load besides writes and watches: reading pods, listing
+//! them, and compacting the store.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -46,16 +46,16 @@ impl<'a> PodReader<'a> {
         latencies: &mut Latencies,
     ) -> Result<Vec<CachedPod>, Failure> {
         let pod_count = self.args.pods;
-        let count = self.args.working_set.min(self.args.pods);
-        let bar = progress_bar("get", Some(count));
+        let working_set_size = self.args.working_set.min(self.args.pods);
+        let bar = progress_bar("get", Some(working_set_size));
 
         let mut working_set = Vec::new();
-        for first in (0..count).step_by(READS_PER_TXN as usize) {
-            // Choose one random pod from each of `count` equal slices.
-            let numbers: Vec<u64> = (first..count.min(first + READS_PER_TXN))
-                .map(|index| {
-                    rand::random_range(index * pod_count / count..(index + 1) * pod_count / count)
-                })
+        // Divide the pod numbers into equal slices, and choose one random pod from each slice.
+        let slice_start = |slice: u64| slice * pod_count / working_set_size;
+        for batch_start in (0..working_set_size).step_by(READS_PER_TXN as usize) {
+            let batch_end = working_set_size.min(batch_start + READS_PER_TXN);
+            let numbers: Vec<u64> = (batch_start..batch_end)
+                .map(|slice| rand::random_range(slice_start(slice)..slice_start(slice + 1)))
                 .collect();
             let request = TxnRequest {
                 success: numbers
@@ -122,6 +122,7 @@ impl<'a> PodReader<'a> {
             let Some(last) = page.kvs.last().filter(|_| page.more) else {
                 return Ok(count);
             };
+            // Continue after the last key, at the revision of the first page.
             request.key = [&last.key[..], b"\0"].concat().into();
             if request.revision == 0 {
                 request.revision = page.header.map_or(0, |header| header.revision);
@@ -145,20 +146,20 @@ impl<'a> PodReader<'a> {
 
     /// Compacts until the future is dropped, each time to the revision of the previous tick, and
     /// records the compactions as writes. Unlike an API server's interval, `period` may be shorter
-    /// than a list, so the revision of a running list is kept.
+    /// than a list, so a compaction never goes beyond the revision of a running list.
     pub(super) async fn compact_periodically(&self, period: Duration, results: &mut LoadResults) {
-        let mut compacted = 0;
+        let mut compacted_revision = 0;
         loop {
             let previous_revision = self.current_revision().await;
             sleep(period).await;
 
             let compact = async {
                 let revision = previous_revision?.min(self.list_revision.get().unwrap_or(i64::MAX));
-                if revision > compacted {
+                if revision > compacted_revision {
                     let physical = false;
                     self.compact(revision, physical, &mut results.writes)
                         .await?;
-                    compacted = revision;
+                    compacted_revision = revision;
                 }
                 Ok::<_, Error>(())
             };

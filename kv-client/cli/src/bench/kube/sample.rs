@@ -1,4 +1,4 @@
-//! Real pods, and the places in them that differ from pod to pod.
+//! Sample pods from a real cluster, and the offsets of the fields that differ between pods.
 //!
 //! The files in `samples/` are values that the API server of Kubernetes 1.34.3 stored, with their
 //! managed fields: `k8s\0`, then protobuf. To take them again, run `scripts/kubernetes up`, create
@@ -33,17 +33,18 @@ const MAGIC: &[u8] = b"k8s\0";
 /// The protobuf wire type of strings and nested messages.
 const LENGTH_DELIMITED: usize = 2;
 
-// Paths of field numbers, from `runtime.Unknown` into the `Pod` that it wraps.
+// Paths of protobuf field numbers. The first number selects the `Pod` in its `runtime.Unknown`
+// envelope, and the second its metadata (1), spec (2) or status (3).
 const NAME: &[usize] = &[2, 1, 1];
 const NAMESPACE: &[usize] = &[2, 1, 3];
 pub(super) const UID: &[usize] = &[2, 1, 5];
-const CREATED: &[usize] = &[2, 1, 8];
-const FIRST_LABEL: &[usize] = &[2, 1, 11, 2];
+const CREATION_TIMESTAMP: &[usize] = &[2, 1, 8];
+const FIRST_LABEL_VALUE: &[usize] = &[2, 1, 11, 2];
 const OWNER_UID: &[usize] = &[2, 1, 13, 4];
 pub(super) const NODE_NAME: &[usize] = &[2, 2, 10];
 pub(super) const HOST_IP: &[usize] = &[2, 3, 5];
 const POD_IP: &[usize] = &[2, 3, 6];
-const STARTED: &[usize] = &[2, 3, 7];
+const START_TIME: &[usize] = &[2, 3, 7];
 const IMAGE_ID: &[usize] = &[2, 3, 8, 7];
 pub(super) const CONTAINER_ID: &[usize] = &[2, 3, 8, 8];
 
@@ -51,7 +52,7 @@ pub(super) const CONTAINER_ID: &[usize] = &[2, 3, 8, 8];
 const SUFFIX_BYTES: usize = 5;
 const SHA256_DIGITS: usize = 64;
 /// The length of `111.201.131`.
-const OCTETS_BYTES: usize = 11;
+const LAST_THREE_OCTETS_BYTES: usize = 11;
 /// The length of the seconds since 1970 as a varint, until the year 3058.
 pub(super) const SECONDS_BYTES: usize = 5;
 
@@ -81,7 +82,7 @@ pub(super) struct StringField {
 /// The offset of a timestamp's seconds in a sample.
 pub(super) struct TimestampField {
     pub(super) offset: usize,
-    /// The seconds since the creation, or `None` for the time of the latest change.
+    /// The seconds since the pod's creation, or `None` for the time of the latest change.
     pub(super) age_s: Option<u64>,
 }
 
@@ -123,13 +124,17 @@ fn find_strings(pod: &[u8]) -> Vec<StringField> {
     let bytes_after =
         |marker: &[u8]| Some(&pod[find_offsets(pod, marker).first()? + marker.len()..]);
 
-    // The value of the label pod-template-hash or controller-revision-hash, after its length.
-    let hash = bytes_after(b"-hash\x12").map(|rest| &rest[1..=usize::from(rest[0])]);
-    let volume = bytes_after(b"kube-api-access-").map(|rest| &rest[..SUFFIX_BYTES]);
+    // The key of the label pod-template-hash or controller-revision-hash is followed by the tag of
+    // its value (0x12), one byte with the value's length, and the value.
+    let template_hash = bytes_after(b"-hash\x12").map(|rest| {
+        let length = usize::from(rest[0]);
+        &rest[1..=length]
+    });
+    let volume_suffix = bytes_after(b"kube-api-access-").map(|rest| &rest[..SUFFIX_BYTES]);
 
     let common_fields = [
         (FieldKind::Namespace, find_field(pod, NAMESPACE)),
-        (FieldKind::App, find_field(pod, FIRST_LABEL)),
+        (FieldKind::App, find_field(pod, FIRST_LABEL_VALUE)),
         (FieldKind::OwnerUid, find_field(pod, OWNER_UID)),
         (
             FieldKind::ImageDigest,
@@ -137,9 +142,18 @@ fn find_strings(pod: &[u8]) -> Vec<StringField> {
         ),
         (FieldKind::NameSuffix, field_suffix(NAME, SUFFIX_BYTES)),
         (FieldKind::Uid, find_field(pod, UID)),
-        (FieldKind::Node, field_suffix(NODE_NAME, OCTETS_BYTES)),
-        (FieldKind::Node, field_suffix(HOST_IP, OCTETS_BYTES)),
-        (FieldKind::PodIp, field_suffix(POD_IP, OCTETS_BYTES)),
+        (
+            FieldKind::Node,
+            field_suffix(NODE_NAME, LAST_THREE_OCTETS_BYTES),
+        ),
+        (
+            FieldKind::Node,
+            field_suffix(HOST_IP, LAST_THREE_OCTETS_BYTES),
+        ),
+        (
+            FieldKind::PodIp,
+            field_suffix(POD_IP, LAST_THREE_OCTETS_BYTES),
+        ),
         (
             FieldKind::ContainerId,
             field_suffix(CONTAINER_ID, SHA256_DIGITS),
@@ -148,8 +162,8 @@ fn find_strings(pod: &[u8]) -> Vec<StringField> {
 
     common_fields
         .into_iter()
-        .chain(hash.map(|text| (FieldKind::TemplateHash, text)))
-        .chain(volume.map(|text| (FieldKind::VolumeSuffix, text)))
+        .chain(template_hash.map(|text| (FieldKind::TemplateHash, text)))
+        .chain(volume_suffix.map(|text| (FieldKind::VolumeSuffix, text)))
         .map(|(kind, text)| StringField {
             kind,
             length: text.len(),
@@ -162,18 +176,22 @@ fn find_timestamps(pod: &[u8]) -> Vec<TimestampField> {
     let decode_seconds = |mut bytes: &[u8]| read_varint(&mut bytes) as u64;
     // The first byte of a timestamp is the tag of its seconds.
     let [created, started] =
-        [CREATED, STARTED].map(|path| decode_seconds(&find_field(pod, path)[1..]));
+        [CREATION_TIMESTAMP, START_TIME].map(|path| decode_seconds(&find_field(pod, path)[1..]));
 
     // A timestamp is encoded as its length (8), the tag of field 1 (8), the seconds, the tag of
     // field 2 (0x10), and the nanoseconds (0).
-    let windows = pod.windows(SECONDS_BYTES + 4).enumerate();
+    const PREFIX_BYTES: usize = 2;
+    const NANOS_FIELD_BYTES: usize = 2;
+    let windows = pod
+        .windows(PREFIX_BYTES + SECONDS_BYTES + NANOS_FIELD_BYTES)
+        .enumerate();
     windows
         .filter(|(_, bytes)| matches!(bytes, [8, 8, .., 0x10, 0]))
         .map(|(offset, bytes)| {
-            let time = decode_seconds(&bytes[2..]);
+            let time = decode_seconds(&bytes[PREFIX_BYTES..]);
             TimestampField {
-                offset: offset + 2,
-                // Times after the pod's start stand for its latest change.
+                offset: offset + PREFIX_BYTES,
+                // Any time after the pod's start is treated as the time of its latest change.
                 age_s: (time <= started).then(|| time - created),
             }
         })
@@ -188,8 +206,8 @@ fn find_offsets(pod: &[u8], text: &[u8]) -> Vec<usize> {
         .collect()
 }
 
-/// The first field with this path. Panics if there is none: this is only for the samples, and pods
-/// made from them.
+/// Returns the contents of the first field at this path of protobuf field numbers. Panics if there
+/// is none, so use it only on the samples and on pods made from them.
 pub(super) fn find_field<'a>(pod: &'a [u8], path: &[usize]) -> &'a [u8] {
     path.iter()
         .fold(&pod[MAGIC.len()..], |mut message, number| {

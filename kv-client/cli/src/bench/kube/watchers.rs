@@ -1,4 +1,4 @@
-//! The watches that fill the caches of API servers.
+//! Imitates the watches with which Kubernetes API servers keep their caches of pods up to date.
 
 use kv_client::{Watch, WatchItem, prefix_end};
 use kv_proto::etcdserverpb::WatchCreateRequest;
@@ -53,9 +53,9 @@ impl Watchers {
         })
     }
 
-    /// Waits until all watchers have received this revision, and returns the number of their
-    /// events.
-    pub(super) async fn finish(self, revision: i64, results: &mut LoadResults) -> u64 {
+    /// Waits until all watchers have received `revision` or timed out, and returns the total number
+    /// of their events. Missing events and missing previous values count as errors in `results`.
+    pub(super) async fn wait_for_revision(self, revision: i64, results: &mut LoadResults) -> u64 {
         self.final_revision.send_replace(Some(revision));
 
         let mut events = 0;
@@ -72,6 +72,8 @@ impl Watchers {
     }
 }
 
+/// Counts events until the watch reaches the final revision or fails. Once that revision is known,
+/// it also gives up after `EVENT_TIMEOUT` without an event.
 async fn receive_events(
     mut watch: Watch,
     mut final_revision: watch::Receiver<Option<i64>>,
@@ -96,7 +98,8 @@ async fn receive_events(
                     let Some(kv) = &event.kv else { continue };
                     received_revision = kv.mod_revision;
                     stats.events += 1;
-                    if kv.version > 1 && event.prev_kv.is_none() {
+                    let is_update = kv.version > 1;
+                    if is_update && event.prev_kv.is_none() {
                         stats.missing_prev_kv += 1;
                     }
                 }
