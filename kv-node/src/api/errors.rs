@@ -80,7 +80,7 @@ pub enum ApiError {
     NoConnection,
     /// A user could not log in, because this node found no leader in time.
     #[error("cannot log in without a leader")]
-    Login(ReadBarrierError),
+    LoginWithoutLeader(ReadBarrierError),
     /// A password was not hashed or checked.
     #[error(transparent)]
     Password(#[from] PasswordError),
@@ -89,7 +89,7 @@ pub enum ApiError {
     VerifyOnly(#[from] VerifyOnly),
     /// A user that was created without a password cannot be given one.
     #[error("the user cannot have a password")]
-    NoPasswordUser,
+    PasswordlessUser,
     /// Like `Refused`, in the Lock or Election service.
     #[error(transparent)]
     RefusedInLockService(kv_core::Error),
@@ -175,7 +175,7 @@ impl Executed {
     }
 }
 
-/// A row of the error table: an error as clients see it.
+/// An error as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
     /// gRPC status code.
@@ -190,7 +190,7 @@ pub struct Row {
     pub executed: Executed,
 }
 
-/// The row of an error after which the request was certainly not executed.
+/// Describes an error after which the request was certainly not executed.
 const fn row(code: Code, http: StatusCode, name: &'static str, message: &'static str) -> Row {
     Row {
         code,
@@ -201,7 +201,7 @@ const fn row(code: Code, http: StatusCode, name: &'static str, message: &'static
     }
 }
 
-/// The row of an error after which the outcome of the request is unknown.
+/// Describes an error after which the outcome of the request is unknown.
 const fn unknown(name: &'static str, message: &'static str) -> Row {
     let code = Code::Unavailable;
     let http = StatusCode::GATEWAY_TIMEOUT;
@@ -215,16 +215,16 @@ const fn unknown(name: &'static str, message: &'static str) -> Row {
 }
 
 impl ApiError {
-    /// The error's row of the table.
+    /// The error as clients see it.
     pub fn row(&self) -> Row {
         use StatusCode as Http;
 
         match self {
-            ApiError::Refused(error) => core_error_row(*error),
-            ApiError::Propose(error) => propose_error_row(*error),
-            ApiError::Read(error) => read_barrier_error_row(*error),
-            ApiError::Membership(error) => cluster::change_error_row(error),
-            ApiError::Maintenance(error) => cluster::maintenance_error_row(*error),
+            ApiError::Refused(error) => core_error_info(*error),
+            ApiError::Propose(error) => propose_error_info(*error),
+            ApiError::Read(error) => read_barrier_error_info(*error),
+            ApiError::Membership(error) => cluster::change_error_info(error),
+            ApiError::Maintenance(error) => cluster::maintenance_error_info(*error),
             ApiError::RequestTooLarge => REQUEST_TOO_LARGE,
             // Not `ResourceExhausted` or 507: clients and proxies retry the gateway's 429, and
             // count a 5xx against the node.
@@ -287,7 +287,7 @@ impl ApiError {
             ),
             // The two login errors avoid etcd's texts: its client library logs in for every stream,
             // and ends a watch permanently on them.
-            ApiError::Login(_) => row(
+            ApiError::LoginWithoutLeader(_) => row(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "no_login",
@@ -305,7 +305,7 @@ impl ApiError {
                 "password_unavailable",
                 "quorate: this node cannot hash passwords now",
             ),
-            ApiError::NoPasswordUser => row(
+            ApiError::PasswordlessUser => row(
                 Code::FailedPrecondition,
                 Http::CONFLICT,
                 "no_password_user",
@@ -321,7 +321,7 @@ impl ApiError {
             // library drops the gRPC code.
             ApiError::RefusedInLockService(error) => Row {
                 code: Code::Unknown,
-                ..core_error_row(*error)
+                ..core_error_info(*error)
             },
             ApiError::SessionExpired => row(
                 Code::Unknown,
@@ -361,7 +361,7 @@ impl ApiError {
         }
     }
 
-    /// The text for clients: that of the row, followed by any details.
+    /// The text for clients: the fixed message, followed by any details.
     pub(super) fn message(&self) -> String {
         match self {
             ApiError::PrefixQuotaExceeded(violation) => quota::violation_message(violation),
@@ -377,7 +377,7 @@ impl ApiError {
     }
 }
 
-fn core_error_row(error: kv_core::Error) -> Row {
+fn core_error_info(error: kv_core::Error) -> Row {
     use StatusCode as Http;
     use kv_core::Error;
 
@@ -445,8 +445,8 @@ fn core_error_row(error: kv_core::Error) -> Row {
             "future_revision",
             messages::FUTURE_REVISION,
         ),
-        Error::Auth(error) => auth_error_row(error),
-        Error::Standby(error) => standby_error_row(error),
+        Error::Auth(error) => auth_error_info(error),
+        Error::Standby(error) => standby_error_info(error),
     }
 }
 
@@ -457,7 +457,7 @@ impl ApiError {
     }
 }
 
-fn standby_error_row(error: StandbyError) -> Row {
+fn standby_error_info(error: StandbyError) -> Row {
     use StatusCode as Http;
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
 
@@ -491,7 +491,7 @@ fn standby_error_row(error: StandbyError) -> Row {
     }
 }
 
-fn auth_error_row(error: AuthError) -> Row {
+fn auth_error_info(error: AuthError) -> Row {
     use StatusCode as Http;
     let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
@@ -552,7 +552,7 @@ fn auth_error_row(error: AuthError) -> Row {
     }
 }
 
-fn propose_error_row(error: ProposeError) -> Row {
+fn propose_error_info(error: ProposeError) -> Row {
     match error {
         ProposeError::NoLeader => NO_LEADER,
         ProposeError::TooManyRequests => TOO_MANY_REQUESTS,
@@ -578,7 +578,7 @@ fn propose_error_row(error: ProposeError) -> Row {
     }
 }
 
-fn read_barrier_error_row(error: ReadBarrierError) -> Row {
+fn read_barrier_error_info(error: ReadBarrierError) -> Row {
     match error {
         ReadBarrierError::NoLeader => NO_LEADER,
         ReadBarrierError::TooManyRequests => TOO_MANY_REQUESTS,
@@ -638,7 +638,7 @@ impl Row {
         Status::with_metadata(self.code, message, MetadataMap::from_headers(metadata))
     }
 
-    /// Adds the identifier and the outcome to the metadata of a gRPC error.
+    /// Adds the error's name and the outcome to the metadata of a gRPC error.
     fn add_metadata(&self, metadata: &mut HeaderMap) {
         let outcome = match self.executed {
             Executed::No => NOT_EXECUTED,
@@ -650,8 +650,8 @@ impl Row {
 }
 
 impl From<Row> for Status {
-    fn from(row: Row) -> Status {
-        row.to_status(row.message.to_owned())
+    fn from(info: Row) -> Status {
+        info.to_status(info.message.to_owned())
     }
 }
 
@@ -687,22 +687,24 @@ mod tests {
     ];
 
     fn all_errors() -> Vec<ApiError> {
-        use ProposeError as P;
-        use ReadBarrierError as R;
-
         let propose_errors = [
-            P::NoLeader,
-            P::TooManyRequests,
-            P::NoSpace,
-            P::Stopped,
-            P::TooLarge,
-            P::NotUnderstood,
-            P::WrongAnswer,
-            P::TimedOut,
-            P::LeaderLost,
-            P::ConnectionLost,
+            ProposeError::NoLeader,
+            ProposeError::TooManyRequests,
+            ProposeError::NoSpace,
+            ProposeError::Stopped,
+            ProposeError::TooLarge,
+            ProposeError::NotUnderstood,
+            ProposeError::WrongAnswer,
+            ProposeError::TimedOut,
+            ProposeError::LeaderLost,
+            ProposeError::ConnectionLost,
         ];
-        let read_errors = [R::NoLeader, R::TooManyRequests, R::TimedOut, R::Stopped];
+        let read_errors = [
+            ReadBarrierError::NoLeader,
+            ReadBarrierError::TooManyRequests,
+            ReadBarrierError::TimedOut,
+            ReadBarrierError::Stopped,
+        ];
 
         let mut errors = vec![
             ApiError::RequestTooLarge,
@@ -716,8 +718,8 @@ mod tests {
             ApiError::CatchingUp,
             ApiError::NoConnection,
             ApiError::UnexpectedResponse,
-            ApiError::NoPasswordUser,
-            ApiError::Login(R::NoLeader),
+            ApiError::PasswordlessUser,
+            ApiError::LoginWithoutLeader(ReadBarrierError::NoLeader),
             ApiError::RefusedInLockService(Error::LeaseNotFound),
             ApiError::SessionExpired,
             ApiError::NoLeaderKey,
@@ -736,7 +738,7 @@ mod tests {
     #[test]
     fn texts_match_those_of_the_data_model() {
         for error in CORE_ERRORS {
-            assert_eq!(core_error_row(error).message, error.to_string());
+            assert_eq!(core_error_info(error).message, error.to_string());
         }
     }
 
@@ -764,7 +766,7 @@ mod tests {
         let table: Vec<(Code, &str)> = all_errors()
             .iter()
             .map(|error| error.row())
-            .map(|row| (row.code, row.message))
+            .map(|info| (info.code, info.message))
             .collect();
 
         for expected in [
@@ -818,7 +820,7 @@ mod tests {
     #[test]
     fn unknown_outcomes_are_never_reported_as_failures() {
         for error in all_errors() {
-            let row = error.row();
+            let info = error.row();
             let may_have_been_executed = matches!(
                 error,
                 ApiError::UnexpectedResponse
@@ -832,12 +834,12 @@ mod tests {
                     )
             );
             assert_eq!(
-                row.executed == Executed::Unknown,
+                info.executed == Executed::Unknown,
                 may_have_been_executed,
                 "{error:?}"
             );
 
-            let retried_by_proxies = row.http == StatusCode::SERVICE_UNAVAILABLE;
+            let retried_by_proxies = info.http == StatusCode::SERVICE_UNAVAILABLE;
             assert!(!(retried_by_proxies && may_have_been_executed), "{error:?}");
         }
     }
@@ -845,17 +847,17 @@ mod tests {
     #[test]
     fn statuses_carry_the_name_and_the_outcome() {
         for error in all_errors() {
-            let row = error.row();
+            let info = error.row();
             assert_eq!(
-                ErrorCode::from_name(row.name),
-                ErrorCode::from_message(row.message)
+                ErrorCode::from_name(info.name),
+                ErrorCode::from_message(info.message)
             );
 
             let metadata = Status::from(error).metadata().clone().into_headers();
-            assert_eq!(metadata["quorate-error"], row.name);
+            assert_eq!(metadata["quorate-error"], info.name);
             assert_eq!(
                 metadata["quorate-outcome"],
-                row.executed.as_str().replace(' ', "-")
+                info.executed.as_str().replace(' ', "-")
             );
         }
     }

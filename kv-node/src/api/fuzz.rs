@@ -28,9 +28,11 @@ macro_rules! requests {
     };
 }
 
-/// The requests of all services, and the messages between nodes.
-/// Each has a function for the decoded message. `check_proposal` asserts that a valid command can
-/// be encoded and applied, and that an invalid one has an error message.
+/// The requests of all services, and the messages between nodes. Each entry has a name, a type and
+/// a function that checks the decoded message, or `drop` if only the encoding is tested.
+///
+/// `check_proposal` asserts that a valid command can be encoded and applied, and that an invalid
+/// one has an error message.
 const REQUESTS: &[MessageCheck] = requests! {
     "etcdserverpb.RangeRequest" pb::RangeRequest, check_range;
     "etcdserverpb.PutRequest" pb::PutRequest, |put| check_proposal(&Command::Put(convert::put_from_proto(put)));
@@ -75,7 +77,7 @@ const REQUESTS: &[MessageCheck] = requests! {
     "etcdserverpb.AuthRoleGetRequest" pb::AuthRoleGetRequest, drop;
     "etcdserverpb.AuthRoleListRequest" pb::AuthRoleListRequest, drop;
     "etcdserverpb.AuthRoleDeleteRequest" pb::AuthRoleDeleteRequest, drop;
-    "etcdserverpb.AuthRoleGrantPermissionRequest" pb::AuthRoleGrantPermissionRequest, check_grant;
+    "etcdserverpb.AuthRoleGrantPermissionRequest" pb::AuthRoleGrantPermissionRequest, check_grant_permission;
     "etcdserverpb.AuthRoleRevokePermissionRequest" pb::AuthRoleRevokePermissionRequest, drop;
     "v3lockpb.LockRequest" lock::LockRequest, drop;
     "v3lockpb.UnlockRequest" lock::UnlockRequest, drop;
@@ -119,8 +121,8 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
         key: "a".into(),
         range_end: "\0".into(),
         limit: 3,
-        sort_order: 2,
-        sort_target: 4,
+        sort_order: pb::range_request::SortOrder::Descend.into(),
+        sort_target: pb::range_request::SortTarget::Value.into(),
         max_mod_revision: 9,
         ..Default::default()
     };
@@ -131,8 +133,8 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
     use pb::request_op::Request as Op;
     let inner = pb::TxnRequest {
         compare: vec![pb::Compare {
-            result: 1,
-            target: 3,
+            result: pb::compare::CompareResult::Greater.into(),
+            target: pb::compare::CompareTarget::Value.into(),
             key: "b".into(),
             range_end: "c".into(),
             target_union: Some(pb::compare::TargetUnion::Value("0".into())),
@@ -161,14 +163,14 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
                 key: "a".into(),
                 range_end: "b".into(),
                 start_revision: 2,
-                filters: vec![1],
+                filters: vec![pb::watch_create_request::FilterType::Nodelete.into()],
                 ..Default::default()
             },
         )),
     };
 
     let permission = authpb::Permission {
-        perm_type: 2,
+        perm_type: authpb::permission::Type::Readwrite.into(),
         key: "a".into(),
         range_end: "b".into(),
     };
@@ -210,6 +212,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
+/// An input for [`request`]: the index of the message in the table, then its encoding.
 fn encode_seed(name: &str, message: &impl Message) -> Vec<u8> {
     let index = REQUESTS
         .iter()
@@ -258,7 +261,7 @@ fn assert_has_message(error: ApiError) {
 
 fn check_range(request: pb::RangeRequest) {
     match convert::range_from_proto(request) {
-        Ok(range) => super::fuzz::plan_read(&range),
+        Ok(range) => plan_read(&range),
         Err(error) => assert_has_message(error),
     }
 }
@@ -287,7 +290,7 @@ fn check_watch(request: pb::WatchRequest) {
     }
 }
 
-fn check_grant(request: pb::AuthRoleGrantPermissionRequest) {
+fn check_grant_permission(request: pb::AuthRoleGrantPermissionRequest) {
     match request.perm.map(auth::permission_from_proto).transpose() {
         Ok(permission) => check_proposal(&Command::Auth(kv_core::AuthCommand::RoleGrant {
             role: request.name,

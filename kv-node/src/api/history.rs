@@ -65,13 +65,14 @@ struct RevisionWrites {
     /// The revision's entry in the page, so far with only its numbers of changed keys.
     counts: history::Revision,
     /// The first `keys_per_revision` writes, each with the change that describes it.
-    listed: Vec<(Change, KeyWrite)>,
+    listed_writes: Vec<(Change, KeyWrite)>,
 }
 
 /// Reads a page. The caller must be allowed to read the keys.
 pub(super) fn read_page(node: &Node, request: &HistoryRequest) -> Result<History, StoreFault> {
     let store = node.store();
     let display_time = monotonic_time_fn(node)?;
+    // The time of the newer revision that was listed last.
     let mut newer_revision_ms = u64::MAX;
 
     let mut page = History::default();
@@ -95,7 +96,8 @@ pub(super) fn read_page(node: &Node, request: &HistoryRequest) -> Result<History
 
         let mut entry = writes.counts;
         entry.revision = revision;
-        let authorship = store.authors(revision..=revision, 1)?.pop();
+        let authors_max = 1;
+        let authorship = store.authors(revision..=revision, authors_max)?.pop();
         // Concurrent requests can get their revisions in another order than their times. So that
         // the page is consistent, no revision shows a later time than a newer one.
         entry.unix_ms = authorship
@@ -105,7 +107,7 @@ pub(super) fn read_page(node: &Node, request: &HistoryRequest) -> Result<History
         entry.time = entry.unix_ms.map(time::utc);
         (entry.author, entry.rewrite) = describe_author(authorship, request.with_addresses);
 
-        for (mut change, write) in writes.listed {
+        for (mut change, write) in writes.listed_writes {
             if request.with_values {
                 add_values(store, write, &mut change, &mut page_bytes)?;
             }
@@ -120,13 +122,13 @@ pub(super) fn read_page(node: &Node, request: &HistoryRequest) -> Result<History
 /// if a clock was set back.
 pub(super) fn monotonic_time_fn(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
     let now_ms = node.unix_ms();
-    let clock = node
+    let clock_steps = node
         .inner
         .revision_times
         .lock()
         .clock_steps(node.store(), now_ms)?;
     Ok(move |authorship: &Authorship| {
-        clock.monotonic_time_ms((authorship.revision, authorship.unix_ms), now_ms)
+        clock_steps.monotonic_time_ms((authorship.revision, authorship.unix_ms), now_ms)
     })
 }
 
@@ -137,27 +139,28 @@ fn newest_revisions(
     current_revision: i64,
     limit: usize,
 ) -> BTreeMap<i64, RevisionWrites> {
-    let mut found: BTreeMap<i64, RevisionWrites> = BTreeMap::new();
-    let mut oldest = *request.revisions.start();
-    // Gets the writes of each key, newest first, until it returns false.
+    let mut writes_by_revision: BTreeMap<i64, RevisionWrites> = BTreeMap::new();
+    let mut oldest_needed = *request.revisions.start();
+    // Called with the writes of each key, newest first. Returning `false` skips to the next key.
     let mut visit = |key: &[u8], write: KeyWrite| {
         let is_excluded = request
             .exclude
             .as_ref()
             .is_some_and(|prefix| key.starts_with(prefix));
-        if is_excluded || write.at.main < oldest {
+        if is_excluded || write.at.main < oldest_needed {
             return false;
         }
 
-        found
-            .entry(write.at.main)
-            .or_default()
-            .add(key, write, request.keys_per_revision);
+        writes_by_revision.entry(write.at.main).or_default().add(
+            key,
+            write,
+            request.keys_per_revision,
+        );
         // Keep only the newest revisions. Once one is dropped, no write that old is needed.
-        if found.len() > limit
-            && let Some((dropped, _)) = found.pop_first()
+        if writes_by_revision.len() > limit
+            && let Some((dropped, _)) = writes_by_revision.pop_first()
         {
-            oldest = dropped + 1;
+            oldest_needed = dropped + 1;
         }
         true
     };
@@ -170,7 +173,7 @@ fn newest_revisions(
             state.visit_writes(keys, KEYS_PER_SLICE, last_revision, &mut visit)
         });
     }
-    found
+    writes_by_revision
 }
 
 impl RevisionWrites {
@@ -182,13 +185,13 @@ impl RevisionWrites {
         };
         *count += 1;
 
-        if self.listed.len() < keys_max {
+        if self.listed_writes.len() < keys_max {
             let mut change = Change::default();
             change.action = action.to_owned();
             change.key = excerpt(key, KEY_BYTES_MAX);
             // `cut` tells the client that the key or a value is shortened.
             change.cut = key.len() > KEY_BYTES_MAX;
-            self.listed.push((change, write));
+            self.listed_writes.push((change, write));
         }
     }
 }
@@ -265,7 +268,8 @@ fn describe_author(
     (author, rewrite)
 }
 
-/// Finds the revisions just before and after a time. Any authenticated user may ask.
+/// Finds the revision that was `current` at a time, and the `next` one. Any authenticated user may
+/// ask.
 async fn revisions_around(session: &Session, when: When) -> Result<Around, Problem> {
     session
         .authorize_action("revision", kv_core::Request::User)
@@ -282,7 +286,7 @@ async fn revisions_around(session: &Session, when: When) -> Result<Around, Probl
         return Err(Problem::bad_request("future_time", message));
     }
 
-    // A node that is behind would take its last revision for the current one.
+    // A node that is behind would mistake its last revision for the current one.
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;

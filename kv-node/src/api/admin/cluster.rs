@@ -8,7 +8,7 @@
 //! | `GET /v1/cluster/evidence` | what the members have seen of their links and machines, for a bug report |
 //! | `GET /v1/cluster/load` | the requests per second in the last hour |
 //! | `GET /v1/cluster/revisions` | how old revisions are, as far as this node knows since its start, see [`kv_proto::cluster::Age`] |
-//! | `GET /v1/cluster/usage` | who loads the store, see [`kv_proto::usage::Usage`]; requires the role root |
+//! | `GET /v1/cluster/usage` | which clients cause the load, see [`kv_proto::usage::Usage`]; requires the role root |
 //! | `POST /v1/cluster/leader/{id}` | makes a member the leader, through any member; requires the role root |
 //! | `POST /v1/cluster/priority/{id}/{priority}` | changes a member's `--leader-priority` until its next start, through any member; requires the role root |
 //! | `POST /v1/cluster/trace` | writes a new key below `quorate/trace/`, deletes it again, and returns when the write reached each stage on each member |
@@ -57,6 +57,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The prefix of the keys of traced writes.
 const TRACE_PREFIX: &str = "quorate/trace/";
+/// The action in the audit log when a caller may not view the cluster.
+const VIEW_ACTION: &str = "request";
 /// The action in the audit log, as for gRPC.
 const MOVE_LEADER_ACTION: &str = "MoveLeader";
 const SET_PRIORITY_ACTION: &str = "SetLeaderPriority";
@@ -85,7 +87,7 @@ pub(in crate::api) fn router(api: Api, overview: Overview) -> Router {
 
 /// Callers that may list the members may also see the cluster.
 async fn authorize_viewer(session: Session) -> Result<Session, Response> {
-    match session.authorize_status_access("request").await {
+    match session.authorize_status_access(VIEW_ACTION).await {
         Ok(()) => Ok(session),
         Err(rejection) => Err(Problem::from(rejection).into_response()),
     }
@@ -94,7 +96,7 @@ async fn authorize_viewer(session: Session) -> Result<Session, Response> {
 /// Returns a function that selects the part of a report that the caller may see. Names of keys are
 /// for administrators.
 async fn report_selector(session: &Session) -> fn(ReportJson) -> Bytes {
-    // A diagnosis token does not grant the role root, whoever has obtained it.
+    // A diagnosis token does not grant the role root, even if its user has that role.
     if session.diagnosis_token().is_some() {
         return |report| report.public;
     }
@@ -266,13 +268,14 @@ async fn get_usage(State(state): State<HandlerState>, request: Request<Body>) ->
         }
     };
     let first_usage = tokio::time::timeout(REPORT_TIMEOUT, first_usage);
-    let (Ok(Some(usage)), largest) = tokio::join!(first_usage, state.overview.largest_prefixes())
+    let (Ok(Some(usage)), largest_prefixes) =
+        tokio::join!(first_usage, state.overview.largest_prefixes())
     else {
         return no_report_response();
     };
 
     let mut usage = (*usage).clone();
-    usage.largest = largest;
+    usage.largest = largest_prefixes;
     Json(usage).into_response()
 }
 
@@ -286,7 +289,7 @@ async fn stream_reports(State(state): State<HandlerState>, request: Request<Body
     let mut reports = state.overview.subscribe();
     // Send the current report at once, if there is one.
     reports.mark_changed();
-    let stopping = state.api.node().shutdown_token();
+    let shutdown = state.api.node().shutdown_token();
     let events = stream::unfold((session, reports), |(session, mut reports)| async move {
         loop {
             reports.changed().await.ok()?;
@@ -303,7 +306,7 @@ async fn stream_reports(State(state): State<HandlerState>, request: Request<Body
         }
     });
 
-    let events = Sse::new(events.take_until(stopping.cancelled_owned()))
+    let events = Sse::new(events.take_until(shutdown.cancelled_owned()))
         .keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     (NO_BUFFERING_HEADERS, events).into_response()
 }
@@ -343,7 +346,7 @@ async fn trace_write(State(state): State<HandlerState>, request: Request<Body>) 
         .await
         .unwrap_or(Err(ApiError::Propose(ProposeError::TimedOut)));
     match result {
-        Ok(write) => Json(state.overview.trace_write(key, write).await).into_response(),
+        Ok(write_times) => Json(state.overview.trace_write(key, write_times).await).into_response(),
         Err(error) => Problem::from(error).into_response(),
     }
 }
@@ -371,17 +374,16 @@ impl HandlerState {
             value: Bytes::from_static(b"Follow this write"),
             ..Put::default()
         });
-        // In a box, because the future is large.
+        // The future is boxed because it is large.
         let (put_result, forwarded_at) = track_forwarding(Box::pin(session.propose(put))).await;
         let put_result = match put_result {
-            // The error's row in the table of API errors says whether the write may have happened.
             Err(error) if error.row().executed == Executed::No => return Err(error),
-            // After any other error, the key may exist all the same.
+            // After any other error, the key may have been written, so it must be deleted.
             put_result => put_result,
         };
         let responded_at = Instant::now();
 
-        let event_at = match &put_result {
+        let watch_notified_at = match &put_result {
             Ok(_) => event_task.await.ok().flatten(),
             Err(_) => None,
         };
@@ -401,7 +403,7 @@ impl HandlerState {
         Ok(WriteTimes {
             received_at,
             forwarded_at,
-            watch_notified_at: event_at,
+            watch_notified_at,
             responded_at,
             revision,
         })

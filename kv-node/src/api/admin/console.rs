@@ -19,17 +19,18 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use super::probes;
 
-/// The files: name, media type and contents.
+/// Embeds the console's files as tuples of name, media type and contents.
 macro_rules! files {
-    ($($name:literal: $kind:literal),* $(,)?) => {
-        &[$(($name, $kind, include_str!(concat!("../../../console/", $name)))),*]
+    ($($name:literal: $media_type:literal),* $(,)?) => {
+        &[$(($name, $media_type, include_str!(concat!("../../../console/", $name)))),*]
     };
 }
 
 /// What the page may load: only files from this server.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; \
     form-action 'none'; frame-ancestors 'none'; connect-src 'self'";
-/// The control port of `quorate demo` is on this machine.
+/// Appended to the policy's `connect-src`, so that the page can reach the control port of
+/// `quorate demo`, which is on the same machine.
 const DEMO_CONNECT_SOURCE: &str = " http://127.0.0.1:*";
 
 const FILES: &[(&str, &str, &str)] = files![
@@ -73,7 +74,7 @@ const FILES: &[(&str, &str, &str)] = files![
 /// as part of `quorate demo`, and may connect to the demo's control port.
 pub(in crate::api) fn router(is_demo: bool) -> Router {
     Router::new()
-        // HAProxy's plain HTTP check, and others that only ask whether there is a server.
+        // HAProxy's default HTTP health check sends `OPTIONS /`.
         .route("/", get(serve_root).options(|| async { StatusCode::OK }))
         .route(
             "/console",

@@ -20,12 +20,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The gRPC health service. Like `/livez`, it needs no authentication.
 pub(in crate::api) fn service(api: &Api) -> HealthServer<HealthService> {
-    HealthServer::new(HealthService(api.clone()))
+    HealthServer::new(HealthService { api: api.clone() })
 }
 
-pub(in crate::api) struct HealthService(Api);
+pub(in crate::api) struct HealthService {
+    api: Api,
+}
 
-/// etcd only knows the state of the whole server, which has no name.
+/// As in etcd, only the empty service name is known. It stands for the whole server.
 async fn serving_status(api: &Api, service: &str) -> ServingStatus {
     if !service.is_empty() {
         return ServingStatus::ServiceUnknown;
@@ -51,7 +53,7 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        match serving_status(&self.0, &request.get_ref().service).await {
+        match serving_status(&self.api, &request.get_ref().service).await {
             ServingStatus::ServiceUnknown => Err(transport::UNKNOWN_SERVICE.into()),
             status => Ok(Response::new(health_response(status))),
         }
@@ -65,10 +67,11 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let service = request.into_inner().service;
-        let stopping = self.0.node().shutdown_token();
+        let shutdown = self.api.node().shutdown_token();
 
+        let last_status = None;
         let statuses = stream::unfold(
-            (self.0.clone(), service, None),
+            (self.api.clone(), service, last_status),
             |(api, service, last_status)| async move {
                 loop {
                     let status = serving_status(&api, &service).await;
@@ -81,7 +84,7 @@ impl Health for HealthService {
         );
 
         Ok(Response::new(
-            statuses.take_until(stopping.cancelled_owned()).boxed(),
+            statuses.take_until(shutdown.cancelled_owned()).boxed(),
         ))
     }
 }

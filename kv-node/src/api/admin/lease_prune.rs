@@ -1,7 +1,8 @@
 //! `POST /v1/leases/prune`: previews or revokes one page of unused leases.
 //!
-//! The client sends back the IDs of its preview. So any member can serve any request, and nothing
-//! else is revoked, although members differ in what they know about who has granted a lease.
+//! To revoke, the client sends back the IDs that its preview returned. Any member can therefore
+//! serve the request and revoke only those leases, although members differ in what they know about
+//! which client granted a lease.
 
 use axum::{
     Json, Router,
@@ -33,7 +34,7 @@ const ACTION: &str = "lease_prune";
 /// Maximum number of leases that one request examines or revokes.
 const PRUNE_LEASES_MAX: usize = 1024;
 /// A page ends once its leases have this many keys, because other writes wait for their deletion.
-const PAGE_KEYS: u64 = 1024;
+const PAGE_KEYS_THRESHOLD: u64 = 1024;
 /// Maximum size of a request to prune leases.
 const PRUNE_BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -81,7 +82,8 @@ async fn prune(session: &Session, body: Body) -> Result<PruneReport, Problem> {
     }
 
     let idle_ids = select_idle(session, ids, &request).await?;
-    let keys_until = request.with_keys.then_some(request.previewed);
+    let preview_revision = request.previewed;
+    let keys_until = request.with_keys.then_some(preview_revision);
     Ok(Box::pin(revoke(session, idle_ids, keys_until)).await?)
 }
 
@@ -98,6 +100,7 @@ async fn preview(session: &Session, request: &PruneRequest) -> Result<PruneRepor
             *report.granted_by.entry(client).or_default() += 1;
             report.keys += lease.keys;
         } else {
+            // The lease was granted or renewed too recently to count as idle.
             report.recent += 1;
         }
     }
@@ -112,10 +115,10 @@ fn scan_page(state: &kv_core::State, request: &PruneRequest) -> (PruneReport, Ve
         ..PruneReport::default()
     };
     let mut candidates = Vec::new();
-    let mut keys = 0;
+    let mut key_count = 0;
 
-    for (scanned, lease) in leases_from(state, request.from.unwrap_or(i64::MIN)).enumerate() {
-        if scanned == PRUNE_LEASES_MAX || keys >= PAGE_KEYS {
+    for (scanned_count, lease) in leases_from(state, request.from.unwrap_or(i64::MIN)).enumerate() {
+        if scanned_count == PRUNE_LEASES_MAX || key_count >= PAGE_KEYS_THRESHOLD {
             report.next = Some(lease.id);
             break;
         }
@@ -125,16 +128,18 @@ fn scan_page(state: &kv_core::State, request: &PruneRequest) -> (PruneReport, Ve
 
         let client = request.granted_by.as_deref();
         if client.is_none_or(|client| lease.grantor.matches(client)) {
-            keys += lease.keys;
+            key_count += lease.keys;
             candidates.push(lease);
         } else if *lease.grantor == Grantor::Unknown {
+            // This member does not know who granted the lease, so it can only report that.
             report.unattributed += 1;
         }
     }
     (report, candidates)
 }
 
-/// Those of the leases that have been idle for as long as the request demands, in the same order.
+/// Returns the IDs of the leases that have been idle for as long as the request demands, in the
+/// same order.
 async fn select_idle(
     session: &Session,
     ids: &[i64],
@@ -142,19 +147,23 @@ async fn select_idle(
 ) -> Result<Vec<i64>, ApiError> {
     // Only the leader knows about renewals.
     let node = session.node();
-    let left_ms = session
+    let remaining_ms = session
         .retry_while_leaderless(|| node.leases_left_ms(ids))
         .await?;
 
     Ok(node.store().with_state(|state| {
-        let idle = ids.iter().zip(left_ms).filter_map(|(&id, left_ms)| {
-            // A grant or a renewal resets the time left to the TTL, so the difference is the idle
-            // time. Leases that no longer exist are left out.
-            let ttl_ms = state.lease(id)?.ttl_s.unsigned_abs() * 1000;
-            let idle_ms = ttl_ms.saturating_sub(left_ms?);
-            let may_be_renewed = request.idle_for_half_ttl && idle_ms < ttl_ms / 2;
-            (idle_ms >= request.idle_ms && !may_be_renewed).then_some(id)
-        });
+        let idle = ids
+            .iter()
+            .zip(remaining_ms)
+            .filter_map(|(&id, remaining_ms)| {
+                // A grant or a renewal resets the time left to the TTL, so the difference is the
+                // idle time. Leases that no longer exist are left out.
+                let ttl_ms = state.lease(id)?.ttl_s.unsigned_abs() * 1000;
+                let idle_ms = ttl_ms.saturating_sub(remaining_ms?);
+                // etcd's clients renew a lease after a third of its TTL.
+                let may_still_be_renewed = request.idle_for_half_ttl && idle_ms < ttl_ms / 2;
+                (idle_ms >= request.idle_ms && !may_still_be_renewed).then_some(id)
+            });
         idle.collect()
     }))
 }
@@ -171,7 +180,7 @@ async fn revoke(
     let purpose = TxnPurpose {
         action: ACTION,
         detail: &detail,
-        // Undo, revert and import mark their revisions by a suffix of the author's address.
+        // The suffix marks the author of an undo, revert or import. Pruning needs no such mark.
         address_suffix: "",
     };
     // `LeaseExpire` only carries the IDs here. `RevokeLeases` ignores its timestamp.
@@ -181,7 +190,7 @@ async fn revoke(
         session.source().to_address(),
     );
 
-    let pending = session.audit_context().begin_write(Some(purpose), &command);
+    let pending_audit = session.audit_context().begin_write(Some(purpose), &command);
     let revocation = LogCommand::RevokeLeases {
         command: command.clone(),
         keys_until,
@@ -191,7 +200,7 @@ async fn revoke(
         .retry_while_leaderless(|| proposer.propose_log_command(&revocation, session.deadline()))
         .await
         .and_then(|outcome| Ok((outcome.revision, outcome.result?)));
-    pending.end(result.as_ref());
+    pending_audit.end(result.as_ref());
 
     match result? {
         (revision, CommandResponse::LeaseExpire { expired }) => Ok(PruneReport {

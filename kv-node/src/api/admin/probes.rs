@@ -85,7 +85,7 @@ fn get_only(route: MethodRouter<Api>) -> MethodRouter<Api> {
         .fallback(|method: Method| async move { Problem::method_not_allowed(&method, "GET, HEAD") })
 }
 
-/// Whether a request comes from a node that takes this port for the peer port.
+/// Whether a request comes from a node that mistakes this port for the peer port.
 pub(in crate::api) fn is_peer_request(uri: &Uri) -> bool {
     uri.path().starts_with("/quorate.peer.")
 }
@@ -107,7 +107,7 @@ pub(in crate::api) async fn not_found(request: http::Request<axum::body::Body>) 
     }
 
     let path = request.uri().path();
-    let reason = match path.split('/').nth(1) {
+    let hint = match path.split('/').nth(1) {
         Some("v2") => {
             ": Quorate does not have etcd's v2 API, even with --enable-v2. Let the client use v3, such as with ETCDCTL_API=3, or etcd3 in Patroni"
         }
@@ -115,7 +115,7 @@ pub(in crate::api) async fn not_found(request: http::Request<axum::body::Body>) 
     };
     let body = json!({
         "error": "no_such_path",
-        "message": format!("there is nothing at {path}{reason}"),
+        "message": format!("there is nothing at {path}{hint}"),
         "outcome": Executed::No.as_str(),
         "paths": KNOWN_PATHS,
     });
@@ -141,8 +141,9 @@ fn query_values(uri: &Uri, name: &str) -> Vec<String> {
 }
 
 async fn health(State(api): State<Api>, uri: Uri) -> Response {
-    let excluded = query_values(&uri, "exclude");
-    let reason = unhealthy_reason(&api, has_query_flag(&uri, "serializable"), &excluded).await;
+    let excluded_alarms = query_values(&uri, "exclude");
+    let serializable = has_query_flag(&uri, "serializable");
+    let reason = unhealthy_reason(&api, serializable, &excluded_alarms).await;
 
     let (status, health) = match reason {
         None => {
@@ -165,7 +166,11 @@ async fn health(State(api): State<Api>, uri: Uri) -> Response {
 /// Returns the reason if the node is unhealthy. As in etcd, a leader must be known, there must be
 /// no alarms except the excluded ones, and a read must succeed. With `serializable`, a local read
 /// is enough and no leader is needed.
-async fn unhealthy_reason(api: &Api, serializable: bool, excluded: &[String]) -> Option<String> {
+async fn unhealthy_reason(
+    api: &Api,
+    serializable: bool,
+    excluded_alarms: &[String],
+) -> Option<String> {
     if !serializable && api.node().status().leader.is_none() {
         return Some("RAFT NO LEADER".into());
     }
@@ -175,7 +180,7 @@ async fn unhealthy_reason(api: &Api, serializable: bool, excluded: &[String]) ->
             AlarmKind::NoSpace => "NOSPACE",
             AlarmKind::Corrupt => "CORRUPT",
         };
-        if !excluded.iter().any(|name| name == kind) {
+        if !excluded_alarms.iter().any(|name| name == kind) {
             return Some(format!("ALARM {kind}"));
         }
     }
@@ -194,7 +199,6 @@ async fn unhealthy_reason(api: &Api, serializable: bool, excluded: &[String]) ->
             .await
     };
     let error = read.await.err()?;
-    // `row` is the entry in the error table: the error as clients see it.
     Some(format!("RANGE ERROR:{}", error.row().message))
 }
 
@@ -215,7 +219,7 @@ pub(in crate::api) async fn liveness_checks(api: &Api) -> Vec<Check> {
 /// Whether requests can be served.
 async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) -> Response {
     let checks = match name.as_deref().map(String::as_str) {
-        // Unlike those of etcd, learners serve clients. So this check is only made on request.
+        // Unlike in etcd, learners serve clients, so this check runs only if the path names it.
         Some(NON_LEARNER_CHECK) => vec![Check {
             name: NON_LEARNER_CHECK,
             failure: api

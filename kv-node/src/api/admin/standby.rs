@@ -115,9 +115,9 @@ fn with_history_header(node: &Node, from_index: u64, response: impl IntoResponse
 
 async fn get_status(State(api): State<Api>, request: Request<Body>) -> Response {
     let session = api.session_from_parts(request.headers(), request.extensions());
+    let from_log_start = 0;
     match standby_status(&session).await {
-        // Index 0 includes all Raft terms.
-        Ok(standby) => with_history_header(session.node(), 0, Json(standby)),
+        Ok(standby) => with_history_header(session.node(), from_log_start, Json(standby)),
         Err(error) => Problem::from(error).into_response(),
     }
 }
@@ -162,8 +162,8 @@ async fn post_change(State(api): State<Api>, request: Request<Body>) -> Response
             "the body cannot be decoded: use `quorate migrate` of the same release as the node";
         return Problem::bad_request("not_understood", reason).into_response();
     };
-    // A change with a redirection is a fence, which all members must support.
-    if change.redirection().is_some() && !session.node().may_use(Feature::Standby) {
+    // All members must support fences.
+    if is_fence(&change) && !session.node().may_use(Feature::Standby) {
         return Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED).into_response();
     }
 
@@ -177,8 +177,12 @@ async fn post_change(State(api): State<Api>, request: Request<Body>) -> Response
     }
 }
 
-/// Proposes a change. A fence, which redirects clients to another cluster, is rejected unless
-/// `primary_term` is absent or current.
+/// Whether a change is a fence, which stops writes and redirects clients to another cluster.
+fn is_fence(change: &StandbyChange) -> bool {
+    change.redirection().is_some()
+}
+
+/// Proposes a change. A fence is rejected unless `primary_term` is absent or current.
 ///
 /// A fence can arrive after the cluster has been promoted again, or be meant for another cluster
 /// that had these URLs.
@@ -187,7 +191,7 @@ async fn propose_change(
     change: StandbyChange,
     primary_term: Option<PrimaryTerm>,
 ) -> Result<(), ApiError> {
-    let is_fence = change.redirection().is_some();
+    let is_fence = is_fence(&change);
     let command = Command::Standby(change);
     if !is_fence {
         return session.propose(command).await.map(drop);
@@ -196,9 +200,8 @@ async fn propose_change(
     session.read_barrier().await?;
     let cluster_config = session.node().cluster_config();
     test_only_bug!("stale-fence-obeyed" => let primary_term = None);
-    if primary_term.is_some_and(|primary_term| {
-        cluster_config.history.as_ref().map(Lineage::primary_term) != Some(primary_term)
-    }) {
+    let current_primary_term = cluster_config.history.as_ref().map(Lineage::primary_term);
+    if primary_term.is_some_and(|primary_term| current_primary_term != Some(primary_term)) {
         return Err(kv_core::Error::from(StandbyError::OtherCutover).into());
     }
 

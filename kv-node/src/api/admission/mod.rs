@@ -35,7 +35,7 @@ use starting::NotReadyReason;
 mod requirement;
 mod starting;
 
-/// How long a call of our client waits for a node that is about to serve.
+/// How long a call of Quorate's client waits for a node that is about to serve.
 const QUORATE_CLIENT_WAIT: Duration = Duration::from_millis(50);
 /// How long a restart takes at most, unless the store is large. Calls wait this long if the node
 /// may be the only one that can answer them.
@@ -46,11 +46,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Answers on the client port until the node serves clients. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct StartupAdmission {
+    /// Answers probes and the console until Raft runs.
     startup_router: Router,
     progress: watch::Receiver<String>,
     startup: Arc<StartupState>,
     /// Cancelled once the node serves clients.
-    opened: CancellationToken,
+    gate_opened: CancellationToken,
     stop: CancellationToken,
 }
 
@@ -58,6 +59,7 @@ pub(crate) struct StartupAdmission {
 #[derive(Default)]
 struct StartupState {
     quorum_check: OnceLock<QuorumCheck>,
+    /// The node and its client services, set once Raft runs.
     running: SetOnce<(Node, ClientPort)>,
 }
 
@@ -75,12 +77,15 @@ impl StartupState {
     }
 }
 
-/// The node counts the connections that pass its gate, so the gate must not keep it alive.
-struct StartupGatePolicy(Weak<StartupState>);
+/// Tells the [`StartupGate`] what to do with each request.
+struct StartupGatePolicy {
+    /// The node counts the connections that pass its gate, so the gate must not keep it alive.
+    startup: Weak<StartupState>,
+}
 
 impl GatePolicy for StartupGatePolicy {
     fn action(&self, uri: &Uri, headers: &HeaderMap) -> GateAction {
-        let startup = self.0.upgrade();
+        let startup = self.startup.upgrade();
         gate_action(
             uri.path(),
             headers,
@@ -90,7 +95,7 @@ impl GatePolicy for StartupGatePolicy {
 
     fn is_served_elsewhere(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
-            match self.0.upgrade() {
+            match self.startup.upgrade() {
                 Some(startup) => startup.is_served_elsewhere().await,
                 None => false,
             }
@@ -130,7 +135,7 @@ impl StartupAdmission {
             startup_router: starting::router(progress.clone()),
             progress,
             startup: Arc::default(),
-            opened: CancellationToken::new(),
+            gate_opened: CancellationToken::new(),
             stop,
         }
     }
@@ -140,25 +145,27 @@ impl StartupAdmission {
         self.startup.quorum_check.get_or_init(|| check);
     }
 
-    /// From now on, `port` answers the requests that do not need a node that has caught up. Can
+    /// From now on, `service` answers the requests that do not need a node that has caught up. Can
     /// only be called once.
-    pub(crate) fn start(&self, node: Node, port: ClientPort) {
+    pub(crate) fn start(&self, node: Node, service: ClientPort) {
         assert!(
-            self.startup.running.set((node, port)).is_ok(),
+            self.startup.running.set((node, service)).is_ok(),
             "a node starts once"
         );
     }
 
     /// Lets in the clients that wait. The node serves them from now on.
     pub(crate) fn open(&self) {
-        self.opened.cancel();
+        self.gate_opened.cancel();
     }
 
     /// The gate that holds back clients until [`StartupAdmission::open`].
     pub(crate) fn gate(&self) -> StartupGate {
         StartupGate::new(
-            self.opened.clone(),
-            StartupGatePolicy(Arc::downgrade(&self.startup)),
+            self.gate_opened.clone(),
+            StartupGatePolicy {
+                startup: Arc::downgrade(&self.startup),
+            },
         )
     }
 
@@ -183,16 +190,16 @@ impl StartupAdmission {
 
         let requirement = Requirement::for_request(request.uri().path(), request.headers());
         let policy = HoldPolicy::new(method_at(request.uri().path()), request.headers());
-        let port = if policy.is_held() {
+        let service = if policy.is_held() {
             self.hold_request(policy, requirement).await
         } else {
             self.wait_briefly(policy, requirement).await
         };
 
-        let Some(port) = port else {
+        let Some(service) = service else {
             return self.reject(request, policy, requirement).await;
         };
-        let Ok(response) = port.clone().oneshot(request).await;
+        let Ok(response) = service.clone().oneshot(request).await;
         response
     }
 
@@ -206,7 +213,7 @@ impl StartupAdmission {
     ) -> Option<&ClientPort> {
         tokio::select! {
             biased;
-            port = self.wait_until_answerable(requirement) => port,
+            service = self.wait_until_answerable(requirement) => service,
             () = self.stop.cancelled() => None,
             () = sleep(policy.hold_duration()) => None,
             () = self.wait_until_served_elsewhere(policy.brief_hold_duration()), if policy.is_retried_by_caller() => None,
@@ -216,14 +223,16 @@ impl StartupAdmission {
     /// Returns `None` if the node is outvoted: the cluster has continued with another history, and
     /// only an operator can make the node serve.
     async fn wait_until_answerable(&self, requirement: Requirement) -> Option<&ClientPort> {
-        let (node, port) = self.startup.running.wait().await;
-        while !self.opened.is_cancelled() && !requirement.is_met_by(node) {
+        let (node, service) = self.startup.running.wait().await;
+        while !self.gate_opened.is_cancelled() && !requirement.is_met_by(node) {
             if node.inner.peer_logs.history().is_outvoted() {
                 return None;
             }
-            self.opened.run_until_cancelled(sleep(POLL_INTERVAL)).await;
+            self.gate_opened
+                .run_until_cancelled(sleep(POLL_INTERVAL))
+                .await;
         }
-        Some(port)
+        Some(service)
     }
 
     async fn wait_until_served_elsewhere(&self, delay: Duration) {
@@ -233,9 +242,9 @@ impl StartupAdmission {
         }
     }
 
-    /// Lets a probe, a REST request or a call of our client wait, first for the node to run and
-    /// then for it to serve. A call that its client can take to another member waits only for a
-    /// moment. Returns `None` if the request is to be rejected.
+    /// Lets a probe, a REST request or a call of Quorate's client wait, first for Raft to run and
+    /// then for the node to serve. A call that its client can retry on another member waits only
+    /// for a moment. Returns `None` if the request is to be rejected.
     async fn wait_briefly(
         &self,
         policy: HoldPolicy,
@@ -244,18 +253,18 @@ impl StartupAdmission {
         let can_fail_over = policy.is_grpc
             && policy.is_retried_by_caller()
             && requirement != Requirement::RunningNode;
-        let start_wait = if can_fail_over {
+        let running_timeout = if can_fail_over {
             QUORATE_CLIENT_WAIT
         } else if policy.is_grpc {
             START_WAIT
         } else {
             Duration::ZERO
         };
-        let (node, port) = timeout(start_wait, self.startup.running.wait())
+        let (node, service) = timeout(running_timeout, self.startup.running.wait())
             .await
             .ok()?;
 
-        let wait = if can_fail_over {
+        let serving_timeout = if can_fail_over {
             QUORATE_CLIENT_WAIT
         } else {
             node.limits().request_timeout
@@ -263,9 +272,11 @@ impl StartupAdmission {
         // Check the requirement again after the wait: a node that has found no leader in the
         // meantime can answer with its stored list of members.
         let is_admitted = requirement.is_met_by(node)
-            || node.wait_until_serving(Instant::now() + wait).await
+            || node
+                .wait_until_serving(Instant::now() + serving_timeout)
+                .await
             || requirement.is_met_by(node);
-        is_admitted.then_some(port)
+        is_admitted.then_some(service)
     }
 
     async fn reject(
@@ -292,8 +303,8 @@ impl StartupAdmission {
             return starting::rejection_response(policy, path, NotReadyReason::Starting);
         };
 
-        // An empty cluster refuses clients if its archive may hold lost data. Our client shows the
-        // reason to the user.
+        // An empty cluster refuses clients if its archive may hold lost data. Quorate's client
+        // shows the reason to the user.
         if is_quorate_client_call
             && let Some(reason) = empty_cluster::failed_check(node).and_then(|check| check.failure)
         {
@@ -355,7 +366,8 @@ mod tests {
             (Method::Snapshot, &[GRPC, USER_AGENT], Answer),
         ] {
             let request = request(method.path(), headers);
-            let action = gate_action(method.path(), request.headers(), None);
+            let running_node = None;
+            let action = gate_action(method.path(), request.headers(), running_node);
             assert_eq!(action, expected, "{method:?} {headers:?}");
         }
     }
@@ -368,7 +380,7 @@ mod tests {
 
         // A call that is made only once waits until 100 ms before its deadline, or for 60 s without
         // one. etcd's Go client retries a put, but not a `RangeStream`. A gRPC call without a user
-        // agent counts as one of our client.
+        // agent counts as one of Quorate's client.
         for (path, headers, expected_ms) in [
             ("/livez", &[USER_AGENT][..], 0),
             ("/v3/kv/put", &[USER_AGENT], 60_000),

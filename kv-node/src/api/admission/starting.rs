@@ -2,7 +2,7 @@
 //! which say that nothing was executed and that the request can be retried.
 //!
 //! `HoldPolicy` says which kind of client sent a request, and whether the request can wait or be
-//! retried. `ApiError::row` is an error's entry in the table of codes and messages.
+//! retried.
 
 use axum::{
     Router,
@@ -94,8 +94,8 @@ pub(super) fn rejection_response(
     }
 }
 
-/// Refuses the login of `quorate status --user` with the progress that `/v1/cluster` shows to
-/// everybody.
+/// Refuses the login of `quorate status --user`, and gives the startup progress as the reason.
+/// `/v1/cluster` shows the same text without a login.
 pub(super) fn reject_login(progress: &str) -> Response {
     reject_with_reason(
         ReadBarrierError::NoLeader.into(),
@@ -103,7 +103,8 @@ pub(super) fn reject_login(progress: &str) -> Response {
     )
 }
 
-/// Refuses a call of our client with an error that every release retries, and adds the real reason.
+/// Refuses a call of Quorate's client with an error that every release retries, and adds the real
+/// reason.
 pub(super) fn reject_with_reason(error: ApiError, reason: &str) -> Response {
     let mut status = Status::from(error);
     // Clients ignore a header that is not printable ASCII.
@@ -114,13 +115,13 @@ pub(super) fn reject_with_reason(error: ApiError, reason: &str) -> Response {
     status.into_http()
 }
 
-/// The error of a node that knows no leader yet. Logins, watches and lease renewals get another
-/// text than "no leader", because the other members may well have one. At that text, etcd's client
-/// libraries end a watch for good, also if only the login before it fails, and tell their program
-/// that its leases are lost.
+/// The error of a node that knows no leader yet. Logins, watches and lease renewals do not get
+/// the message "no leader", because the other members may have one. On that message, etcd's client
+/// libraries report their leases as lost and end a watch permanently, even if only the login that
+/// precedes the watch fails.
 pub(super) fn no_leader_error(path: &str) -> ApiError {
     match Method::of_path(path) {
-        Some(Method::Authenticate) => ApiError::Login(ReadBarrierError::NoLeader),
+        Some(Method::Authenticate) => ApiError::LoginWithoutLeader(ReadBarrierError::NoLeader),
         Some(Method::LeaseKeepAlive | Method::Watch) => ReadBarrierError::TimedOut.into(),
         _ => ReadBarrierError::NoLeader.into(),
     }

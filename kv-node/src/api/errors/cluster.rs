@@ -1,8 +1,4 @@
 //! Errors of membership changes and of the Maintenance service.
-//!
-//! A `Row` of the error table is an error as clients see it: gRPC code, HTTP status, name and
-//! message. `row` builds one for a request that was certainly not executed, and `unknown` for one
-//! whose outcome is unknown.
 
 use http::StatusCode as Http;
 use kv_proto::internals::messages;
@@ -25,10 +21,10 @@ pub enum MaintenanceError {
     TransferTimedOut,
     /// The version to downgrade to is malformed.
     #[error("wrong version format")]
-    DowngradeFormat,
+    MalformedDowngradeVersion,
     /// There is no release to downgrade to.
     #[error("invalid downgrade target")]
-    DowngradeTarget,
+    InvalidDowngradeTarget,
     /// There is no downgrade to cancel.
     #[error("no downgrade")]
     NoDowngrade,
@@ -43,15 +39,15 @@ pub enum MaintenanceError {
     DiskFull,
 }
 
-pub(super) fn change_error_row(error: &ChangeError) -> Row {
+pub(super) fn change_error_info(error: &ChangeError) -> Row {
     match error {
-        ChangeError::Refused(refusal) => rejected_change_row(*refusal),
+        ChangeError::Refused(refusal) => rejected_change_info(*refusal),
         ChangeError::NoLeader => NO_LEADER,
         ChangeError::Unknown => unknown("timed_out", "etcdserver: request timed out"),
     }
 }
 
-fn rejected_change_row(refusal: Refusal) -> Row {
+fn rejected_change_info(refusal: Refusal) -> Row {
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
 
     match refusal {
@@ -103,7 +99,7 @@ fn rejected_change_row(refusal: Refusal) -> Row {
     }
 }
 
-pub(super) fn maintenance_error_row(error: MaintenanceError) -> Row {
+pub(super) fn maintenance_error_info(error: MaintenanceError) -> Row {
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
     let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
 
@@ -116,11 +112,11 @@ pub(super) fn maintenance_error_row(error: MaintenanceError) -> Row {
             "transfer_timed_out",
             "etcdserver: request timed out, leader transfer took too long",
         ),
-        MaintenanceError::DowngradeFormat => invalid(
+        MaintenanceError::MalformedDowngradeVersion => invalid(
             "downgrade_format",
             "etcdserver: wrong downgrade target version format",
         ),
-        MaintenanceError::DowngradeTarget => invalid(
+        MaintenanceError::InvalidDowngradeTarget => invalid(
             "downgrade_target",
             "etcdserver: invalid downgrade target version",
         ),
@@ -168,8 +164,8 @@ pub(super) fn all_errors() -> Vec<super::ApiError> {
         MaintenanceError::NotLeader,
         MaintenanceError::BadTransferee,
         MaintenanceError::TransferTimedOut,
-        MaintenanceError::DowngradeFormat,
-        MaintenanceError::DowngradeTarget,
+        MaintenanceError::MalformedDowngradeVersion,
+        MaintenanceError::InvalidDowngradeTarget,
         MaintenanceError::NoDowngrade,
         MaintenanceError::UnknownAction,
         MaintenanceError::SnapshotInProgress,
@@ -191,7 +187,7 @@ mod tests {
     fn texts_match_those_of_refusals() {
         for error in all_errors() {
             if let ApiError::Membership(ChangeError::Refused(refusal)) = error {
-                assert_eq!(rejected_change_row(refusal).message, refusal.to_string());
+                assert_eq!(rejected_change_info(refusal).message, refusal.to_string());
             }
         }
     }

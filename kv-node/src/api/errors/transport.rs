@@ -1,7 +1,4 @@
 //! Errors that occur while a gRPC request is received, or its response is sent.
-//!
-//! A `Row` is an entry of the error table. `row` builds one for a request that was not executed,
-//! and `unknown` for one that may have been. Their strings are the identifier and the message.
 
 use http::{HeaderMap, StatusCode as Http};
 use kv_proto::internals::ERROR_HEADER;
@@ -60,8 +57,8 @@ const TRANSPORT_FAILED: Row = Row {
     executed: Executed::Unknown,
 };
 
-/// Adds an identifier and an outcome to headers or trailers whose error has none, such as tonic's
-/// for a message that it cannot decode.
+/// Adds an error name and an outcome to headers or trailers that report an error without them. For
+/// example, tonic sends neither when it cannot decode a message.
 pub(crate) fn add_missing_metadata(headers: &mut HeaderMap) {
     let Some(status) = headers.get(Status::GRPC_STATUS) else {
         return;

@@ -37,7 +37,9 @@ use crate::{
 const DIAGNOSIS_WAIT: Duration = Duration::from_millis(500);
 
 /// The service.
-pub(super) struct AuthService(pub(super) Api);
+pub(super) struct AuthService {
+    pub(super) api: Api,
+}
 
 impl AuthService {
     /// Makes a change and logs it. Returns the header of the response.
@@ -63,7 +65,6 @@ impl AuthService {
         let result = session.propose(Command::Auth(command)).await;
         match &result {
             Ok(_) => tracing::info!(by = %user, from = %source, "{description}"),
-            // `row` is the error's entry in the table of API errors.
             Err(error) if error.row().executed == Executed::Unknown => {
                 tracing::warn!(by = %user, from = %source, %error, "outcome unknown: {description}");
             }
@@ -71,7 +72,7 @@ impl AuthService {
         }
 
         let (revision, _) = result?;
-        Ok(Some(self.0.header(revision)))
+        Ok(Some(self.api.header(revision)))
     }
 
     /// Waits until this node is up to date, and checks the caller's permission. Returns the header
@@ -82,10 +83,10 @@ impl AuthService {
         access: AccessRequest<'_>,
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
         session
-            .retry_while_leaderless(|| self.0.read_barrier())
+            .retry_while_leaderless(|| self.api.read_barrier())
             .await?;
         session.authorize(access).await?;
-        Ok(Some(self.0.header(self.0.node().store().revision())))
+        Ok(Some(self.api.header(self.api.node().store().revision())))
     }
 
     /// Hashes a new password. `None` if it is empty, in which case the user cannot log in with it.
@@ -95,7 +96,7 @@ impl AuthService {
         password: String,
     ) -> Result<Option<PasswordHash>, ApiError> {
         let hashing = self
-            .0
+            .api
             .node()
             .authenticator()
             .hash_password(session.source(), password);
@@ -113,12 +114,12 @@ impl AuthService {
         is_for_diagnosis: bool,
     ) -> Result<TokenScope, ApiError> {
         if is_for_diagnosis {
-            let is_current = self.0.node().no_leader_reason().is_none()
+            let is_up_to_date = self.api.node().no_leader_reason().is_none()
                 && matches!(
-                    timeout(DIAGNOSIS_WAIT, self.0.read_barrier()).await,
+                    timeout(DIAGNOSIS_WAIT, self.api.read_barrier()).await,
                     Ok(Ok(()))
                 );
-            return Ok(if is_current {
+            return Ok(if is_up_to_date {
                 TokenScope::Full
             } else {
                 TokenScope::Diagnosis
@@ -126,11 +127,11 @@ impl AuthService {
         }
 
         match session
-            .retry_while_leaderless(|| self.0.read_barrier())
+            .retry_while_leaderless(|| self.api.read_barrier())
             .await
         {
             Ok(()) => Ok(TokenScope::Full),
-            Err(ApiError::Read(cause)) => Err(ApiError::Login(cause)),
+            Err(ApiError::Read(cause)) => Err(ApiError::LoginWithoutLeader(cause)),
             Err(error) => Err(error),
         }
     }
@@ -148,15 +149,15 @@ impl AuthService {
         // A restored cluster signs tokens with a random salt, which the first login stores. That is
         // a write, so it needs a leader.
         if scope == TokenScope::Full {
-            self.0.node().ensure_token_salt().await;
+            self.api.node().ensure_token_salt().await;
         }
-        let salt = self.0.node().token_salt();
+        let salt = self.api.node().token_salt();
 
         let pb::AuthenticateRequest { name, password } = request.into_inner();
-        let store = self.0.node().store();
-        let authenticator = self.0.node().authenticator();
+        let store = self.api.node().store();
+        let authenticator = self.api.node().authenticator();
         // The user's hash, if it is a bcrypt hash that should be replaced with Argon2id.
-        let outdated = authenticator.outdated_hash(store, &name, &password);
+        let outdated_hash = authenticator.outdated_hash(store, &name, &password);
         let login = authenticator.login(store, source, name.clone(), password.clone(), scope, salt);
         let token = login.await.map_err(ApiError::from).inspect_err(|error| {
             session.record_if_queue_full(error);
@@ -165,16 +166,16 @@ impl AuthService {
             // the name.
             let user_exists = store.auth(|auth| auth.user(&name).is_some());
             let user = user_exists.then_some(name.as_str());
-            let node = self.0.node();
+            let node = self.api.node();
             // The line in the audit log needs no further fields.
             AuditContext { node, user, source }.log("login", Some(error), |_| {});
         })?;
 
-        if let Some(old_hash) = outdated
+        if let Some(old_hash) = outdated_hash
             && scope == TokenScope::Full
         {
             kv_process::spawn(rehash_password(
-                self.0.clone(),
+                self.api.clone(),
                 source,
                 name,
                 password,
@@ -183,7 +184,7 @@ impl AuthService {
         }
 
         Ok(pb::AuthenticateResponse {
-            header: Some(self.0.header(store.revision())),
+            header: Some(self.api.header(store.revision())),
             token,
         })
     }
@@ -193,13 +194,13 @@ impl AuthService {
         session: &Session,
         _request: pb::AuthStatusRequest,
     ) -> Result<pb::AuthStatusResponse, ApiError> {
-        // As in etcd 3.7, anybody may ask, to find out whether they have to log in.
+        // As in etcd 3.7, this needs no permission, so that a client can learn if it must log in.
         session
-            .retry_while_leaderless(|| self.0.read_barrier())
+            .retry_while_leaderless(|| self.api.read_barrier())
             .await?;
-        let header = Some(self.0.header(self.0.node().store().revision()));
+        let header = Some(self.api.header(self.api.node().store().revision()));
 
-        let store = self.0.node().store();
+        let store = self.api.node().store();
         let (enabled, auth_revision) = store.auth(|auth| (auth.is_enabled(), auth.revision()));
         Ok(pb::AuthStatusResponse {
             header,
@@ -262,7 +263,7 @@ impl AuthService {
             .authorize(session, AccessRequest::UserGet(&request.name))
             .await?;
 
-        let roles = self.0.node().store().auth(|auth| {
+        let roles = self.api.node().store().auth(|auth| {
             let user = auth.user(&request.name)?;
             Some(user.roles.iter().cloned().collect())
         });
@@ -278,7 +279,7 @@ impl AuthService {
         _request: pb::AuthUserListRequest,
     ) -> Result<pb::AuthUserListResponse, ApiError> {
         let header = self.authorize(session, AccessRequest::Admin).await?;
-        let store = self.0.node().store();
+        let store = self.api.node().store();
         let users = store.auth(|auth| auth.user_names().map(str::to_owned).collect());
         Ok(pb::AuthUserListResponse { header, users })
     }
@@ -302,17 +303,19 @@ impl AuthService {
 
         // For a user that was created without a password, etcd reports a success and sets none.
         // Programs written for etcd may rely on that, so only Quorate's client gets an error.
-        let store = self.0.node().store();
+        let store = self.api.node().store();
         if session.client() == Client::Quorate
             && store.auth(|auth| {
                 auth.user(&request.name)
                     .is_some_and(|user| user.no_password)
             })
         {
-            return Err(ApiError::NoPasswordUser);
+            return Err(ApiError::PasswordlessUser);
         }
 
-        let password = if request.password.is_empty() && !request.hashed_password.is_empty() {
+        let is_hashed_by_client =
+            request.password.is_empty() && !request.hashed_password.is_empty();
+        let password = if is_hashed_by_client {
             Some(decode_bcrypt_hash(&request.hashed_password).ok_or(AuthError::InvalidManagement)?)
         } else {
             self.hash_password(session, request.password).await?
@@ -373,7 +376,7 @@ impl AuthService {
         }
 
         let permissions = self
-            .0
+            .api
             .node()
             .store()
             .auth(|auth| auth.permissions(&request.role));
@@ -389,7 +392,7 @@ impl AuthService {
         _request: pb::AuthRoleListRequest,
     ) -> Result<pb::AuthRoleListResponse, ApiError> {
         let header = self.authorize(session, AccessRequest::Admin).await?;
-        let store = self.0.node().store();
+        let store = self.api.node().store();
         let roles = store.auth(|auth| {
             auth.role_names()
                 .filter(|name| *name != QUOTA_ROLE)
@@ -456,11 +459,8 @@ async fn rehash_password(
     if !authenticator.is_idle() {
         return;
     }
-    if authenticator
-        .outdated_hash(api.node().store(), &name, &password)
-        .as_ref()
-        != Some(&old_hash)
-    {
+    let stored_hash = authenticator.outdated_hash(api.node().store(), &name, &password);
+    if stored_hash.as_ref() != Some(&old_hash) {
         return;
     }
 
@@ -525,8 +525,8 @@ macro_rules! impl_auth_service {
                 &self,
                 request: Request<pb::AuthenticateRequest>,
             ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-                let call = self.0.metrics().start_call(Method::Authenticate);
-                let session = self.0.session(&request);
+                let call = self.api.metrics().start_call(Method::Authenticate);
+                let session = self.api.session(&request);
                 call.end(self.authenticate(&session, request).await)
             }
 
@@ -534,8 +534,8 @@ macro_rules! impl_auth_service {
                 &self,
                 request: Request<pb::$request>,
             ) -> Result<Response<pb::$response>, Status> {
-                let call = self.0.metrics().start_call(Method::$method);
-                let session = self.0.session(&request);
+                let call = self.api.metrics().start_call(Method::$method);
+                let session = self.api.session(&request);
                 call.end(AuthService::$name(self, &session, request.into_inner()).await)
             })*
         }

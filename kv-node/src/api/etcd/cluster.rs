@@ -19,7 +19,9 @@ use crate::{
 };
 
 /// The service.
-pub(super) struct ClusterService(pub(super) Api);
+pub(super) struct ClusterService {
+    pub(super) api: Api,
+}
 
 fn member_to_proto(member: MemberInfo) -> pb::Member {
     pb::Member {
@@ -38,7 +40,8 @@ fn members_to_proto(members: Vec<MemberInfo>) -> Vec<pb::Member> {
 impl ClusterService {
     /// etcd leaves the revision out of this service's headers.
     fn header(&self) -> Option<pb::ResponseHeader> {
-        Some(self.0.header(0))
+        let no_revision = 0;
+        Some(self.api.header(no_revision))
     }
 
     async fn member_list(
@@ -49,13 +52,13 @@ impl ClusterService {
         // `members_barrier` waits until the local member list has all acknowledged changes.
         if request.linearizable {
             session
-                .retry_while_leaderless(|| self.0.node().members_barrier(self.0.deadline()))
+                .retry_while_leaderless(|| self.api.node().members_barrier(self.api.deadline()))
                 .await?;
         }
 
         Ok(pb::MemberListResponse {
             header: self.header(),
-            members: members_to_proto(self.0.node().members()),
+            members: members_to_proto(self.api.node().members()),
         })
     }
 
@@ -78,9 +81,9 @@ impl ClusterService {
 
         let result = session
             .retry_while_leaderless(|| {
-                self.0
+                self.api
                     .node()
-                    .change_members(change.clone(), self.0.deadline())
+                    .change_members(change.clone(), self.api.deadline())
             })
             .await;
 
@@ -174,9 +177,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::MemberList);
+        let call = self.api.metrics().start_call(Method::MemberList);
         call.end(
-            self.member_list(self.0.session(&request), request.into_inner())
+            self.member_list(self.api.session(&request), request.into_inner())
                 .await,
         )
     }
@@ -185,9 +188,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::MemberAdd);
+        let call = self.api.metrics().start_call(Method::MemberAdd);
         call.end(
-            self.member_add(self.0.session(&request), request.into_inner())
+            self.member_add(self.api.session(&request), request.into_inner())
                 .await,
         )
     }
@@ -196,9 +199,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::MemberRemove);
+        let call = self.api.metrics().start_call(Method::MemberRemove);
         call.end(
-            self.member_remove(self.0.session(&request), request.into_inner())
+            self.member_remove(self.api.session(&request), request.into_inner())
                 .await,
         )
     }
@@ -207,9 +210,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::MemberUpdate);
+        let call = self.api.metrics().start_call(Method::MemberUpdate);
         call.end(
-            self.member_update(self.0.session(&request), request.into_inner())
+            self.member_update(self.api.session(&request), request.into_inner())
                 .await,
         )
     }
@@ -218,9 +221,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::MemberPromote);
+        let call = self.api.metrics().start_call(Method::MemberPromote);
         call.end(
-            self.member_promote(self.0.session(&request), request.into_inner())
+            self.member_promote(self.api.session(&request), request.into_inner())
                 .await,
         )
     }

@@ -19,7 +19,7 @@ use crate::api::errors::ApiError;
 /// # Errors
 /// As in etcd, an empty key is reported before an unknown sort option.
 pub(in crate::api) fn range_from_proto(request: pb::RangeRequest) -> Result<Range, ApiError> {
-    let sort_error = |error: Error| {
+    let prefer_empty_key_error = |error: Error| {
         if request.key.is_empty() {
             Error::EmptyKey
         } else {
@@ -28,8 +28,14 @@ pub(in crate::api) fn range_from_proto(request: pb::RangeRequest) -> Result<Rang
     };
 
     Ok(Range {
-        sort_order: request.sort_order.try_into().map_err(sort_error)?,
-        sort_target: request.sort_target.try_into().map_err(sort_error)?,
+        sort_order: request
+            .sort_order
+            .try_into()
+            .map_err(prefer_empty_key_error)?,
+        sort_target: request
+            .sort_target
+            .try_into()
+            .map_err(prefer_empty_key_error)?,
         key: request.key,
         range_end: request.range_end,
         limit: request.limit,
@@ -91,7 +97,7 @@ fn ops_from_proto(ops: Vec<pb::RequestOp>) -> Result<Vec<Op>, ApiError> {
 }
 
 fn op_from_proto(op: pb::RequestOp) -> Result<Op, ApiError> {
-    // etcd's error for an empty operation.
+    // etcd reports an empty operation as "key not found".
     match op.request.ok_or(Error::KeyNotFound)? {
         request_op::Request::RequestRange(request) => range_from_proto(request).map(Op::Range),
         request_op::Request::RequestPut(request) => Ok(Op::Put(put_from_proto(request))),
@@ -236,7 +242,7 @@ pub(in crate::api) fn txn_response(
             succeeded,
             responses: responses
                 .into_iter()
-                .map(|(revision, response)| response_op(revision, response))
+                .map(|(revision, response)| op_response_to_proto(revision, response))
                 .collect::<Result<_, _>>()?,
         }),
         _ => Err(ApiError::UnexpectedResponse),
@@ -244,7 +250,7 @@ pub(in crate::api) fn txn_response(
 }
 
 /// As in etcd, headers inside a transaction contain only the revision.
-fn response_op(revision: i64, response: Response) -> Result<pb::ResponseOp, ApiError> {
+fn op_response_to_proto(revision: i64, response: Response) -> Result<pb::ResponseOp, ApiError> {
     let header = pb::ResponseHeader {
         revision,
         ..pb::ResponseHeader::default()
@@ -281,6 +287,10 @@ mod tests {
     use prost::Message;
 
     use super::*;
+
+    /// Values of a range's `serializable` field.
+    const SERIALIZABLE: bool = true;
+    const LINEARIZABLE: bool = false;
 
     fn range_op(serializable: bool) -> pb::RequestOp {
         let range = pb::RangeRequest {
@@ -456,10 +466,12 @@ mod tests {
 
     #[test]
     fn compare_target_selects_the_operand() {
-        let convert_target = |target: i32, target_union| {
+        use pb::compare::CompareTarget as PbTarget;
+
+        let convert_target = |target: PbTarget, target_union| {
             compare_from_proto(pb::Compare {
                 key: "k".into(),
-                target,
+                target: target.into(),
                 target_union,
                 ..Default::default()
             })
@@ -468,30 +480,33 @@ mod tests {
         };
 
         assert_eq!(
-            convert_target(0, Some(TargetUnion::Version(5))),
+            convert_target(PbTarget::Version, Some(TargetUnion::Version(5))),
             CompareTarget::Version(5)
         );
         assert_eq!(
-            convert_target(1, Some(TargetUnion::CreateRevision(5))),
+            convert_target(PbTarget::Create, Some(TargetUnion::CreateRevision(5))),
             CompareTarget::Create(5)
         );
         assert_eq!(
-            convert_target(2, Some(TargetUnion::ModRevision(5))),
+            convert_target(PbTarget::Mod, Some(TargetUnion::ModRevision(5))),
             CompareTarget::Mod(5)
         );
         assert_eq!(
-            convert_target(3, Some(TargetUnion::Value("v".into()))),
+            convert_target(PbTarget::Value, Some(TargetUnion::Value("v".into()))),
             CompareTarget::Value("v".into())
         );
         assert_eq!(
-            convert_target(4, Some(TargetUnion::Lease(5))),
+            convert_target(PbTarget::Lease, Some(TargetUnion::Lease(5))),
             CompareTarget::Lease(5)
         );
         assert_eq!(
-            convert_target(0, Some(TargetUnion::ModRevision(5))),
+            convert_target(PbTarget::Version, Some(TargetUnion::ModRevision(5))),
             CompareTarget::Version(0)
         );
-        assert_eq!(convert_target(3, None), CompareTarget::Value(Bytes::new()));
+        assert_eq!(
+            convert_target(PbTarget::Value, None),
+            CompareTarget::Value(Bytes::new())
+        );
     }
 
     #[test]
@@ -514,17 +529,17 @@ mod tests {
             ..Default::default()
         };
 
-        assert!(is_serializable(&txn(vec![range_op(true)], vec![])));
+        assert!(is_serializable(&txn(vec![range_op(SERIALIZABLE)], vec![])));
         assert!(is_serializable(&txn(
-            vec![range_op(true)],
-            vec![range_op(true)]
+            vec![range_op(SERIALIZABLE)],
+            vec![range_op(SERIALIZABLE)]
         )));
         assert!(!is_serializable(&txn(
-            vec![range_op(true)],
-            vec![range_op(false)]
+            vec![range_op(SERIALIZABLE)],
+            vec![range_op(LINEARIZABLE)]
         )));
         assert!(!is_serializable(&txn(
-            vec![range_op(true), put_op()],
+            vec![range_op(SERIALIZABLE), put_op()],
             vec![]
         )));
         assert!(!is_serializable(&txn(vec![], vec![])));

@@ -18,7 +18,7 @@ use super::{
     convert,
     lock_queue::{
         LockQueue, QueueEntry, TxnOutcome, compare_create_revision, is_still_subscribed,
-        map_service_error, propose_txn, remove_entry_txn,
+        map_to_lock_service_error, propose_txn, remove_entry_txn,
     },
 };
 use crate::{
@@ -37,7 +37,9 @@ use crate::{
 };
 
 /// The service.
-pub(super) struct ElectionService(pub(super) Api);
+pub(super) struct ElectionService {
+    pub(super) api: Api,
+}
 
 impl ElectionService {
     /// Returns when the caller is the leader. If the caller is already a candidate with another
@@ -53,7 +55,7 @@ impl ElectionService {
             .await?;
         let QueueEntry {
             key,
-            revision,
+            create_revision,
             lease,
             ..
         } = joined.entry.clone();
@@ -68,7 +70,7 @@ impl ElectionService {
                 lease,
                 ..Put::default()
             };
-            let outcome = put_if_created_at(session, put, revision).await?;
+            let outcome = put_if_created_at(session, put, create_revision).await?;
             if !outcome.succeeded {
                 return Err(ApiError::SessionExpired);
             }
@@ -76,11 +78,11 @@ impl ElectionService {
 
         queue.wait_until_first(session, &joined.entry).await?;
         Ok(pb::CampaignResponse {
-            header: Some(self.0.header(joined.header_revision)),
+            header: Some(self.api.header(joined.header_revision)),
             leader: Some(pb::LeaderKey {
                 name: request.name,
                 key,
-                rev: revision,
+                rev: create_revision,
                 lease,
             }),
         })
@@ -104,7 +106,7 @@ impl ElectionService {
             return Err(ApiError::NotElected);
         }
         Ok(pb::ProclaimResponse {
-            header: Some(self.0.header(outcome.revision)),
+            header: Some(self.api.header(outcome.revision)),
         })
     }
 
@@ -118,7 +120,7 @@ impl ElectionService {
             .await?;
         let leader = leader.ok_or(ApiError::NoLeaderElected)?;
         Ok(pb::LeaderResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.api.header(revision)),
             kv: Some(convert::key_value_to_proto(leader)),
         })
     }
@@ -132,7 +134,7 @@ impl ElectionService {
         let leader = request.leader.ok_or(ApiError::NoLeaderKey)?;
         let outcome = propose_txn(session, remove_entry_txn(&leader.key, leader.rev)).await?;
         Ok(pb::ResignResponse {
-            header: Some(self.0.header(outcome.revision)),
+            header: Some(self.api.header(outcome.revision)),
         })
     }
 }
@@ -171,7 +173,8 @@ impl LeaderObserver {
         let session = &self.session;
         let range = self.queue.oldest_entry_range();
         let Some(permit) = &mut self.permit else {
-            let first = self
+            // The first read is linearizable, and is authorized with the caller's token.
+            let revision_and_leader = self
                 .queue
                 .oldest_entry(session, Consistency::Linearizable)
                 .await?;
@@ -180,7 +183,7 @@ impl LeaderObserver {
                 range_end: range.range_end,
             };
             self.permit = Some(WatchPermit::authorize(session, &interest).await?);
-            return Ok(first);
+            return Ok(revision_and_leader);
         };
 
         // This node has applied the changes that it is notified of, so it needs no quorum. The
@@ -192,7 +195,7 @@ impl LeaderObserver {
         if self.auth_changes.changed_before(Some(revision)).await {
             permit.recheck(session).await?;
         }
-        // Extends the token, which the client needs when it reconnects.
+        // Resolving the caller extends the life of its token, which it needs when it reconnects.
         session.caller().await?;
         Ok((revision, result.kvs.pop()))
     }
@@ -249,7 +252,7 @@ fn observe_leaders(
         async move {
             let mut observer = observer?;
             let result = tokio::select! {
-                result = observer.next() => map_service_error(result),
+                result = observer.next() => map_to_lock_service_error(result),
                 () = stop.cancelled() => Err(ProposeError::Stopped.into()),
                 // Another cluster has become the primary, so answer as a standby does.
                 () = node.wait_until_superseded() => Err(ApiError::not_promoted()),
@@ -272,9 +275,9 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Campaign);
-        let session = self.0.session(&request);
-        call.end(map_service_error(
+        let call = self.api.metrics().start_call(Method::Campaign);
+        let session = self.api.session(&request);
+        call.end(map_to_lock_service_error(
             self.campaign(&session, request.into_inner()).await,
         ))
     }
@@ -283,9 +286,9 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::ProclaimRequest>,
     ) -> Result<Response<pb::ProclaimResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Proclaim);
-        let session = self.0.session(&request);
-        call.end(map_service_error(
+        let call = self.api.metrics().start_call(Method::Proclaim);
+        let session = self.api.session(&request);
+        call.end(map_to_lock_service_error(
             self.proclaim(&session, request.into_inner()).await,
         ))
     }
@@ -294,9 +297,9 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<pb::LeaderResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Leader);
-        let session = self.0.session(&request);
-        call.end(map_service_error(
+        let call = self.api.metrics().start_call(Method::Leader);
+        let session = self.api.session(&request);
+        call.end(map_to_lock_service_error(
             self.leader(&session, request.into_inner()).await,
         ))
     }
@@ -305,10 +308,10 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<LeaderStream>, Status> {
-        let session = self.0.session(&request);
+        let session = self.api.session(&request);
         let leaders = observe_leaders(session, LockQueue::new(&request.get_ref().name));
         Ok(Response::new(Box::pin(count_stream(
-            &self.0,
+            &self.api,
             Method::Observe,
             leaders,
         ))))
@@ -318,9 +321,9 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::ResignRequest>,
     ) -> Result<Response<pb::ResignResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Resign);
-        let session = self.0.session(&request);
-        call.end(map_service_error(
+        let call = self.api.metrics().start_call(Method::Resign);
+        let session = self.api.session(&request);
+        call.end(map_to_lock_service_error(
             self.resign(&session, request.into_inner()).await,
         ))
     }

@@ -30,7 +30,9 @@ use crate::{
 };
 
 /// The service.
-pub(crate) struct KvService(pub(super) Api);
+pub(crate) struct KvService {
+    pub(super) api: Api,
+}
 
 impl KvService {
     async fn range(
@@ -43,7 +45,7 @@ impl KvService {
         let (revision, result) = session
             .range_with_claim(claim, &convert::range_from_proto(request)?, consistency)
             .await?;
-        Ok(convert::range_response(self.0.header(revision), result))
+        Ok(convert::range_response(self.api.header(revision), result))
     }
 
     /// The metrics count the call as completed when the stream begins.
@@ -73,7 +75,7 @@ impl KvService {
         let (revision, response) = session
             .propose(Command::Put(convert::put_from_proto(request)))
             .await?;
-        convert::put_response(self.0.header(revision), response)
+        convert::put_response(self.api.header(revision), response)
     }
 
     async fn delete_range(
@@ -86,7 +88,7 @@ impl KvService {
         let command = Command::DeleteRange(convert::delete_range_from_proto(request));
         session.reserve_memory(claim, &command).await?;
         let (revision, response) = session.propose(command).await?;
-        convert::delete_range_response(self.0.header(revision), response)
+        convert::delete_range_response(self.api.header(revision), response)
     }
 
     async fn txn(
@@ -111,7 +113,7 @@ impl KvService {
             session.reserve_memory(claim, &command).await?;
             session.propose(command).await?
         };
-        convert::txn_response(self.0.header(revision), response)
+        convert::txn_response(self.api.header(revision), response)
     }
 
     async fn compact(
@@ -127,13 +129,13 @@ impl KvService {
         let (revision, _) = session
             .propose(convert::compact_from_proto(request))
             .await?;
-        if physical && let Err(error) = self.0.wait_for_physical_compaction().await {
+        if physical && let Err(error) = self.api.wait_for_physical_compaction().await {
             // The compaction itself has succeeded. The space is freed in the background.
             tracing::warn!(%error, "compacted, but not all space has been freed yet");
         }
 
         Ok(pb::CompactionResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.api.header(revision)),
         })
     }
 }
@@ -169,8 +171,8 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Range);
-        let session = self.0.session(&request).with_method(Method::Range);
+        let call = self.api.metrics().start_call(Method::Range);
+        let session = self.api.session(&request).with_method(Method::Range);
         let mut claim = memory_claim(&session, &request);
         let response = call.end(self.range(&session, &mut claim, request.into_inner()).await)?;
         Ok(attach_reservation(response, claim))
@@ -180,8 +182,8 @@ impl Kv for KvService {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Put);
-        let session = self.0.session(&request).with_method(Method::Put);
+        let call = self.api.metrics().start_call(Method::Put);
+        let session = self.api.session(&request).with_method(Method::Put);
         call.end(self.put(&session, request.into_inner()).await)
     }
 
@@ -189,8 +191,8 @@ impl Kv for KvService {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::DeleteRange);
-        let session = self.0.session(&request).with_method(Method::DeleteRange);
+        let call = self.api.metrics().start_call(Method::DeleteRange);
+        let session = self.api.session(&request).with_method(Method::DeleteRange);
         let mut claim = memory_claim(&session, &request);
         let response = call.end(
             self.delete_range(&session, &mut claim, request.into_inner())
@@ -203,8 +205,8 @@ impl Kv for KvService {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let mut call = self.0.metrics().start_call(Method::Txn);
-        let session = self.0.session(&request).with_method(Method::Txn);
+        let mut call = self.api.metrics().start_call(Method::Txn);
+        let session = self.api.session(&request).with_method(Method::Txn);
         let mut claim = memory_claim(&session, &request);
         let result = self
             .txn(&session, &mut claim, &mut call, request.into_inner())
@@ -216,8 +218,8 @@ impl Kv for KvService {
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Compact);
-        let session = self.0.session(&request).with_method(Method::Compact);
+        let call = self.api.metrics().start_call(Method::Compact);
+        let session = self.api.session(&request).with_method(Method::Compact);
         call.end(self.compact(&session, request.into_inner()).await)
     }
 
@@ -227,8 +229,8 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let call = self.0.metrics().start_call(Method::RangeStream);
-        let session = self.0.session(&request).with_method(Method::RangeStream);
+        let call = self.api.metrics().start_call(Method::RangeStream);
+        let session = self.api.session(&request).with_method(Method::RangeStream);
         let mut claim = memory_claim(&session, &request);
 
         let mut response = call.end(

@@ -52,7 +52,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let service = self.0.clone();
-        // Split the request outside the async block, or the future would hold it besides its parts.
+        // Split the request outside the async block, or the future would store it twice.
         let (head, mut body) = request.into_parts();
 
         Box::pin(async move {
@@ -98,10 +98,9 @@ where
 
 /// The message, if a frame contains one that is complete and not compressed.
 fn complete_message(frame: &Bytes) -> Option<Bytes> {
-    let (&[is_compressed, a, b, c, d], message) = frame.split_first_chunk::<PREFIX_BYTES>()?;
-    let is_complete =
-        is_compressed == 0 && u32::from_be_bytes([a, b, c, d]) as usize == message.len();
-    is_complete.then(|| frame.slice(PREFIX_BYTES..))
+    let (&[compressed_flag, length @ ..], message) = frame.split_first_chunk::<PREFIX_BYTES>()?;
+    let is_complete = u32::from_be_bytes(length) as usize == message.len();
+    (compressed_flag == 0 && is_complete).then(|| frame.slice(PREFIX_BYTES..))
 }
 
 /// Decodes a request, passes it to a method of the service, and encodes the response.
@@ -136,7 +135,7 @@ async fn call_unary<'a, In: Message + Default, Out: Message>(
 /// The body of a response.
 #[derive(Default)]
 pub enum UnaryBody {
-    /// Nothing more. The status is in the headers, or has been sent.
+    /// No frames remain. The status is in the headers, or has been sent.
     #[default]
     Empty,
     /// A message, then the status OK.

@@ -35,15 +35,24 @@ const ID_RETRIES_MAX: usize = 10;
 const RENEWALS_MAX: usize = 256;
 
 /// The service.
-pub(super) struct LeaseService(pub(super) Api);
+pub(super) struct LeaseService {
+    pub(super) api: Api,
+}
 
-/// Grants a lease, with a random ID if `id` is 0. Returns the revision, the ID and the TTL in
-/// seconds.
+/// A lease that has just been granted.
+pub(in crate::api) struct GrantedLease {
+    /// The revision of the store at the time of the grant.
+    revision: i64,
+    pub(super) id: i64,
+    ttl_s: i64,
+}
+
+/// Grants a lease, with a random ID if `id` is 0.
 pub(in crate::api) async fn grant_lease(
     session: &Session,
     id: i64,
     ttl_s: i64,
-) -> Result<(i64, i64, i64), ApiError> {
+) -> Result<GrantedLease, ApiError> {
     let choice = if id == 0 {
         IdChoice::Random
     } else {
@@ -52,15 +61,15 @@ pub(in crate::api) async fn grant_lease(
     propose_grant(session, choice, ttl_s).await
 }
 
-/// Grants a lease for a single put of `key`, and returns its ID. The leader revokes it when the
-/// next such lease has replaced it.
+/// Grants an implicit lease, which serves a single put of `key`, and returns its ID. The leader
+/// revokes it once a later put has attached the key to a new implicit lease.
 pub(in crate::api) async fn grant_implicit_lease(
     session: &Session,
     key: &[u8],
     ttl_s: i64,
 ) -> Result<i64, ApiError> {
-    let (_, id, _) = propose_grant(session, IdChoice::ForKey(key), ttl_s).await?;
-    Ok(id)
+    let lease = propose_grant(session, IdChoice::ForKey(key), ttl_s).await?;
+    Ok(lease.id)
 }
 
 /// How the ID of a new lease is chosen.
@@ -90,12 +99,12 @@ async fn check_lease_limit(session: &Session) -> Result<(), ApiError> {
     Err(error)
 }
 
-/// Grants a lease. Returns the revision, the ID and the TTL in seconds.
+/// Grants a lease. If a random ID is already in use, tries another one.
 async fn propose_grant(
     session: &Session,
     choice: IdChoice<'_>,
     ttl_s: i64,
-) -> Result<(i64, i64, i64), ApiError> {
+) -> Result<GrantedLease, ApiError> {
     if session.node().is_at_lease_limit() {
         Box::pin(check_lease_limit(session)).await?;
     }
@@ -117,7 +126,11 @@ async fn propose_grant(
 
         match session.propose(Command::LeaseGrant(grant)).await {
             Ok((revision, CoreResponse::LeaseGrant { id, ttl_s })) => {
-                return Ok((revision, id, ttl_s));
+                return Ok(GrantedLease {
+                    revision,
+                    id,
+                    ttl_s,
+                });
             }
             Ok(_) => return Err(ApiError::UnexpectedResponse),
             Err(ApiError::Refused(Error::LeaseExists)) if is_random && retries < ID_RETRIES_MAX => {
@@ -134,11 +147,11 @@ impl LeaseService {
         session: &Session,
         request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, ApiError> {
-        let (revision, id, ttl) = grant_lease(session, request.id, request.ttl).await?;
+        let lease = grant_lease(session, request.id, request.ttl).await?;
         Ok(pb::LeaseGrantResponse {
-            header: Some(self.0.header(revision)),
-            id,
-            ttl,
+            header: Some(self.api.header(lease.revision)),
+            id: lease.id,
+            ttl: lease.ttl_s,
             error: String::new(),
         })
     }
@@ -151,7 +164,7 @@ impl LeaseService {
         let command = Command::LeaseRevoke(LeaseRevoke { id: request.id });
         let (revision, _) = session.propose(command).await?;
         Ok(pb::LeaseRevokeResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.api.header(revision)),
         })
     }
 
@@ -162,16 +175,16 @@ impl LeaseService {
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
         let ids = [request.id];
         let remaining_ms = session
-            .retry_while_leaderless(|| self.0.node().leases_left_ms(&ids))
+            .retry_while_leaderless(|| self.api.node().leases_left_ms(&ids))
             .await?[0];
-        self.0.require_primary()?;
+        self.api.require_primary()?;
         if request.keys {
             session
                 .authorize(AccessRequest::LeaseKeys(request.id))
                 .await?;
         }
 
-        let (revision, found) = self.0.node().store().with_state(|state| {
+        let (revision, lease_and_keys) = self.api.node().store().with_state(|state| {
             let lease = state.lease(request.id).map(|lifetime| {
                 let keys = state.lease_keys(request.id).filter(|_| request.keys);
                 (lifetime, keys.map(|key| key.to_vec().into()).collect())
@@ -181,12 +194,12 @@ impl LeaseService {
 
         // As in etcd, a TTL of -1 means that the lease does not exist.
         let not_found_response = pb::LeaseTimeToLiveResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.api.header(revision)),
             id: request.id,
             ttl: -1,
             ..pb::LeaseTimeToLiveResponse::default()
         };
-        let (Some((lifetime, keys)), Some(remaining_ms)) = (found, remaining_ms) else {
+        let (Some((lifetime, keys)), Some(remaining_ms)) = (lease_and_keys, remaining_ms) else {
             return Ok(not_found_response);
         };
         Ok(pb::LeaseTimeToLiveResponse {
@@ -200,7 +213,7 @@ impl LeaseService {
     async fn leases(&self, session: &Session) -> Result<pb::LeaseLeasesResponse, ApiError> {
         let (revision, ids) = session.leases().await?;
         Ok(pb::LeaseLeasesResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.api.header(revision)),
             leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),
         })
     }
@@ -234,9 +247,9 @@ async fn keep_alive(
 /// has lost its leader or another cluster has taken over.
 async fn wait_for_stream_end(api: Api, needs_leader: bool) -> ApiError {
     let grace_period = Duration::ZERO;
-    let stopping = api.node().shutdown_token();
+    let shutdown = api.node().shutdown_token();
     tokio::select! {
-        () = stopping.cancelled() => ProposeError::Stopped.into(),
+        () = shutdown.cancelled() => ProposeError::Stopped.into(),
         error = api.wait_until_cut_off(grace_period), if needs_leader => error,
     }
 }
@@ -250,8 +263,8 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::LeaseGrant);
-        let session = self.0.session(&request);
+        let call = self.api.metrics().start_call(Method::LeaseGrant);
+        let session = self.api.session(&request);
         call.end(self.grant(&session, request.into_inner()).await)
     }
 
@@ -259,8 +272,8 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::LeaseRevoke);
-        let session = self.0.session(&request);
+        let call = self.api.metrics().start_call(Method::LeaseRevoke);
+        let session = self.api.session(&request);
         call.end(self.revoke(&session, request.into_inner()).await)
     }
 
@@ -270,10 +283,10 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let session = self.0.session(&request);
+        let session = self.api.session(&request);
         let needs_leader = needs_leader(request.metadata());
         if needs_leader {
-            self.0.require_leader().await?;
+            self.api.require_leader().await?;
         }
 
         let responses = request
@@ -281,7 +294,8 @@ impl Lease for LeaseService {
             .map(move |request| keep_alive(session.clone(), request))
             .buffered(RENEWALS_MAX);
 
-        let stream_end = wait_for_stream_end(self.0.clone(), needs_leader);
+        let stream_end = wait_for_stream_end(self.api.clone(), needs_leader);
+        // The state becomes `None` after the error from `stream_end`, which ends the stream.
         let state = Some((Box::pin(responses), Box::pin(stream_end)));
         let responses = stream::unfold(state, async |state| {
             let (mut responses, mut stream_end) = state?;
@@ -291,7 +305,7 @@ impl Lease for LeaseService {
             }
         });
 
-        let responses = count_stream(&self.0, Method::LeaseKeepAlive, responses);
+        let responses = count_stream(&self.api, Method::LeaseKeepAlive, responses);
         Ok(Response::new(Box::pin(responses)))
     }
 
@@ -299,8 +313,8 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::LeaseTimeToLive);
-        let session = self.0.session(&request);
+        let call = self.api.metrics().start_call(Method::LeaseTimeToLive);
+        let session = self.api.session(&request);
         call.end(self.time_to_live(&session, request.into_inner()).await)
     }
 
@@ -308,7 +322,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::LeaseLeases);
-        call.end(self.leases(&self.0.session(&request)).await)
+        let call = self.api.metrics().start_call(Method::LeaseLeases);
+        call.end(self.leases(&self.api.session(&request)).await)
     }
 }

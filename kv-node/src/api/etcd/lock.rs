@@ -11,14 +11,16 @@ use kv_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use super::lock_queue::{LockQueue, map_service_error};
+use super::lock_queue::{LockQueue, map_to_lock_service_error};
 use crate::api::{
     errors::ApiError,
     request::{calls::Api, session::Session},
 };
 
 /// The service.
-pub(super) struct LockService(pub(super) Api);
+pub(super) struct LockService {
+    pub(super) api: Api,
+}
 
 impl LockService {
     /// Returns when the caller holds the lock.
@@ -37,7 +39,7 @@ impl LockService {
 
     fn lock_response(&self, key: Bytes) -> pb::LockResponse {
         pb::LockResponse {
-            header: Some(self.0.header(self.0.node().store().revision())),
+            header: Some(self.api.header(self.api.node().store().revision())),
             key,
         }
     }
@@ -53,7 +55,7 @@ impl LockService {
         };
         let (revision, _) = session.propose(Command::DeleteRange(delete)).await?;
         Ok(pb::UnlockResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.api.header(revision)),
         })
     }
 }
@@ -64,9 +66,9 @@ impl Lock for LockService {
         &self,
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Lock);
-        let session = self.0.session(&request);
-        call.end(map_service_error(
+        let call = self.api.metrics().start_call(Method::Lock);
+        let session = self.api.session(&request);
+        call.end(map_to_lock_service_error(
             self.lock(&session, request.into_inner()).await,
         ))
     }
@@ -75,9 +77,9 @@ impl Lock for LockService {
         &self,
         request: Request<pb::UnlockRequest>,
     ) -> Result<Response<pb::UnlockResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Unlock);
-        let session = self.0.session(&request);
-        call.end(map_service_error(
+        let call = self.api.metrics().start_call(Method::Unlock);
+        let session = self.api.session(&request);
+        call.end(map_to_lock_service_error(
             self.unlock(&session, request.into_inner()).await,
         ))
     }

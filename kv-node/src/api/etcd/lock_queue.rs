@@ -40,11 +40,12 @@ pub(super) struct LockQueue {
 pub(super) struct QueueEntry {
     /// The participant's key.
     pub(super) key: Bytes,
-    /// The revision at which the key was created. The lowest one is first in the queue.
-    pub(super) revision: i64,
+    /// The entry with the lowest create revision is first in the queue.
+    pub(super) create_revision: i64,
     /// The lease that the key is attached to.
     pub(super) lease: i64,
-    /// Whether the lease was created for this entry, so that its client cannot return to it.
+    /// Whether the node created the lease for this entry. The client does not know that lease, so a
+    /// retry cannot find the entry again.
     pub(super) has_implicit_lease: bool,
 }
 
@@ -62,6 +63,7 @@ impl LockQueue {
         let with_suffix = |suffix: u8| [name, &[suffix]].concat().into();
         LockQueue {
             prefix: with_suffix(b'/'),
+            // The first key after all those with the prefix.
             range_end: with_suffix(b'/' + 1),
         }
     }
@@ -92,7 +94,7 @@ impl LockQueue {
         }
     }
 
-    /// The oldest entry, which holds the lock, and the revision of the store.
+    /// Returns the revision of the store, and the oldest entry, which holds the lock.
     pub(super) async fn oldest_entry(
         &self,
         session: &Session,
@@ -115,8 +117,9 @@ impl LockQueue {
         }
 
         let any_id = 0;
-        let (_revision, lease, _ttl_s) =
-            lease::grant_lease(session, any_id, IMPLICIT_LEASE_TTL_S).await?;
+        let lease = lease::grant_lease(session, any_id, IMPLICIT_LEASE_TTL_S)
+            .await?
+            .id;
         let mut joined = match self.add_entry(session, lease, value).await {
             Ok(joined) => joined,
             Err(error @ ApiError::PrefixQuotaExceeded(_)) => {
@@ -143,8 +146,9 @@ impl LockQueue {
         value: Bytes,
     ) -> Result<JoinOutcome, ApiError> {
         let key = self.key_for_lease(lease);
+        let not_created = 0;
         let txn = Txn {
-            compare: vec![compare_create_revision(&key, 0)],
+            compare: vec![compare_create_revision(&key, not_created)],
             success: vec![Op::Put(Put {
                 key: key.clone(),
                 value,
@@ -166,7 +170,7 @@ impl LockQueue {
             Some((_, Response::Range(RangeResult { kvs, .. }))) => kvs.into_iter().next(),
             _ => None,
         };
-        let (revision, previous_value) = match existing {
+        let (create_revision, previous_value) = match existing {
             Some(kv) => (kv.create_revision, Some(kv.value)),
             None if succeeded => (header_revision, None),
             None => return Err(ApiError::UnexpectedResponse),
@@ -174,7 +178,7 @@ impl LockQueue {
 
         let entry = QueueEntry {
             key,
-            revision,
+            create_revision,
             lease,
             has_implicit_lease: false,
         };
@@ -186,7 +190,7 @@ impl LockQueue {
     }
 
     /// Waits until all earlier participants are gone. If the call is cancelled or fails, the entry
-    /// is removed, unless its client is expected to return to it.
+    /// is removed, unless its client is expected to retry and find it again.
     ///
     /// # Errors
     /// [`ApiError::SessionExpired`] if the entry itself disappears. The entry has been written, so
@@ -236,13 +240,13 @@ impl LockQueue {
         loop {
             let predecessor_range = Range {
                 sort_order: SortOrder::Descend,
-                max_create_revision: entry.revision - 1,
+                max_create_revision: entry.create_revision - 1,
                 ..self.range_by_create_revision()
             };
             let (revision, mut result) = session.range(&predecessor_range, consistency).await?;
             consistency = Consistency::Linearizable;
 
-            if !entry_exists(session, &entry.key, entry.revision) {
+            if !entry_exists(session, &entry.key, entry.create_revision) {
                 return Err(ApiError::SessionExpired);
             }
             let Some(predecessor) = result.kvs.pop() else {
@@ -251,11 +255,10 @@ impl LockQueue {
 
             // Wait until the predecessor or the entry itself is deleted.
             let mut predecessor_changes =
-                subscribe_after(session, predecessor.key.clone(), Bytes::new(), revision)?;
-            let mut entry_changes =
-                subscribe_after(session, entry.key.clone(), Bytes::new(), revision)?;
+                subscribe_to_key(session, predecessor.key.clone(), revision)?;
+            let mut entry_changes = subscribe_to_key(session, entry.key.clone(), revision)?;
             while entry_exists(session, &predecessor.key, predecessor.create_revision)
-                && entry_exists(session, &entry.key, entry.revision)
+                && entry_exists(session, &entry.key, entry.create_revision)
             {
                 let change = tokio::select! {
                     change = predecessor_changes.next() => change,
@@ -284,9 +287,19 @@ impl LockQueue {
 }
 
 /// Whether the key that was created at this revision still exists on this node.
-fn entry_exists(session: &Session, key: &[u8], revision: i64) -> bool {
+fn entry_exists(session: &Session, key: &[u8], create_revision: i64) -> bool {
     let store = session.node().store();
-    store.with_state(|state| state.created(key) == Some(revision))
+    store.with_state(|state| state.created(key) == Some(create_revision))
+}
+
+/// Follows the changes of a single key after a revision.
+fn subscribe_to_key(
+    session: &Session,
+    key: Bytes,
+    revision: i64,
+) -> Result<Subscription, ApiError> {
+    let range_end = Bytes::new();
+    subscribe_after(session, key, range_end, revision)
 }
 
 fn subscribe_after(
@@ -317,14 +330,14 @@ pub(super) fn is_still_subscribed<T>(
 
 /// Converts errors to those that etcd returns from these services: there, they are clients of the
 /// KV service, and the client library drops the gRPC code.
-pub(super) fn map_service_error<T>(result: Result<T, ApiError>) -> Result<T, ApiError> {
-    result.map_err(service_error)
+pub(super) fn map_to_lock_service_error<T>(result: Result<T, ApiError>) -> Result<T, ApiError> {
+    result.map_err(to_lock_service_error)
 }
 
-fn service_error(error: ApiError) -> ApiError {
+fn to_lock_service_error(error: ApiError) -> ApiError {
     match error {
         ApiError::Refused(error) => ApiError::RefusedInLockService(error),
-        ApiError::AfterWrite(error) => service_error(*error).after_write(),
+        ApiError::AfterWrite(error) => to_lock_service_error(*error).after_write(),
         error => error,
     }
 }
@@ -399,7 +412,7 @@ impl Drop for RemoveEntryOnDrop {
         runtime.spawn(async move {
             // Proposed by the node itself, because the caller's permission was checked when it
             // created the entry.
-            let command = Command::Txn(remove_entry_txn(&entry.key, entry.revision));
+            let command = Command::Txn(remove_entry_txn(&entry.key, entry.create_revision));
             let deadline = session.deadline();
             if let Err(error) = session.node().propose(command, deadline).await {
                 tracing::debug!(%error, "cannot remove an entry from a lock queue: it stays until its lease expires");

@@ -46,11 +46,13 @@ const ERASE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The service.
-pub(super) struct MaintenanceService(pub(super) Api);
+pub(super) struct MaintenanceService {
+    pub(super) api: Api,
+}
 
 impl MaintenanceService {
     fn status(&self) -> pb::StatusResponse {
-        let status = self.0.node().status();
+        let status = self.api.node().status();
         // Never 0, because etcdctl 3.6 divides by it.
         let db_size = saturating_i64(status.etcd_db_size_bytes().max(1));
         let mut errors = status.errors;
@@ -59,8 +61,8 @@ impl MaintenanceService {
         }
 
         pb::StatusResponse {
-            header: Some(self.0.header(status.revision)),
-            version: self.0.version().server_version().into(),
+            header: Some(self.api.header(status.revision)),
+            version: self.api.version().server_version().into(),
             db_size,
             leader: status.leader.unwrap_or(0),
             raft_index: status.last_log_index,
@@ -69,7 +71,7 @@ impl MaintenanceService {
             errors,
             db_size_in_use: saturating_i64(status.db_used_bytes),
             is_learner: status.is_learner,
-            storage_version: self.0.version().cluster_version(),
+            storage_version: self.api.version().cluster_version(),
             db_size_quota: saturating_i64(status.quota_bytes),
         }
     }
@@ -89,15 +91,15 @@ impl MaintenanceService {
         let action =
             AlarmAction::try_from(request.action).map_err(|_| MaintenanceError::UnknownAction)?;
         if action != AlarmAction::Get {
-            session.authorize(kv_core::Request::Admin).await?;
+            session.authorize(AccessRequest::Admin).await?;
         }
 
         let alarms = match (action, kind) {
             (AlarmAction::Get, kind) => {
                 session
-                    .retry_while_leaderless(|| self.0.read_barrier())
+                    .retry_while_leaderless(|| self.api.read_barrier())
                     .await?;
-                let mut alarms = self.0.node().alarms();
+                let mut alarms = self.api.node().alarms();
                 alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 alarms
             }
@@ -120,22 +122,22 @@ impl MaintenanceService {
         };
 
         Ok(pb::AlarmResponse {
-            header: Some(self.0.header(self.0.node().store().revision())),
-            alarms: alarms.into_iter().map(alarm_member).collect(),
+            header: Some(self.api.header(self.api.node().store().revision())),
+            alarms: alarms.into_iter().map(alarm_to_proto).collect(),
         })
     }
 
     /// Reads every record up to the revision, and therefore runs on a separate thread. A revision
     /// of 0 or less means the current one.
     async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
-        self.0.node().inner.space.make_room().await;
-        let store = self.0.node().store().clone();
+        self.api.node().inner.space.make_room().await;
+        let store = self.api.node().store().clone();
         let kv_hash = spawn_blocking(move || store.hash_kv(request.revision.max(0)))
             .await
             .map_err(|error| ApiError::Store(error.to_string()))??;
 
         Ok(pb::HashKvResponse {
-            header: Some(self.0.header(self.0.node().store().revision())),
+            header: Some(self.api.header(self.api.node().store().revision())),
             hash: kv_hash.hash,
             compact_revision: kv_hash.compacted,
             hash_revision: kv_hash.revision,
@@ -147,36 +149,36 @@ impl MaintenanceService {
     /// Erases compacted values from all files, and returns their space to the disk. Requests are
     /// served in the meantime.
     async fn defragment(&self, client: ClientKind) -> Result<pb::DefragmentResponse, ApiError> {
-        let _in_flight = self.0.metrics().start_defragmentation();
-        self.0.node().inner.space.make_room().await;
+        let _in_flight = self.api.metrics().start_defragmentation();
+        self.api.node().inner.space.make_room().await;
 
         // A follower may not have applied the compaction that the client has just requested, so
         // catch up first. Without a quorum, the node only erases what it has already compacted.
-        if self.0.node().status().leader.is_some() {
-            let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.read_barrier()).await;
+        if self.api.node().status().leader.is_some() {
+            let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.api.read_barrier()).await;
         }
         // Compacted revisions may still be on their way to the archive.
-        crate::node::archiver::unarchived::wait_for_upload(self.0.node().store()).await;
+        crate::node::archiver::unarchived::wait_for_upload(self.api.node().store()).await;
 
         let erase_result = self.erase_compacted().await;
-        // Scripts disarm the alarm NOSPACE next, and then write at once. The quota check must
-        // already know the new size by then.
-        self.0.node().inner.space.measure_store();
+        // Operators' scripts typically disarm the NOSPACE alarm next, and then write at once. The
+        // quota check must already know the new size by then.
+        self.api.node().inner.space.measure_store();
         erase_result?;
 
         Ok(pb::DefragmentResponse {
-            header: self.header_for_quorate_client(client, self.0.node().store().revision()),
+            header: self.header_for_quorate_client(client, self.api.node().store().revision()),
         })
     }
 
-    /// A header for a response that has none in etcd. Only our client library gets it, because its
-    /// programs can read it.
+    /// A header for a response that has none in etcd. Only Quorate's client library gets it,
+    /// because programs that use the library may read the header.
     fn header_for_quorate_client(
         &self,
         client: ClientKind,
         revision: i64,
     ) -> Option<pb::ResponseHeader> {
-        (client == ClientKind::Quorate).then(|| self.0.header(revision))
+        (client == ClientKind::Quorate).then(|| self.api.header(revision))
     }
 
     /// Erases compacted values. Frees as much space as possible even on failure.
@@ -200,7 +202,7 @@ impl MaintenanceService {
         &self,
         work: fn(&Store) -> Result<T, StoreFault>,
     ) -> Result<T, ApiError> {
-        let store = self.0.node().store().clone();
+        let store = self.api.node().store().clone();
         let result = spawn_blocking(move || work(&store)).await;
         Ok(result.map_err(|error| ApiError::Store(error.to_string()))??)
     }
@@ -218,7 +220,7 @@ impl MaintenanceService {
         client: ClientKind,
         request: pb::MoveLeaderRequest,
     ) -> Result<pb::MoveLeaderResponse, ApiError> {
-        let node = self.0.node();
+        let node = self.api.node();
         let local_id = node.identity().member_id;
         if node.status().leader != Some(local_id) {
             return Err(MaintenanceError::NotLeader.into());
@@ -229,7 +231,7 @@ impl MaintenanceService {
 
         if request.target_id != local_id
             && !node
-                .transfer_leader(request.target_id, self.0.deadline())
+                .transfer_leader(request.target_id, self.api.deadline())
                 .await
         {
             return Err(MaintenanceError::TransferTimedOut.into());
@@ -252,17 +254,17 @@ impl MaintenanceService {
         let error = match action {
             DowngradeAction::Cancel => MaintenanceError::NoDowngrade,
             DowngradeAction::Validate | DowngradeAction::Enable if is_version(&request.version) => {
-                MaintenanceError::DowngradeTarget
+                MaintenanceError::InvalidDowngradeTarget
             }
             DowngradeAction::Validate | DowngradeAction::Enable => {
-                MaintenanceError::DowngradeFormat
+                MaintenanceError::MalformedDowngradeVersion
             }
         };
         Err(error.into())
     }
 }
 
-fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
+fn alarm_to_proto(alarm: Alarm) -> pb::AlarmMember {
     let kind = match alarm.kind {
         AlarmKind::NoSpace => pb::AlarmType::Nospace,
         AlarmKind::Corrupt => pb::AlarmType::Corrupt,
@@ -289,26 +291,26 @@ impl MaintenanceService {
             session.record_rejection(Limit::Backups);
             return Err(ProposeError::TooManyRequests.into());
         };
-        self.0.node().inner.space.make_room().await;
+        self.api.node().inner.space.make_room().await;
 
-        let header = self.0.header(self.0.node().store().revision());
-        let node = self.0.node().clone();
-        let version = self.0.version();
+        let header = self.api.header(self.api.node().store().revision());
+        let node = self.api.node().clone();
+        let version = self.api.version();
         // A standby cluster is seeding until it has copied a full backup of its source.
         let was_seeding = node.is_seeding();
-        let complete_flag = Arc::new(AtomicBool::new(false));
-        let is_complete = complete_flag.clone();
+        let is_complete = Arc::new(AtomicBool::new(false));
+        let is_complete_for_chunks = is_complete.clone();
 
-        let (_, pieces) = backup::stream_from_node(self.0.node()).await;
-        let pieces = pieces.map(move |piece| {
+        let (_position, chunks) = backup::stream_from_node(self.api.node()).await;
+        let chunks = chunks.map(move |chunk| {
             // Moves the permit into the stream, which holds it until it is dropped.
             let _permit = &permit;
             let backup::BackupChunk {
                 bytes,
                 remaining_bytes,
-            } = piece.map_err(ApiError::from)?;
+            } = chunk.map_err(ApiError::from)?;
             if remaining_bytes == 0 {
-                complete_flag.store(true, Ordering::Relaxed);
+                is_complete_for_chunks.store(true, Ordering::Relaxed);
                 let text = format!("A backup of revision {} was taken", header.revision);
                 node.instruments()
                     .timeline()
@@ -331,18 +333,18 @@ impl MaintenanceService {
             }
             Some(Err(Status::from(transport::BACKUP_INCOMPLETE)))
         });
-        let pieces = pieces
+        let chunks = chunks
             .chain(truncation_error.filter_map(std::future::ready))
             .boxed();
 
-        // A member that is joining may have learned only after the first check that authentication
-        // is enabled, and the backup contains all users.
+        // A member that is joining may have learned only now that authentication is enabled, so
+        // authorize the call again: the backup contains all users.
         session.authorize(AccessRequest::Admin).await?;
         // A backup of a standby that is still being seeded would appear complete, but lack keys.
-        if was_seeding || self.0.node().is_seeding() {
+        if was_seeding || self.api.node().is_seeding() {
             return Err(ApiError::not_promoted());
         }
-        Ok(pieces)
+        Ok(chunks)
     }
 }
 
@@ -363,7 +365,7 @@ impl Maintenance for MaintenanceService {
         &self,
         _request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Status);
+        let call = self.api.metrics().start_call(Method::Status);
         let mut response = call.end(Ok(self.status()))?;
         // Adds an empty `downgradeInfo` field to the encoded response.
         response.extensions_mut().insert(NO_DOWNGRADE);
@@ -374,8 +376,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Alarm);
-        let session = self.0.session(&request);
+        let call = self.api.metrics().start_call(Method::Alarm);
+        let session = self.api.session(&request);
         call.end(self.alarm(&session, &request.into_inner()).await)
     }
 
@@ -383,7 +385,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::HashKV);
+        let call = self.api.metrics().start_call(Method::HashKV);
         call.end(self.hash_kv(request.into_inner()).await)
     }
 
@@ -393,8 +395,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let call = self.0.metrics().start_call(Method::Snapshot);
-        let session = self.0.session(&request);
+        let call = self.api.metrics().start_call(Method::Snapshot);
+        let session = self.api.session(&request);
         call.end(MaintenanceService::snapshot(self, &session).await)
     }
 
@@ -402,8 +404,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Defragment);
-        let client = self.0.session(&request).client();
+        let call = self.api.metrics().start_call(Method::Defragment);
+        let client = self.api.session(&request).client();
         call.end(self.defragment(client).await)
     }
 
@@ -411,7 +413,7 @@ impl Maintenance for MaintenanceService {
         &self,
         _request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Hash);
+        let call = self.api.metrics().start_call(Method::Hash);
         call.end(self.hash().await)
     }
 
@@ -419,8 +421,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::MoveLeader);
-        let client = self.0.session(&request).client();
+        let call = self.api.metrics().start_call(Method::MoveLeader);
+        let client = self.api.session(&request).client();
         call.end(self.move_leader(client, request.into_inner()).await)
     }
 
@@ -428,7 +430,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        let call = self.0.metrics().start_call(Method::Downgrade);
+        let call = self.api.metrics().start_call(Method::Downgrade);
         call.end(self.downgrade(request.get_ref()))
     }
 }

@@ -56,11 +56,11 @@ pub(super) const KV_PATH: &str = kv_proto::Service::Kv.prefix();
 
 /// The KV service as tonic serves it, for the JSON gateway.
 pub(super) fn kv_service(api: &Api) -> SizeErrorMapper<KvServer<KvService>> {
-    tonic_kv_server(Arc::new(KvService(api.clone())))
+    tonic_kv_server(Arc::new(KvService { api: api.clone() }))
 }
 
 fn tonic_kv_server(service: Arc<KvService>) -> SizeErrorMapper<KvServer<KvService>> {
-    let limit = service.0.message_bytes_max();
+    let limit = service.api.message_bytes_max();
     let kv = KvServer::from_arc(service).max_decoding_message_size(limit);
     SizeErrorMapper(
         kv.accept_compressed(Gzip)
@@ -70,21 +70,23 @@ fn tonic_kv_server(service: Arc<KvService>) -> SizeErrorMapper<KvServer<KvServic
 
 /// The KV service for gRPC clients, with a fast path that bypasses tonic for most requests.
 pub(super) fn kv_endpoint(api: &Api) -> KvEndpoint {
-    KvEndpoint(Arc::new(KvService(api.clone())))
+    KvEndpoint(Arc::new(KvService { api: api.clone() }))
 }
 
 /// The other services. Requests can be compressed with gzip; the limit applies to the decompressed
 /// message. Unknown paths are left to the fallback of the router that this one is merged into.
 pub(super) fn router(api: &Api) -> axum::Router {
     let limit = api.message_bytes_max();
-    let cluster = ClusterServer::new(ClusterService(api.clone())).max_decoding_message_size(limit);
-    let maintenance =
-        MaintenanceServer::new(MaintenanceService(api.clone())).max_decoding_message_size(limit);
-    let auth = AuthServer::new(AuthService(api.clone())).max_decoding_message_size(limit);
-    let lease = LeaseServer::new(LeaseService(api.clone())).max_decoding_message_size(limit);
-    let lock = LockServer::new(LockService(api.clone())).max_decoding_message_size(limit);
+    let cluster =
+        ClusterServer::new(ClusterService { api: api.clone() }).max_decoding_message_size(limit);
+    let maintenance = MaintenanceServer::new(MaintenanceService { api: api.clone() })
+        .max_decoding_message_size(limit);
+    let auth = AuthServer::new(AuthService { api: api.clone() }).max_decoding_message_size(limit);
+    let lease =
+        LeaseServer::new(LeaseService { api: api.clone() }).max_decoding_message_size(limit);
+    let lock = LockServer::new(LockService { api: api.clone() }).max_decoding_message_size(limit);
     let election =
-        ElectionServer::new(ElectionService(api.clone())).max_decoding_message_size(limit);
+        ElectionServer::new(ElectionService { api: api.clone() }).max_decoding_message_size(limit);
 
     Routes::new(SizeErrorMapper(cluster.accept_compressed(Gzip)))
         .add_service(SizeErrorMapper(auth.accept_compressed(Gzip)))
@@ -136,11 +138,11 @@ fn map_size_error(response: Response<Body>) -> Response<Body> {
     let headers = response.headers();
     let out_of_range = HeaderValue::from(Code::OutOfRange as i32);
     // Errors about revisions have the same code. Only tonic's text begins with "Error,".
-    if headers.get(Status::GRPC_STATUS) == Some(&out_of_range)
+    let is_size_error = headers.get(Status::GRPC_STATUS) == Some(&out_of_range)
         && headers
             .get(Status::GRPC_MESSAGE)
-            .is_some_and(|message| message.as_bytes().starts_with(b"Error,"))
-    {
+            .is_some_and(|message| message.as_bytes().starts_with(b"Error,"));
+    if is_size_error {
         return Status::from(transport::MESSAGE_TOO_LARGE).into_http();
     }
     response

@@ -72,6 +72,7 @@ async fn read_next_piece(
         kvs: kvs.into_iter().map(convert::key_value_to_proto).collect(),
         ..pb::RangeResponse::default()
     };
+    // `is_fetched` is true once all keys of the range have been read.
     let is_last = remaining.is_fetched();
     if is_last {
         response.header = Some(session.header(remaining.header_revision()));

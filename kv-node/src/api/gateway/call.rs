@@ -75,10 +75,13 @@ impl LocalServices {
         match future::select(call, body_failure).await {
             Either::Left((response, body_failure)) => {
                 let mut response = response?;
-                let reservation = response.extensions_mut().remove().map(Extension);
-                let bytes = response.extensions().get();
+                let reservation = response
+                    .extensions_mut()
+                    .remove::<Arc<Reservation>>()
+                    .map(Extension);
+                let size = response.extensions().get::<ResponseBytes>();
                 Ok(CallResponses {
-                    size_bytes: bytes.map_or(0, |ResponseBytes(bytes)| *bytes),
+                    size_bytes: size.map_or(0, |ResponseBytes(bytes)| *bytes),
                     reservation,
                     messages: response.into_inner(),
                     body_failure,

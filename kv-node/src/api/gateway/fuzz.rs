@@ -60,8 +60,10 @@ fn check_stream(method: &MethodDescriptor, body: &[u8]) {
         texts
     };
 
-    let texts = split(body.len().max(1));
-    assert_eq!(split(3), texts);
+    let whole_body_bytes = body.len().max(1);
+    let small_chunk_bytes = 3;
+    let texts = split(whole_body_bytes);
+    assert_eq!(split(small_chunk_bytes), texts);
 
     for text in texts {
         check_message(method, &text);

@@ -128,6 +128,7 @@ pub(super) struct ObjectSplitter {
     /// Number of braces that are open.
     depth: usize,
     in_string: bool,
+    /// Whether the previous byte was a backslash that escapes the next one.
     escaped: bool,
 }
 
@@ -153,6 +154,7 @@ impl ObjectSplitter {
             }
         }
 
+        // No complete object is left, so discard the bytes that have been returned.
         if self.returned_bytes > 0 {
             self.pending = self.pending[self.returned_bytes..].to_vec();
             self.scanned_bytes -= std::mem::take(&mut self.returned_bytes);
@@ -238,8 +240,8 @@ mod tests {
             range_end: vec![0xff, 0xfb].into(),
             limit: 7,
             revision: i64::MAX,
-            sort_order: 2,
-            sort_target: 3,
+            sort_order: pb::range_request::SortOrder::Descend.into(),
+            sort_target: pb::range_request::SortTarget::Mod.into(),
             serializable: true,
             ..Default::default()
         };
@@ -306,12 +308,12 @@ mod tests {
             );
         }
 
-        let both = r#"{"success":[{"request_put":{},"request_range":{}}]}"#;
-        let error = from_json::<pb::TxnRequest>("TxnRequest", both).unwrap_err();
+        let two_operations_in_one = r#"{"success":[{"request_put":{},"request_range":{}}]}"#;
+        let error = from_json::<pb::TxnRequest>("TxnRequest", two_operations_in_one).unwrap_err();
         assert!(error.contains("oneof"), "{error}");
 
-        let deep = r#"{"success":[{"request_txn":"#.repeat(200);
-        assert!(from_json::<pb::TxnRequest>("TxnRequest", &deep).is_err());
+        let deeply_nested = r#"{"success":[{"request_txn":"#.repeat(200);
+        assert!(from_json::<pb::TxnRequest>("TxnRequest", &deeply_nested).is_err());
     }
 
     #[test]
@@ -336,7 +338,7 @@ mod tests {
             events: vec![
                 kv_proto::mvccpb::Event::default(),
                 kv_proto::mvccpb::Event {
-                    r#type: 1,
+                    r#type: kv_proto::mvccpb::event::EventType::Delete.into(),
                     kv: Some(Default::default()),
                     prev_kv: None,
                 },
@@ -350,6 +352,7 @@ mod tests {
 
         let alarm = pb::AlarmMember {
             member_id: 1,
+            // An enum value without a name is written as a number.
             alarm: 9,
         };
         assert_eq!(
@@ -434,6 +437,7 @@ mod tests {
                     sort_target: target,
                     serializable,
                     keys_only,
+                    // An arbitrary value that differs from `revision`.
                     max_create_revision: revision.wrapping_mul(31),
                     ..Default::default()
                 }

@@ -1,7 +1,7 @@
 //! etcd's JSON gateway: the gRPC services as JSON over HTTP, at `POST /v3/…` and `POST /v3beta/…`.
 //!
 //! The gateway calls the same services in this process as gRPC does, including all checks in front
-//! of them, so both give the same responses. It contains no code for single methods: `routes` is
+//! of them, so both give the same responses. It has no code for individual methods: `routes` is
 //! the table of paths, and kv-proto provides the descriptors of the messages.
 //!
 //! | | |
@@ -129,8 +129,8 @@ impl Gateway {
         let body = request.into_body();
         let (requests, body_failure) = if method.is_client_streaming() {
             let limits = BodyLimits {
-                json_bytes: self.json_bytes_max,
-                incomplete_bytes: self.json_bytes_max,
+                json_bytes_max: self.json_bytes_max,
+                incomplete_bytes_max: self.json_bytes_max,
             };
             requests::parse_stream(body, method.input(), limits)
         } else {
@@ -179,10 +179,10 @@ impl Gateway {
         body: Body,
     ) -> Result<Response, Status> {
         let limits = BodyLimits {
-            json_bytes: self.json_bytes_max,
-            // The memory limit for clients counts only the WebSocket message that is arriving, so
-            // earlier ones may leave only a small part of a JSON object in the buffer.
-            incomplete_bytes: SMALL_MESSAGE_BYTES,
+            json_bytes_max: self.json_bytes_max,
+            // The server's memory limit counts only the WebSocket message that is arriving. An
+            // incomplete JSON object from earlier messages is not counted, so it must be small.
+            incomplete_bytes_max: SMALL_MESSAGE_BYTES,
         };
         let (requests, body_failure) = if method.is_client_streaming() {
             requests::parse_stream(body, method.input(), limits)

@@ -33,9 +33,9 @@ pub(super) fn from_message(message: DynamicMessage) -> (RequestStream, BodyFailu
 #[derive(Clone, Copy)]
 pub(super) struct BodyLimits {
     /// Maximum size of a JSON message.
-    pub(super) json_bytes: usize,
+    pub(super) json_bytes_max: usize,
     /// Maximum size of an incomplete message that is buffered until more of the body arrives.
-    pub(super) incomplete_bytes: usize,
+    pub(super) incomplete_bytes_max: usize,
 }
 
 /// The first message of a body that need not end after it.
@@ -110,7 +110,7 @@ impl BodyReader {
             if let Some(text) = self.splitter.next() {
                 return json::read(self.descriptor.clone(), &text).map(Some);
             }
-            if self.splitter.pending_bytes() > self.limits.incomplete_bytes {
+            if self.splitter.pending_bytes() > self.limits.incomplete_bytes_max {
                 return Err(message_too_large());
             }
 
@@ -125,7 +125,7 @@ impl BodyReader {
                         .transpose();
                 }
             }
-            if self.splitter.pending_bytes() > self.limits.json_bytes {
+            if self.splitter.pending_bytes() > self.limits.json_bytes_max {
                 return Err(message_too_large());
             }
         }

@@ -98,7 +98,8 @@ pub(super) async fn unary_response(
     api: &Api,
     source: Source,
 ) -> Result<Response, Status> {
-    // Acquire the permit first, because reading the message encodes it, which allocates memory.
+    // Acquire the permit first: the service encodes its message only when it is read here, which
+    // allocates memory.
     let _permit = api
         .encoding_permits()
         .acquire_for_large_response(source, responses.size_bytes())
@@ -109,7 +110,7 @@ pub(super) async fn unary_response(
 
     let mut text = Vec::new();
     json::write(&message, &mut text)?;
-    // The memory reservation is passed on with the response.
+    // The response carries the reservation, so that the memory stays reserved until it is sent.
     Ok(([(header::CONTENT_TYPE, JSON)], responses.reservation, text).into_response())
 }
 

@@ -9,7 +9,9 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 pub(super) static ROUTES: LazyLock<Routes> = LazyLock::new(Routes::new);
 
 /// The methods by path, with the descriptors of their messages.
-pub(super) struct Routes(BTreeMap<&'static str, MethodDescriptor>);
+pub(super) struct Routes {
+    by_path: BTreeMap<&'static str, MethodDescriptor>,
+}
 
 impl Routes {
     fn new() -> Routes {
@@ -30,18 +32,18 @@ impl Routes {
                 assert!(previous.is_none(), "{path} belongs to two methods");
             }
         }
-        Routes(routes)
+        Routes { by_path: routes }
     }
 
     /// All methods, in the order of their paths.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(super) fn all(&self) -> impl Iterator<Item = &MethodDescriptor> {
-        self.0.values()
+        self.by_path.values()
     }
 
     /// The method at a path, which is given without the common prefix.
     pub(super) fn get(&self, path: &str) -> Option<&MethodDescriptor> {
-        self.0.get(path)
+        self.by_path.get(path)
     }
 }
 
@@ -52,12 +54,12 @@ mod tests {
     #[test]
     fn every_method_has_a_path() {
         let routes = &*ROUTES;
-        let pool = routes.0["kv/range"].parent_pool().clone();
+        let pool = routes.by_path["kv/range"].parent_pool().clone();
         let unrouted: Vec<String> = pool
             .services()
             .filter(|service| service.package_name() != "quorate.peer.v1")
             .flat_map(|service| service.methods().collect::<Vec<_>>())
-            .filter(|method| !routes.0.values().any(|routed| routed == method))
+            .filter(|method| !routes.by_path.values().any(|routed| routed == method))
             .map(|method| method.full_name().to_owned())
             .collect();
 

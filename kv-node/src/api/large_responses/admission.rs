@@ -45,9 +45,9 @@ const MEDIUM_READ_BYTES_MAX: usize = 2 << 20;
 const MEDIUM_LANE_DIVISOR: usize = 4;
 /// How long a request waits at most: Kubernetes' timeout for a list.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// A response that has not moved for this long can be aborted. A client may have to wait for this
-/// twice, at its own turn and at that of a client that does not read, and etcdctl gives up after
-/// 5 s.
+/// A response that has not moved for this long can be aborted. A client may have to wait this long
+/// twice: during its own turn, and during that of a client that does not read. Both waits together
+/// must stay below etcdctl's timeout of 5 s.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the request at the front of the queue checks for stalled responses.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -79,10 +79,10 @@ pub(in crate::api) struct MemoryClaim {
     wait_max: Duration,
     encoding: ResponseEncoding,
     /// The size of the read, when it was last planned.
-    bytes: usize,
+    read_bytes: usize,
     /// At most this many bytes of the read are in memory at a time. It is 0 for an exempt claim,
     /// which therefore never needs a reservation.
-    held_bytes_max: usize,
+    resident_bytes_max: usize,
     /// `None` until memory is reserved, which never happens for a small response.
     reservation: Option<Reservation>,
 }
@@ -102,7 +102,7 @@ impl MemoryClaim {
                 .map(|connection| connection.remote_address),
             wait_max: time_left(headers).map_or(WAIT_MAX, |remaining| remaining.min(WAIT_MAX)),
             encoding,
-            held_bytes_max: usize::MAX,
+            resident_bytes_max: usize::MAX,
             ..MemoryClaim::exempt()
         }
     }
@@ -114,8 +114,8 @@ impl MemoryClaim {
             connection: None,
             wait_max: Duration::ZERO,
             encoding: ResponseEncoding::Binary,
-            bytes: 0,
-            held_bytes_max: 0,
+            read_bytes: 0,
+            resident_bytes_max: 0,
             reservation: None,
         }
     }
@@ -130,7 +130,7 @@ impl MemoryClaim {
 
     /// Declares that no more than this much of the read is in memory at a time.
     pub(in crate::api) fn limit_held_bytes(&mut self, bytes: usize) {
-        self.held_bytes_max = bytes;
+        self.resident_bytes_max = bytes;
     }
 
     /// Adds the reserved memory to the extensions of the response.
@@ -140,12 +140,14 @@ impl MemoryClaim {
         }
     }
 
-    fn held_bytes(&self) -> usize {
-        self.bytes.min(self.held_bytes_max)
+    /// How much of the read is in memory at a time.
+    fn resident_bytes(&self) -> usize {
+        self.read_bytes.min(self.resident_bytes_max)
     }
 
-    fn cost_bytes(&self) -> usize {
-        self.held_bytes().saturating_mul(self.encoding.copies())
+    /// The memory needed to build the response, including all copies.
+    fn required_bytes(&self) -> usize {
+        self.resident_bytes().saturating_mul(self.encoding.copies())
     }
 }
 
@@ -157,16 +159,16 @@ pub(in crate::api) struct MemoryAdmission {
 
 impl MemoryAdmission {
     /// Creates admission control with a budget of `bytes`. The gauge counts waiting requests.
-    pub(in crate::api) fn new(bytes: usize, waiting: Gauge) -> MemoryAdmission {
+    pub(in crate::api) fn new(bytes: usize, waiting_gauge: Gauge) -> MemoryAdmission {
         let medium_bytes = bytes / MEDIUM_LANE_DIVISOR;
         MemoryAdmission {
-            medium: MemoryLane::new(medium_bytes, waiting.clone()),
-            large: MemoryLane::new(bytes - medium_bytes, waiting),
+            medium: MemoryLane::new(medium_bytes, waiting_gauge.clone()),
+            large: MemoryLane::new(bytes - medium_bytes, waiting_gauge),
         }
     }
 
     fn lane(&self, claim: &MemoryClaim) -> &MemoryLane {
-        if claim.bytes <= MEDIUM_READ_BYTES_MAX {
+        if claim.read_bytes <= MEDIUM_READ_BYTES_MAX {
             &self.medium
         } else {
             &self.large
@@ -183,10 +185,10 @@ impl MemoryAdmission {
         claim: &mut MemoryClaim,
         bytes: usize,
     ) -> Result<(), ApiError> {
-        claim.bytes = bytes;
+        claim.read_bytes = bytes;
         if let Some(reservation) = &claim.reservation {
-            reservation.resize(claim.cost_bytes());
-        } else if Reservation::is_needed(claim.held_bytes()) {
+            reservation.resize(claim.required_bytes());
+        } else if Reservation::is_needed(claim.resident_bytes()) {
             claim.reservation = Some(
                 self.lane(claim)
                     .try_reserve(claim)
@@ -214,16 +216,16 @@ impl MemoryAdmission {
 struct MemoryLane {
     capacity_bytes: usize,
     pool: Room,
-    freed: Arc<Notify>,
-    /// The pool counts a response as half of its size at most, so that a slow client leaves memory
-    /// for others. Responses that are larger than that are built one at a time.
-    oversized: Arc<Semaphore>,
+    memory_freed: Arc<Notify>,
+    /// The pool charges a response at most half of the pool's capacity, so that a slow client
+    /// leaves memory for others. This semaphore lets larger responses be built only one at a time.
+    oversized_semaphore: Arc<Semaphore>,
     /// Lets one request per connection and client wait for `queue_front`. The client is part of the
     /// key, because a connection from a balancer carries many clients.
     by_connection: KeyedQueues<(Option<SocketAddr>, Source)>,
     /// Has one permit. Its holder is the next request to get memory.
     queue_front: FairSemaphore,
-    waiting: AtomicUsize,
+    waiting_count: AtomicUsize,
     waiting_gauge: Gauge,
 }
 
@@ -232,37 +234,37 @@ impl MemoryLane {
         MemoryLane {
             capacity_bytes,
             pool: Room::new(capacity_bytes, STALL_TIMEOUT),
-            freed: Arc::default(),
-            oversized: Arc::new(Semaphore::new(1)),
+            memory_freed: Arc::default(),
+            oversized_semaphore: Arc::new(Semaphore::new(1)),
             by_connection: KeyedQueues::default(),
             queue_front: FairSemaphore::with_permits(1),
-            waiting: AtomicUsize::new(0),
+            waiting_count: AtomicUsize::new(0),
             waiting_gauge,
         }
     }
 
     fn is_oversized(&self, claim: &MemoryClaim) -> bool {
-        claim.cost_bytes() > self.capacity_bytes / 2
+        claim.required_bytes() > self.capacity_bytes / 2
     }
 
     fn try_allocate(&self, claim: &MemoryClaim) -> Option<Place> {
         let peer = claim.source.normalized().peer;
         self.pool.place(
             peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
-            claim.cost_bytes(),
+            claim.required_bytes(),
         )
     }
 
     /// Reserves memory without waiting, unless other requests are queued or the claim is oversized.
     fn try_reserve(&self, claim: &MemoryClaim) -> Option<Reservation> {
-        if self.waiting.load(Relaxed) > 0 || self.is_oversized(claim) {
+        if self.waiting_count.load(Relaxed) > 0 || self.is_oversized(claim) {
             return None;
         }
         let oversized_permit = None;
         Some(Reservation::new(
             self.try_allocate(claim)?,
             oversized_permit,
-            self.freed.clone(),
+            self.memory_freed.clone(),
         ))
     }
 
@@ -275,36 +277,38 @@ impl MemoryLane {
         .await;
         let _front_permit = self.queue_front.acquire(claim.source).await;
         let oversized_permit = if self.is_oversized(claim) {
-            Some(acquire_permit(self.oversized.clone()).await)
+            Some(acquire_permit(self.oversized_semaphore.clone()).await)
         } else {
             None
         };
 
         loop {
             if let Some(allocation) = self.try_allocate(claim) {
-                return Reservation::new(allocation, oversized_permit, self.freed.clone());
+                return Reservation::new(allocation, oversized_permit, self.memory_freed.clone());
             }
             // Poll, because no event signals that a response has stalled.
-            let _ = timeout(STALL_CHECK_INTERVAL, self.freed.notified()).await;
+            let _ = timeout(STALL_CHECK_INTERVAL, self.memory_freed.notified()).await;
         }
     }
 }
 
 /// Counts a request as waiting until it is dropped.
-struct WaitingGuard<'a>(&'a MemoryLane);
+struct WaitingGuard<'a> {
+    lane: &'a MemoryLane,
+}
 
 impl WaitingGuard<'_> {
     fn new(lane: &MemoryLane) -> WaitingGuard<'_> {
-        lane.waiting.fetch_add(1, Relaxed);
+        lane.waiting_count.fetch_add(1, Relaxed);
         lane.waiting_gauge.increment(1);
-        WaitingGuard(lane)
+        WaitingGuard { lane }
     }
 }
 
 impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Relaxed);
-        self.0.waiting_gauge.decrement(1);
+        self.lane.waiting_count.fetch_sub(1, Relaxed);
+        self.lane.waiting_gauge.decrement(1);
     }
 }
 
@@ -324,6 +328,7 @@ mod tests {
         MemoryAdmission::new(64 * MB, Gauge::noop())
     }
 
+    /// The claim of a client at `10.0.0.{host}`, on its connection from this port.
     fn claim(host: u8, port: u16) -> MemoryClaim {
         let address = IpAddr::from([10, 0, 0, host]);
         let source = Source {
@@ -400,9 +405,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_with_many_requests_delays_others_by_one() {
-        for other in [claim(1, 2), claim(2, 1)] {
+        let other_connection = claim(1, 2);
+        let other_client = claim(2, 1);
+        for other in [other_connection, other_client] {
             let admission = admission();
-            let held = [
+            let admitted = [
                 admitted_claim(&admission, LIST_BYTES),
                 admitted_claim(&admission, LIST_BYTES),
             ];
@@ -411,7 +418,7 @@ mod tests {
                 .collect();
             let other = start_waiting(&admission, other, LIST_BYTES);
 
-            drop(held);
+            drop(admitted);
             let served: Vec<_> = greedy
                 .iter_mut()
                 .filter_map(FutureExt::now_or_never)
@@ -438,7 +445,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_ends_with_the_deadline_or_the_limit() {
         let admission = admission();
-        let held = [
+        let admitted = [
             admitted_claim(&admission, LIST_BYTES),
             admitted_claim(&admission, LIST_BYTES),
         ];
@@ -475,7 +482,7 @@ mod tests {
             );
         }
 
-        drop((start_waiting(&admission, claim(1, 1), LIST_BYTES), held));
+        drop((start_waiting(&admission, claim(1, 1), LIST_BYTES), admitted));
         // Requests that have left the queue do not block others.
         admitted_claim(&admission, LIST_BYTES);
     }

@@ -22,8 +22,8 @@ const LARGE_RESPONSE_BYTES: usize = 256 << 10;
 /// Beyond this number of clients, idle ones are forgotten.
 const CLIENTS_MAX: usize = 1024;
 
-/// Limits who can occupy a core. All clients behind one proxy share a single permit, because their
-/// addresses are only claimed.
+/// A semaphore that gives each client at most one permit at a time. All clients behind one proxy
+/// share a single permit, because the addresses that a proxy reports cannot be verified.
 pub(super) struct FairSemaphore {
     global: Arc<Semaphore>,
     by_peer: KeyedQueues<Source>,
@@ -54,8 +54,8 @@ impl FairSemaphore {
         }
     }
 
-    /// Waits for a permit if a response is large: for earlier requests of the same client, and then
-    /// for at most one of each other client.
+    /// Acquires a permit if a response is large. The request waits for earlier requests of the same
+    /// client, and then for at most one request of each other client.
     pub(super) async fn acquire_for_large_response(
         &self,
         source: Source,
@@ -76,7 +76,7 @@ impl FairSemaphore {
         };
 
         // Always in this order, to avoid deadlocks. The semaphore that all clients share comes
-        // last, so that nobody holds it while waiting.
+        // last, so that no request holds it while waiting.
         let client_permit = acquire_permit(self.by_client.get_or_create(client)).await;
         let peer_permit = acquire_permit(self.by_peer.get_or_create(peer)).await;
         FairPermit {
@@ -107,7 +107,8 @@ impl<K> Default for KeyedQueues<K> {
 
 impl<K: Eq + Hash> KeyedQueues<K> {
     fn get_or_create(&self, key: K) -> Arc<Semaphore> {
-        self.get_or_create_with_permits(key, 1)
+        let permits = 1;
+        self.get_or_create_with_permits(key, permits)
     }
 
     pub(super) fn get_or_create_with_permits(&self, key: K, permits: usize) -> Arc<Semaphore> {
@@ -135,6 +136,7 @@ mod tests {
 
     use super::*;
 
+    /// The arguments are the last bytes of the addresses. `client` is `None` without a proxy.
     fn source(peer: u8, client: Option<u8>) -> Source {
         let address = |last| IpAddr::from(Ipv4Addr::new(10, 0, 0, last));
         Source {
@@ -156,6 +158,7 @@ mod tests {
             assert!(waiting.now_or_never().is_none());
         }
 
+        // Another client waits only for the permit that is in use.
         let mut next = Box::pin(semaphore.acquire(source(2, None)));
         assert!((&mut next).now_or_never().is_none());
         drop(first);
@@ -164,6 +167,7 @@ mod tests {
                 .expect("the other client has waited for one turn"),
         );
 
+        // The same holds after the greedy client has received its next permit.
         let (permit, ..) =
             tokio::time::timeout(Duration::from_secs(5), futures::future::select_all(greedy))
                 .await

@@ -10,7 +10,7 @@ const UNRESERVED_KEYS_MAX: usize = 4;
 
 /// Whether a command can return more than a few keys, whatever the store contains.
 pub(in crate::api) fn may_return_many_keys(command: &Command) -> bool {
-    weigh_command(command, &key_count_max) > UNRESERVED_KEYS_MAX
+    returned_size_of_command(command, &key_count_max) > UNRESERVED_KEYS_MAX
 }
 
 /// The largest number of keys that a range can return.
@@ -32,44 +32,44 @@ pub(in crate::api) fn memory_bytes(store: &Store, caller: &Caller, command: &Com
         return 0;
     }
 
-    weigh_command(command, &|range| {
+    returned_size_of_command(command, &|range| {
         store.with_state(|state| state.plan(range).map_or(0, |plan| plan.memory_bytes()))
     })
 }
 
-/// Sums `weight`, a number of keys or of bytes, over the ranges that a command returns. Of the two
-/// branches of a transaction, the heavier one counts.
-fn weigh_command(command: &Command, weight: &dyn Fn(&Range) -> usize) -> usize {
+/// Sums `range_size`, a number of keys or of bytes, over the ranges that a command returns. Of the
+/// two branches of a transaction, the larger one counts.
+fn returned_size_of_command(command: &Command, range_size: &dyn Fn(&Range) -> usize) -> usize {
     match command {
-        Command::DeleteRange(delete) => weigh_delete(delete, weight),
-        Command::Txn(txn) => weigh_txn(txn, weight),
+        Command::DeleteRange(delete) => returned_size_of_delete(delete, range_size),
+        Command::Txn(txn) => returned_size_of_txn(txn, range_size),
         // A put returns at most one key, so it never waits for memory.
         _ => 0,
     }
 }
 
-fn weigh_txn(txn: &Txn, weight: &dyn Fn(&Range) -> usize) -> usize {
-    let weigh_branch = |ops: &[Op]| {
+fn returned_size_of_txn(txn: &Txn, range_size: &dyn Fn(&Range) -> usize) -> usize {
+    let size_of_branch = |ops: &[Op]| {
         ops.iter()
-            .map(|op| weigh_op(op, weight))
+            .map(|op| returned_size_of_op(op, range_size))
             .fold(0, usize::saturating_add)
     };
-    weigh_branch(&txn.success).max(weigh_branch(&txn.failure))
+    size_of_branch(&txn.success).max(size_of_branch(&txn.failure))
 }
 
-fn weigh_op(op: &Op, weight: &dyn Fn(&Range) -> usize) -> usize {
+fn returned_size_of_op(op: &Op, range_size: &dyn Fn(&Range) -> usize) -> usize {
     match op {
-        Op::Range(range) if !range.count_only => weight(range),
-        Op::Put(put) if put.prev_kv => weight(&unlimited_range(&put.key, &Bytes::new())),
+        Op::Range(range) if !range.count_only => range_size(range),
+        Op::Put(put) if put.prev_kv => range_size(&unlimited_range(&put.key, &Bytes::new())),
         Op::Range(_) | Op::Put(_) => 0,
-        Op::DeleteRange(delete) => weigh_delete(delete, weight),
-        Op::Txn(inner) => weigh_txn(inner, weight),
+        Op::DeleteRange(delete) => returned_size_of_delete(delete, range_size),
+        Op::Txn(inner) => returned_size_of_txn(inner, range_size),
     }
 }
 
-fn weigh_delete(delete: &DeleteRange, weight: &dyn Fn(&Range) -> usize) -> usize {
+fn returned_size_of_delete(delete: &DeleteRange, range_size: &dyn Fn(&Range) -> usize) -> usize {
     if delete.prev_kv {
-        weight(&unlimited_range(&delete.key, &delete.range_end))
+        range_size(&unlimited_range(&delete.key, &delete.range_end))
     } else {
         0
     }
@@ -100,32 +100,43 @@ mod tests {
         let may_return_many =
             |success, failure| may_return_many_keys(&Command::Txn(txn(success, failure)));
         let get_one = || Op::Range(unlimited_range(&"a".into(), &Bytes::new()));
-        let list = |limit, count_only| {
+        let count = || {
             vec![Op::Range(Range {
-                limit,
-                count_only,
+                count_only: true,
                 ..unlimited_range(&"a".into(), &"b".into())
             })]
         };
-        let delete = |prev_kv| DeleteRange {
+        let list_with_limit = |limit| {
+            vec![Op::Range(Range {
+                limit,
+                ..unlimited_range(&"a".into(), &"b".into())
+            })]
+        };
+        let delete = || DeleteRange {
             key: "a".into(),
             range_end: "b".into(),
-            prev_kv,
+            prev_kv: false,
+        };
+        let delete_with_prev_kv = || DeleteRange {
+            prev_kv: true,
+            ..delete()
         };
 
         assert!(!may_return_many(vec![get_one(); 4], vec![get_one(); 4]));
-        assert!(!may_return_many(list(1, false), list(0, true)));
-        assert!(!may_return_many_keys(&Command::DeleteRange(delete(false))));
+        assert!(!may_return_many(list_with_limit(1), count()));
+        assert!(!may_return_many_keys(&Command::DeleteRange(delete())));
 
-        assert!(may_return_many_keys(&Command::DeleteRange(delete(true))));
+        assert!(may_return_many_keys(&Command::DeleteRange(
+            delete_with_prev_kv()
+        )));
         assert!(may_return_many(vec![], vec![get_one(); 5]));
-        assert!(may_return_many(list(-1, false), vec![]));
+        assert!(may_return_many(list_with_limit(-1), vec![]));
         assert!(may_return_many(
-            vec![get_one(), Op::Txn(txn(vec![], list(4, false)))],
+            vec![get_one(), Op::Txn(txn(vec![], list_with_limit(4)))],
             vec![]
         ));
         assert!(may_return_many(
-            vec![Op::DeleteRange(delete(true)); 2],
+            vec![Op::DeleteRange(delete_with_prev_kv()); 2],
             vec![]
         ));
     }

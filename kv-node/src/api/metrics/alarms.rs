@@ -8,9 +8,13 @@ use parking_lot::Mutex;
 
 const ALARMS: &str = "etcd_debugging_server_alarms";
 
-/// The members and alarms that have been shown. Their series stay, with 0 once the alarm has ended.
+/// A gauge for each member and alarm.
 #[derive(Default)]
-pub(super) struct AlarmGauges(Mutex<BTreeSet<(u64, &'static str)>>);
+pub(super) struct AlarmGauges {
+    /// The member ID and alarm name of each series so far. A series remains, with the value 0,
+    /// after its alarm is cleared.
+    exported: Mutex<BTreeSet<(u64, &'static str)>>,
+}
 
 /// etcd's name of an alarm.
 pub(super) fn alarm_name(kind: AlarmKind) -> &'static str {
@@ -33,7 +37,7 @@ impl AlarmGauges {
             .map(|alarm| (alarm.member_id, alarm_name(alarm.kind)))
             .collect();
 
-        let mut exported = self.0.lock();
+        let mut exported = self.exported.lock();
         exported.extend(&raised);
         for alarm @ (member, kind) in exported.iter() {
             let series =

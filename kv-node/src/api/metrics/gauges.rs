@@ -97,6 +97,7 @@ impl NodeGauges {
         self.log_written_bytes.set(log.written_bytes as f64);
 
         self.store_bytes.set(status.db_size_bytes as f64);
+        // The size on disk or the bytes in use, whichever is larger.
         self.db_total_bytes.set(status.etcd_db_size_bytes() as f64);
         self.db_in_use_bytes.set(status.db_used_bytes as f64);
         set_flag(&self.store_damaged, node.store().damage().is_some());

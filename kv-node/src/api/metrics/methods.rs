@@ -42,7 +42,7 @@ pub(in crate::api) fn code_name(code: Code) -> &'static str {
 pub(super) struct GrpcMetrics {
     counters: Vec<MethodCounters>,
     /// Transactions that only read are timed separately from those that write.
-    read_only_txns: RequestDurations,
+    read_only_txn_durations: RequestDurations,
 }
 
 impl GrpcMetrics {
@@ -54,20 +54,20 @@ impl GrpcMetrics {
             counters: methods
                 .map(|method| MethodCounters::new(method, durations(method)))
                 .collect(),
-            read_only_txns: RequestDurations::read_only_txn(),
+            read_only_txn_durations: RequestDurations::read_only_txn(),
         }
     }
 
     /// Counts a call as started. Its code is `Canceled` unless [`UnaryCall::end`] is called: when a
     /// client goes away, the future of its request is dropped.
     pub(super) fn start(&self, method: Method) -> UnaryCall<'_> {
-        let method = self.counters_for(method);
+        let counters = self.counters_for(method);
         UnaryCall {
-            methods: self,
-            method,
-            request_durations: method.request_durations.as_ref(),
+            grpc_metrics: self,
+            counters,
+            request_durations: counters.request_durations.as_ref(),
             code: Code::Cancelled,
-            started_at: method.start(),
+            started_at: counters.start(),
         }
     }
 
@@ -80,13 +80,13 @@ struct MethodCounters {
     started: Counter,
     handled: [Counter; CODE_NAMES.len()],
     /// The gRPC histogram of the method; `None` without `--metrics extensive`.
-    durations: Option<Histogram>,
+    grpc_durations: Option<Histogram>,
     /// Its series of `etcd_server_request_duration_seconds`; `None` if etcd has none for it.
     request_durations: Option<RequestDurations>,
 }
 
 impl MethodCounters {
-    fn new(method: Method, durations: Option<Histogram>) -> MethodCounters {
+    fn new(method: Method, grpc_durations: Option<Histogram>) -> MethodCounters {
         let request_durations = RequestDurations::for_method(method);
         let service = method.service();
         let kind = method.kind().name();
@@ -107,7 +107,7 @@ impl MethodCounters {
         MethodCounters {
             started,
             handled,
-            durations,
+            grpc_durations,
             request_durations,
         }
     }
@@ -120,7 +120,7 @@ impl MethodCounters {
 
     fn end(&self, code: Code, started_at: Instant) {
         self.handled[code as usize].increment(1);
-        if let Some(durations) = &self.durations {
+        if let Some(durations) = &self.grpc_durations {
             durations.record(started_at.elapsed());
         }
     }
@@ -128,8 +128,8 @@ impl MethodCounters {
 
 /// A gRPC call in progress.
 pub(in crate::api) struct UnaryCall<'a> {
-    methods: &'a GrpcMetrics,
-    method: &'a MethodCounters,
+    grpc_metrics: &'a GrpcMetrics,
+    counters: &'a MethodCounters,
     request_durations: Option<&'a RequestDurations>,
     code: Code,
     started_at: Instant,
@@ -138,7 +138,7 @@ pub(in crate::api) struct UnaryCall<'a> {
 impl UnaryCall<'_> {
     /// Measures the call as a transaction that only reads.
     pub(in crate::api) fn mark_read_only(&mut self) {
-        self.request_durations = Some(&self.methods.read_only_txns);
+        self.request_durations = Some(&self.grpc_metrics.read_only_txn_durations);
     }
 
     /// Converts the result to a response and records its code.
@@ -154,9 +154,10 @@ impl UnaryCall<'_> {
 
 impl Drop for UnaryCall<'_> {
     fn drop(&mut self) {
-        self.method.end(self.code, self.started_at);
-        if let Some(requests) = self.request_durations {
-            requests.record(self.started_at, self.code == Code::Ok);
+        self.counters.end(self.code, self.started_at);
+        if let Some(durations) = self.request_durations {
+            let succeeded = self.code == Code::Ok;
+            durations.record(self.started_at, succeeded);
         }
     }
 }
@@ -180,8 +181,8 @@ impl StreamCall {
 
     /// Counts the stream as ended. Must be called once.
     pub(in crate::api) fn end(&self, code: Code) {
-        let method = self.api.metrics().methods.counters_for(self.method);
-        method.end(code, self.started_at);
+        let counters = self.api.metrics().methods.counters_for(self.method);
+        counters.end(code, self.started_at);
     }
 }
 

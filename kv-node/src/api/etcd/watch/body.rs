@@ -2,8 +2,8 @@
 //!
 //! tonic would copy each response into a buffer of the stream, and h2 would queue hundreds of
 //! kilobytes more. Here, a frame is only made when the connection has written the earlier ones, and
-//! large frames are slices of shared bytes. So a client that does not read holds little, and events
-//! wait in the stream's queue, from where they leave in fewer and larger responses.
+//! large frames are slices of shared bytes. A client that does not read therefore uses little
+//! memory: its events wait in the stream's queue, and are later sent in fewer, larger responses.
 
 use std::{
     collections::VecDeque,
@@ -50,16 +50,17 @@ pub(super) struct ResponseBatch {
 pub(super) struct WatchBody {
     /// `None` after the end.
     batches: Option<BoxStream<'static, Result<ResponseBatch, Status>>>,
+    /// The responses that are being sent.
     batch: ResponseBatch,
     /// How many events of the first response have been encoded; `None` if it has not begun.
-    encoded_events: Option<usize>,
+    encoded_event_count: Option<usize>,
     /// Encoded events that are in no frame yet.
     pending_slice: Bytes,
     encoder: EventEncoder,
     /// Records each frame of a lagging watch, so that new writes yield to such watches.
     priority: Arc<WatchPriority>,
     /// Tells the server the size of each response, for its memory limit.
-    next_message: NextMessageSize,
+    next_message_size: NextMessageSize,
     unwritten: Arc<UnwrittenFrames>,
 }
 
@@ -117,7 +118,7 @@ impl WatchBody {
         batches: BoxStream<'static, Result<ResponseBatch, Status>>,
         encoder: EventEncoder,
         priority: Arc<WatchPriority>,
-        next_message: NextMessageSize,
+        next_message_size: NextMessageSize,
     ) -> WatchBody {
         WatchBody {
             batches: Some(batches),
@@ -125,26 +126,27 @@ impl WatchBody {
                 responses: VecDeque::new(),
                 is_lagging: false,
             },
-            encoded_events: None,
+            encoded_event_count: None,
             pending_slice: Bytes::new(),
             encoder,
             priority,
-            next_message,
+            next_message_size,
             unwritten: Arc::default(),
         }
     }
 
     /// The next data, or the status that ends the stream.
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
-        // `batches` is never left pending while a frame is returned. A pending `batches` may be
-        // waiting for a lock, and would block other streams that need the lock if this client
-        // stopped reading.
+        // Return no frame while `batches` is pending, because it may be queued for a lock. If the
+        // client then stopped reading, it would not be polled again, and would block other streams
+        // that need the lock.
         while self.batch.responses.is_empty() {
             ready!(self.unwritten.poll_below(REFILL_THRESHOLD_FRAMES, context));
             let next = match &mut self.batches {
                 Some(batches) => ready!(batches.poll_next_unpin(context)),
                 None => None,
             };
+            // When there are no more batches, the stream ends with the status OK.
             self.batch = next.unwrap_or_else(|| Err(Status::ok("")))?;
         }
 
@@ -162,28 +164,32 @@ impl WatchBody {
         while buffer.len() < COALESCED_FRAME_BYTES
             && let Some(response) = self.batch.responses.front()
         {
-            match self.encoded_events {
+            match self.encoded_event_count {
                 // The server can refuse a large response for lack of memory, so such a response
                 // must begin a frame.
                 None if response.encoded_bytes > SMALL_MESSAGE_BYTES && !buffer.is_empty() => break,
+                // Begin the response.
                 None => {
                     encode_response_head(response, &mut buffer)?;
-                    self.next_message
+                    self.next_message_size
                         .announce(PREFIX_BYTES + response.encoded_bytes);
-                    self.encoded_events = Some(0);
+                    self.encoded_event_count = Some(0);
                 }
-                Some(encoded) if self.pending_slice.is_empty() => {
+                // Encode its next events.
+                Some(encoded_count) if self.pending_slice.is_empty() => {
                     let (slice, count) = self
                         .encoder
-                        .encode(response.view, &response.events[encoded..]);
+                        .encode(response.profile, &response.events[encoded_count..]);
                     self.pending_slice = slice;
-                    self.encoded_events = Some(encoded + count);
+                    self.encoded_event_count = Some(encoded_count + count);
                 }
+                // Copy a small slice, which is cheaper than a separate frame.
                 Some(_) if self.pending_slice.len() < SLICE_BYTES_MIN => {
                     buffer.extend_from_slice(&std::mem::take(&mut self.pending_slice));
                 }
                 // A large slice gets frames of its own, after the bytes that were copied so far.
                 Some(_) if !buffer.is_empty() => break,
+                // Send the large slice without copying it, in frames of limited size.
                 Some(_) => {
                     let data = self
                         .pending_slice
@@ -199,16 +205,16 @@ impl WatchBody {
 
     fn pop_finished_response(&mut self) {
         if self.pending_slice.is_empty()
-            && self.encoded_events == Some(self.batch.responses[0].events.len())
+            && self.encoded_event_count == Some(self.batch.responses[0].events.len())
         {
             self.batch.responses.pop_front();
             self.pending_slice = Bytes::new();
-            self.encoded_events = None;
+            self.encoded_event_count = None;
         }
     }
 }
 
-/// Writes a response up to its events.
+/// Writes the gRPC prefix of a response, and all its fields except the events.
 fn encode_response_head(response: &PendingResponse, data: &mut Vec<u8>) -> Result<(), Status> {
     let length =
         u32::try_from(response.encoded_bytes).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
@@ -265,7 +271,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::api::etcd::watch::encoding::{WatchView, tests::put_event};
+    use crate::api::etcd::watch::encoding::{EncodingProfile, tests::put_event};
 
     fn response_with_value_sizes(watch_id: i64, sizes: &[usize]) -> PendingResponse {
         let events = (0..)
@@ -275,7 +281,7 @@ mod tests {
             watch_id,
             ..Default::default()
         };
-        PendingResponse::new(head, WatchView::default(), events.collect())
+        PendingResponse::new(head, EncodingProfile::default(), events.collect())
     }
 
     fn watch_body(responses: VecDeque<PendingResponse>) -> WatchBody {

@@ -3,8 +3,8 @@
 //! The events of a response are its last field, so their bytes do not depend on the rest of it.
 //! Successive events of a watch are encoded into one buffer, a *run*, and the latest runs are kept.
 //! Other watches of the same keys send slices of them, however their events are divided into
-//! responses. A buffer for each event would not do: every slice is a frame of HTTP/2, which costs
-//! both sides more than copying several kilobytes.
+//! responses. A buffer for each event would be slower: every slice becomes an HTTP/2 frame, which
+//! costs both sides more than copying several kilobytes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use kv_core::{Record, Revision};
 use kv_proto::mvccpb::{self, event::EventType};
 use parking_lot::Mutex;
-use prost::encoding::message as field;
+use prost::encoding::message as message_field;
 
 use crate::{
     api::{etcd::convert, server::SMALL_MESSAGE_BYTES},
@@ -32,21 +32,21 @@ const RUNS_BYTES_MAX: usize = 4 << 20;
 /// Approximate memory use of a run, without its events.
 const RUN_OVERHEAD_BYTES: usize = 256;
 
-/// What the watches that can share runs have in common.
+/// What determines the encoded events of a watch. Watches with the same profile can share runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct WatchView {
+pub(super) struct EncodingProfile {
     /// Whether events include the previous value of their key (`prev_kv`).
     with_previous: bool,
-    /// A hash of the keys and filters. A collision only makes it less likely that a run fits.
+    /// A hash of the keys and filters. A collision is harmless: it only causes cache misses.
     selection_hash: u64,
 }
 
-impl WatchView {
-    pub(super) fn from_spec(spec: &WatchSpec) -> WatchView {
+impl EncodingProfile {
+    pub(super) fn from_spec(spec: &WatchSpec) -> EncodingProfile {
         let mut hasher = DefaultHasher::new();
         (&spec.interest.key, &spec.interest.range_end).hash(&mut hasher);
         (spec.filter.no_put, spec.filter.no_delete).hash(&mut hasher);
-        WatchView {
+        EncodingProfile {
             with_previous: spec.previous,
             selection_hash: hasher.finish(),
         }
@@ -78,7 +78,7 @@ impl WatchView {
     /// The bytes that an event adds to a response.
     pub(super) fn encoded_len(self, event: &Event) -> usize {
         event.encoded_len(self.with_previous, || {
-            field::encoded_len(EVENTS_FIELD, &self.event_to_proto(event))
+            message_field::encoded_len(EVENTS_FIELD, &self.event_to_proto(event))
         })
     }
 
@@ -98,11 +98,11 @@ struct EncodedRun {
 
 impl EncodedRun {
     /// Encodes as many of the events as fit into a frame, and at least one.
-    fn new(view: WatchView, events: &[Arc<Event>]) -> EncodedRun {
+    fn new(profile: EncodingProfile, events: &[Arc<Event>]) -> EncodedRun {
         let mut event_ends = Vec::new();
         let mut length = 0;
         for event in events {
-            let end = length + view.encoded_len(event);
+            let end = length + profile.encoded_len(event);
             if length > 0 && end > SMALL_MESSAGE_BYTES {
                 break;
             }
@@ -112,7 +112,7 @@ impl EncodedRun {
 
         let mut bytes = Vec::with_capacity(length);
         for event in &events[..event_ends.len()] {
-            field::encode(EVENTS_FIELD, &view.event_to_proto(event), &mut bytes);
+            message_field::encode(EVENTS_FIELD, &profile.event_to_proto(event), &mut bytes);
         }
         assert_eq!(bytes.len(), length, "the size of an event never changes");
 
@@ -120,9 +120,9 @@ impl EncodedRun {
         EncodedRun { bytes, event_ends }
     }
 
-    /// The bytes of as many leading `events` as this run contains, and their number. `None` if
-    /// those are neither all of `events` nor the end of a long run.
-    fn slice(&self, view: WatchView, events: &[Arc<Event>]) -> Option<(Bytes, usize)> {
+    /// The bytes of as many leading `events` as this run contains, and their number. Returns `None`
+    /// if a partial match is not worth using, so that the caller encodes a new run.
+    fn slice(&self, profile: EncodingProfile, events: &[Arc<Event>]) -> Option<(Bytes, usize)> {
         let first_index = self
             .event_ends
             .binary_search_by_key(&events[0].at, |(revision, _)| *revision);
@@ -131,14 +131,14 @@ impl EncodedRun {
 
         let mut count = 0;
         let mut end = start;
-        for (event_end, event) in rest.iter().zip(events) {
+        for (&(run_revision, run_event_end), event) in rest.iter().zip(events) {
             // The size differs if the previous value was compacted before one of the two watches
             // looked it up.
-            if *event_end != (event.at, end + view.encoded_len(event)) {
+            if run_revision != event.at || run_event_end != end + profile.encoded_len(event) {
                 break;
             }
             count += 1;
-            end = event_end.1;
+            end = run_event_end;
         }
 
         // If the match reaches the end of a long run, use it even if it covers only a few of
@@ -156,8 +156,8 @@ impl EncodedRun {
 #[derive(Clone, Default)]
 pub(super) struct EventEncoder(Arc<Mutex<RunCache>>);
 
-/// The view of a run, and the revision of its first event.
-type RunKey = (WatchView, Revision);
+/// The profile of a run, and the revision of its first event.
+type RunKey = (EncodingProfile, Revision);
 
 #[derive(Default)]
 struct RunCache {
@@ -169,14 +169,14 @@ struct RunCache {
 
 impl EventEncoder {
     /// The bytes of one or more events from the start of `events`, and their number.
-    pub(super) fn encode(&self, view: WatchView, events: &[Arc<Event>]) -> (Bytes, usize) {
-        let key = (view, events[0].at);
+    pub(super) fn encode(&self, profile: EncodingProfile, events: &[Arc<Event>]) -> (Bytes, usize) {
+        let key = (profile, events[0].at);
         let cached_run = self.0.lock().last_at_or_before(key);
-        if let Some(encoded) = cached_run.and_then(|run| run.slice(view, events)) {
+        if let Some(encoded) = cached_run.and_then(|run| run.slice(profile, events)) {
             return encoded;
         }
 
-        let run = EncodedRun::new(view, events);
+        let run = EncodedRun::new(profile, events);
         let encoded = (run.bytes.clone(), run.event_ends.len());
         self.0.lock().insert(key, Arc::new(run));
         encoded
@@ -184,17 +184,19 @@ impl EventEncoder {
 }
 
 impl RunCache {
-    /// The last run of a view that begins at or before a revision.
+    /// The last run of a profile that begins at or before a revision.
     fn last_at_or_before(&self, key: RunKey) -> Option<Arc<EncodedRun>> {
-        let ((view, _), run) = self.by_start.range(..=key).next_back()?;
-        (*view == key.0).then(|| run.clone())
+        let (profile, _) = key;
+        let ((run_profile, _), run) = self.by_start.range(..=key).next_back()?;
+        (*run_profile == profile).then(|| run.clone())
     }
 
     fn insert(&mut self, key: RunKey, run: Arc<EncodedRun>) {
         // Remove the runs that begin inside the new one, such as those of watches that took their
         // events one by one. `last_at_or_before` would find them instead of the new run.
+        let (profile, _) = key;
         for (revision, _) in &run.event_ends[1..] {
-            self.by_start.remove(&(key.0, *revision));
+            self.by_start.remove(&(profile, *revision));
         }
 
         self.bytes += run.memory_bytes();
@@ -206,11 +208,12 @@ impl RunCache {
             && let Some((key, oldest)) = self.by_age.pop_front()
         {
             self.bytes -= oldest.memory_bytes();
-            if self
+            // A newer run may have replaced this one under the same key.
+            let is_still_indexed = self
                 .by_start
                 .get(&key)
-                .is_some_and(|run| Arc::ptr_eq(run, &oldest))
-            {
+                .is_some_and(|run| Arc::ptr_eq(run, &oldest));
+            if is_still_indexed {
                 self.by_start.remove(&key);
             }
         }
@@ -226,11 +229,12 @@ pub(super) mod tests {
 
     use super::*;
 
-    const VIEW: WatchView = WatchView {
+    const PROFILE: EncodingProfile = EncodingProfile {
         with_previous: false,
         selection_hash: 0,
     };
 
+    /// A put at revision `main`, which is operation number `sub` of its transaction.
     pub(crate) fn put_event(main: i64, sub: i64, value_bytes: usize) -> Arc<Event> {
         let kv = KeyValue {
             key: format!("{main}.{sub}").into(),
@@ -246,7 +250,7 @@ pub(super) mod tests {
     fn encode_all(encoder: &EventEncoder, mut events: &[Arc<Event>]) -> Vec<Bytes> {
         let mut slices = Vec::new();
         while !events.is_empty() {
-            let (slice, count) = encoder.encode(VIEW, events);
+            let (slice, count) = encoder.encode(PROFILE, events);
             slices.push(slice);
             events = &events[count..];
         }
@@ -257,13 +261,16 @@ pub(super) mod tests {
     fn watches_share_bytes_wherever_their_responses_begin() {
         let events: Vec<_> = (1..500).map(|main| put_event(main, 0, 300)).collect();
         let encoder = EventEncoder::default();
+        // The first watch receives its events one by one, which creates a short run for each.
         events
             .chunks(1)
             .for_each(|chunk| drop(encode_all(&encoder, chunk)));
 
+        // The second one receives them all at once.
         let runs = encode_all(&encoder, &events);
         assert!(runs.len() < 10, "short runs are joined");
 
+        // The third one divides them differently, and still gets slices of the same runs.
         for slice in events
             .chunks(70)
             .flat_map(|chunk| encode_all(&encoder, chunk))
@@ -279,7 +286,7 @@ pub(super) mod tests {
     fn old_runs_are_dropped() {
         let encoder = EventEncoder::default();
         for main in 1..20 {
-            encoder.encode(VIEW, &[put_event(main, 0, RUNS_BYTES_MAX / 4)]);
+            encoder.encode(PROFILE, &[put_event(main, 0, RUNS_BYTES_MAX / 4)]);
         }
         // With their overhead, only three of these runs fit.
         assert_eq!(encoder.0.lock().by_start.len(), 3);
@@ -288,8 +295,8 @@ pub(super) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-        /// The watches have the same view, but differ in their events, and even in the size of an
-        /// event. A size of 0 means that the watch has no event at that revision.
+        /// The watches have the same profile, but differ in their events, and even in the size of
+        /// an event. A size of 0 means that the watch has no event at that revision.
         #[test]
         fn each_watch_gets_its_own_events(
             watches in prop::collection::vec(prop::collection::vec(prop_oneof![1 => Just(0), 1 => Just(9_000), 12 => Just(3_000_usize)], 1..30), 1..8),
@@ -299,7 +306,7 @@ pub(super) mod tests {
                 let wanted = (1..).zip(sizes).filter(|(_, size)| *size > 0);
                 let events: Vec<_> = wanted.map(|(main, size)| put_event(main, 0, size)).collect();
                 let expected = WatchResponse {
-                    events: events.iter().map(|event| VIEW.event_to_proto(event)).collect(),
+                    events: events.iter().map(|event| PROFILE.event_to_proto(event)).collect(),
                     ..Default::default()
                 };
                 prop_assert!(encode_all(&encoder, &events).concat() == expected.encode_to_vec());

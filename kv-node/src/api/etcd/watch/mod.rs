@@ -111,8 +111,8 @@ async fn serve_stream(
     }
 
     // A new watch must not begin before a revision that this node acknowledged before it was
-    // restarted. etcd's client libraries end a watch for good at "no leader", even if it does not
-    // need one, but resume it after a timeout.
+    // restarted. etcd's client libraries end a watch permanently on "no leader", even if it does
+    // not need one, but resume it after a timeout.
     let catch_up_result = session.node().startup_barrier(session.deadline()).await;
     catch_up_result.map_err(|error| match error {
         ReadBarrierError::NoLeader => ReadBarrierError::TimedOut,
@@ -150,19 +150,19 @@ impl watch_server::Watch for WatchService {
         // Makes new writes yield while events are sent to watches that lag behind.
         let priority = self.api.node().hub().priority().clone();
         // Lets the server count a message that spans several frames towards its memory limit.
-        let next_message = NextMessageSize::default();
+        let next_message_size = NextMessageSize::default();
         let body = WatchBody::new(
             batches,
             self.encoder.clone(),
             priority,
-            next_message.clone(),
+            next_message_size.clone(),
         );
 
         let mut response = Response::new(futures::stream::empty());
         response
             .extensions_mut()
             .insert(BodyExtension::new(Mutex::new(body)));
-        response.extensions_mut().insert(next_message);
+        response.extensions_mut().insert(next_message_size);
         Ok(response)
     }
 }

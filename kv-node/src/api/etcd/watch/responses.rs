@@ -1,14 +1,14 @@
 //! Divides the events of a watch into responses.
 //!
-//! A `WatchView` decides how a watch's events are encoded, such as with or without their previous
-//! values. `event.at.main` is the revision of an event.
+//! An `EncodingProfile` says how a watch's events are encoded, such as with or without their
+//! previous values. `event.at.main` is the revision of an event.
 
 use std::sync::Arc;
 
 use kv_proto::etcdserverpb::WatchResponse;
 use prost::Message;
 
-use super::encoding::WatchView;
+use super::encoding::EncodingProfile;
 use crate::watch::Event;
 
 /// Size limit of a response with more than one revision, in bytes. Many clients accept no messages
@@ -17,9 +17,9 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A response whose events are not encoded yet.
 pub(super) struct PendingResponse {
-    /// All but the events.
+    /// All fields except the events.
     pub(super) head: WatchResponse,
-    pub(super) view: WatchView,
+    pub(super) profile: EncodingProfile,
     pub(super) events: Vec<Arc<Event>>,
     /// The size of the encoded response.
     pub(super) encoded_bytes: usize,
@@ -28,14 +28,14 @@ pub(super) struct PendingResponse {
 impl PendingResponse {
     pub(super) fn new(
         head: WatchResponse,
-        view: WatchView,
+        profile: EncodingProfile,
         events: Vec<Arc<Event>>,
     ) -> PendingResponse {
-        let events_bytes: usize = events.iter().map(|event| view.encoded_len(event)).sum();
+        let events_bytes: usize = events.iter().map(|event| profile.encoded_len(event)).sum();
         PendingResponse {
             encoded_bytes: head.encoded_len() + events_bytes,
             head,
-            view,
+            profile,
             events,
         }
     }
@@ -46,7 +46,7 @@ impl PendingResponse {
             events: self
                 .events
                 .iter()
-                .map(|event| self.view.event_to_proto(event))
+                .map(|event| self.profile.event_to_proto(event))
                 .collect(),
             ..self.head.clone()
         }
@@ -55,13 +55,13 @@ impl PendingResponse {
 
 impl From<WatchResponse> for PendingResponse {
     fn from(head: WatchResponse) -> PendingResponse {
-        PendingResponse::new(head, WatchView::default(), Vec::new())
+        PendingResponse::new(head, EncodingProfile::default(), Vec::new())
     }
 }
 
 /// How the events of a watch are divided into responses.
 pub(super) struct ResponseSplitter {
-    pub(super) view: WatchView,
+    pub(super) profile: EncodingProfile,
     /// The size from which a response is split into fragments; `None` to never split a revision.
     pub(super) fragment_bytes: Option<usize>,
 }
@@ -81,12 +81,13 @@ impl ResponseSplitter {
         while !rest.as_slice().is_empty() {
             let count = self.count_fitting_events(rest.as_slice());
             let chunk: Vec<_> = rest.by_ref().take(count).collect();
+            // Only the last response may report progress beyond its own events.
             let revision = match chunk.last() {
                 Some(last) if !rest.as_slice().is_empty() => last.at.main,
                 _ => through_revision,
             };
 
-            let response = PendingResponse::new(empty_response(revision), self.view, chunk);
+            let response = PendingResponse::new(empty_response(revision), self.profile, chunk);
             match self.fragment_bytes {
                 Some(bytes_max) => push_fragments(response, bytes_max, &mut responses),
                 None => responses.push(response),
@@ -99,15 +100,15 @@ impl ResponseSplitter {
     fn count_fitting_events(&self, events: &[Arc<Event>]) -> usize {
         let mut count = 0;
         let mut bytes = 0;
-        for revision in events.chunk_by(|a, b| a.at.main == b.at.main) {
-            bytes += revision
+        for revision_events in events.chunk_by(|a, b| a.at.main == b.at.main) {
+            bytes += revision_events
                 .iter()
-                .map(|event| self.view.decoded_bytes(event))
+                .map(|event| self.profile.decoded_bytes(event))
                 .sum::<usize>();
             if count > 0 && bytes > ANSWER_BYTES_MAX {
                 break;
             }
-            count += revision.len();
+            count += revision_events.len();
         }
         count
     }
@@ -127,7 +128,7 @@ fn push_fragments(
 
     let PendingResponse {
         mut head,
-        view,
+        profile,
         events,
         ..
     } = response;
@@ -138,15 +139,16 @@ fn push_fragments(
     while events.peek().is_some() {
         let mut chunk = Vec::new();
         let mut bytes = head_bytes;
+        // Take events while they fit, and at least one.
         while let Some(event) = events.next_if(|event| {
-            bytes += view.encoded_len(event);
+            bytes += profile.encoded_len(event);
             chunk.is_empty() || bytes < bytes_max
         }) {
             chunk.push(event);
         }
 
         head.fragment = events.peek().is_some();
-        responses.push(PendingResponse::new(head.clone(), view, chunk));
+        responses.push(PendingResponse::new(head.clone(), profile, chunk));
     }
 }
 
@@ -185,28 +187,31 @@ mod tests {
         #[test]
         fn responses_deliver_each_event_once_and_keep_revisions_whole(events in arbitrary_events(), fragment_bytes in prop::option::of(1_000..2_000_000_usize)) {
             let through_revision = 100;
-            let splitter = ResponseSplitter { view: WatchView::default(), fragment_bytes };
+            let splitter = ResponseSplitter { profile: EncodingProfile::default(), fragment_bytes };
             let responses = splitter.split_events(events.clone(), through_revision, empty_response);
             let responses: Vec<_> = responses.iter().map(PendingResponse::to_proto).collect();
 
             let delivered: Vec<_> = responses.iter().flat_map(|response| response.events.clone()).collect();
-            let expected: Vec<_> = events.iter().map(|event| splitter.view.event_to_proto(event)).collect();
+            let expected: Vec<_> = events.iter().map(|event| splitter.profile.event_to_proto(event)).collect();
             prop_assert_eq!(delivered, expected);
 
             let mod_revision = |event: &mvccpb::Event| event.kv.as_ref().unwrap().mod_revision;
             for pair in responses.windows(2) {
-                let last = mod_revision(pair[0].events.last().unwrap());
-                let first = mod_revision(&pair[1].events[0]);
-                prop_assert_eq!(pair[0].fragment, pair[0].watch_id == pair[1].watch_id);
-                if pair[0].fragment {
+                let (response, next) = (&pair[0], &pair[1]);
+                let last_revision = mod_revision(response.events.last().unwrap());
+                let next_revision = mod_revision(&next.events[0]);
+                // Only fragments of the same response report the same revision.
+                prop_assert_eq!(response.fragment, response.watch_id == next.watch_id);
+                if response.fragment {
+                    // A fragment is full: the next event would not have fit.
                     let with_next = WatchResponse {
-                        events: [&pair[0].events[..], &pair[1].events[..1]].concat(),
-                        ..pair[0].clone()
+                        events: [&response.events[..], &next.events[..1]].concat(),
+                        ..response.clone()
                     };
                     prop_assert!(with_next.encoded_len() >= fragment_bytes.unwrap());
                 } else {
-                    prop_assert!(last < first, "a revision is not split");
-                    prop_assert_eq!(pair[0].watch_id, last, "the response ends at this revision");
+                    prop_assert!(last_revision < next_revision, "a revision is not split");
+                    prop_assert_eq!(response.watch_id, last_revision, "the response ends at this revision");
                 }
             }
 

@@ -32,7 +32,7 @@ use tonic::{Code, Status};
 
 use super::{
     body::ResponseBatch,
-    encoding::WatchView,
+    encoding::EncodingProfile,
     responses::{PendingResponse, ResponseSplitter},
 };
 use crate::{
@@ -71,18 +71,17 @@ enum CreateWatchError {
 
 /// The format of errors inside etcd's responses. Clients compare the whole text.
 fn format_like_grpc_go(error: &ApiError) -> String {
-    // The error's row in the table of API errors has its gRPC code and etcd's message.
-    let row = error.row();
+    let info = error.row();
     format!(
         "rpc error: code = {} desc = {}",
-        code_name(row.code),
-        row.message
+        code_name(info.code),
+        info.message
     )
 }
 
 /// A watch as its client knows it.
 struct ActiveWatch {
-    key: WatchKey,
+    feed_key: WatchKey,
     permit: WatchPermit,
     /// The first revision that the client has asked for; 0 if it only wants new events.
     start_revision: i64,
@@ -120,13 +119,14 @@ pub(super) struct WatchStream<R> {
     requests: R,
     requests_ended: bool,
     feed: Feed,
+    /// By watch ID, which is also the `tag` of the notifications in the feed.
     watches: BTreeMap<i64, ActiveWatch>,
-    next_id: i64,
+    next_watch_id: i64,
     responses: VecDeque<PendingResponse>,
     is_progress_requested: bool,
     /// Ticks when progress reports are due; `None` if no watch wants them.
     progress_ticker: Option<Interval>,
-    stop: Pin<Box<WaitForCancellationFutureOwned>>,
+    node_shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Resolves when the stream has to end because it would miss changes. Without a leader, that
     /// applies only if the client requires one.
     termination: BoxFuture<'static, ApiError>,
@@ -165,11 +165,11 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             requests_ended: false,
             feed,
             watches: BTreeMap::new(),
-            next_id: 0,
+            next_watch_id: 0,
             responses: VecDeque::new(),
             is_progress_requested: false,
             progress_ticker: None,
-            stop: Box::pin(session.node().shutdown_token().cancelled_owned()),
+            node_shutdown: Box::pin(session.node().shutdown_token().cancelled_owned()),
             termination: session.watch_termination(),
             was_node_behind_at_open,
             was_auth_enabled_at_open: session.node().store().auth(|auth| auth.is_enabled()),
@@ -194,7 +194,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     WATCH_DURATIONS.control.record(started_at.elapsed());
                 }
                 StreamEvent::Notifications(Ok(notifications)) => {
-                    self.queue_if_permitted(notifications).await;
+                    self.recheck_permissions_and_queue(notifications).await;
                     is_lagging = self.feed.is_late();
                     self.answer_progress_request();
                     let event_counts = self.responses.iter().map(|response| response.events.len());
@@ -209,8 +209,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     self.end(ApiError::from(fault).into());
                 }
                 StreamEvent::AuthChanged => {
-                    // Without notifications, this only rechecks the permissions.
-                    self.queue_if_permitted(Vec::new()).await;
+                    self.recheck_permissions_and_queue(Vec::new()).await;
                     self.answer_progress_request();
                 }
                 StreamEvent::Terminated(reason) => self.close(reason).await,
@@ -230,17 +229,19 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// Ends the stream after its remaining events and progress notifications.
     ///
     /// Programs do not expect notifications that they have not requested: Kubernetes, for example,
-    /// passes them on as bookmarks. So a watch gets one only if it could not be resumed otherwise.
-    /// A member that has fallen behind may not know the latest compaction. Such a member notifies
-    /// only its existing streams, because a client with a single endpoint reconnects again and
-    /// again.
+    /// passes them on as bookmarks. So a watch gets one only if it would otherwise resume at a
+    /// compacted revision.
+    ///
+    /// A member that has fallen behind may not know the latest compaction, so it notifies all
+    /// watches. It does not do so on streams that were opened after it fell behind, because a
+    /// client with a single endpoint keeps reconnecting, and would be notified each time.
     async fn close(&mut self, reason: ApiError) {
         // `CatchingUp` means that this member has fallen behind its leader.
         let fell_behind = matches!(reason, ApiError::CatchingUp) && !self.was_node_behind_at_open;
         let compacted = self.session.node().store().compacted();
 
         let notifications = self.take_waiting_notifications();
-        self.queue_if_permitted(notifications).await;
+        self.recheck_permissions_and_queue(notifications).await;
         if self.has_ended {
             return;
         }
@@ -252,8 +253,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     }
 
     /// Ends the stream with a temporary error, because only a new stream can carry a new token.
-    /// etcd's Go client and ours then log in and resume, which they would not do after a canceled
-    /// watch. Without credentials, they get a final error when they create the watch again.
+    /// etcd's Go client and Quorate's then log in and resume, which they would not do after a
+    /// canceled watch. Without credentials, they get a final error when they recreate the watch.
     ///
     /// As in `close`, watches learn where to resume. `withheld` has the events that must not be
     /// sent without a login, so a watch with such events is told to resume at the first of them.
@@ -324,7 +325,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             _ = progress_tick => StreamEvent::ProgressDue,
             () = self.auth_changes.wait() => StreamEvent::AuthChanged,
             reason = &mut self.termination => StreamEvent::Terminated(reason),
-            () = &mut self.stop => StreamEvent::Terminated(ReadBarrierError::Stopped.into()),
+            () = &mut self.node_shutdown => StreamEvent::Terminated(ReadBarrierError::Stopped.into()),
         }
     }
 
@@ -341,6 +342,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     async fn handle_requests(&mut self, first: Option<Result<WatchRequest, Status>>) {
         let mut first = Some(first);
         for _ in 0..REQUEST_BATCH_MAX {
+            // The outer `None` means that no request is ready, the inner one that they have ended.
             match first.take().or_else(|| self.requests.next().now_or_never()) {
                 Some(Some(Ok(request))) => self.handle_request(request).await,
                 Some(Some(Err(status))) => return self.end(status),
@@ -364,7 +366,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create_watch(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
-                self.cancel_watch(cancel.watch_id, String::new())
+                let no_reason = String::new();
+                self.cancel_watch(cancel.watch_id, no_reason)
             }
             Some(RequestUnion::ProgressRequest(_)) => self.is_progress_requested = true,
             // As in etcd, unknown requests are ignored.
@@ -430,8 +433,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             previous: create.prev_kv,
             tag: id,
         };
-        let view = WatchView::from_spec(&spec);
-        let Ok((key, revision)) = self.feed.add_for_client(spec, self.session.client_id()) else {
+        let profile = EncodingProfile::from_spec(&spec);
+        let Ok((feed_key, revision)) = self.feed.add_for_client(spec, self.session.client_id())
+        else {
             // Only records the rejection. The response needs this module's error instead.
             reject_watch(&self.session);
             return Err(CreateWatchError::TooMany);
@@ -439,12 +443,12 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
 
         let fragment_bytes = create.fragment.then(|| self.session.message_bytes_max());
         let watch = ActiveWatch {
-            key,
+            feed_key,
             permit,
             start_revision: create.start_revision,
             created_revision: revision,
             splitter: ResponseSplitter {
-                view,
+                profile,
                 fragment_bytes,
             },
             progress_notify: create.progress_notify,
@@ -465,17 +469,17 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
 
     /// As in etcd, IDs count up and skip those that the client has chosen.
     fn allocate_watch_id(&mut self) -> i64 {
-        while self.watches.contains_key(&self.next_id) {
-            self.next_id += 1;
+        while self.watches.contains_key(&self.next_watch_id) {
+            self.next_watch_id += 1;
         }
-        self.next_id += 1;
-        self.next_id - 1
+        self.next_watch_id += 1;
+        self.next_watch_id - 1
     }
 
     fn cancel_watch(&mut self, id: i64, cancel_reason: String) {
         // As in etcd, there is no response if the watch does not exist.
         if let Some(watch) = self.watches.remove(&id) {
-            self.feed.remove(watch.key);
+            self.feed.remove(watch.feed_key);
             self.responses
                 .push_back(PendingResponse::from(WatchResponse {
                     canceled: true,
@@ -486,7 +490,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     }
 
     /// Cancels the watches that have lost their permission, and queues the others' notifications.
-    async fn queue_if_permitted(&mut self, notifications: Vec<Notification>) {
+    async fn recheck_permissions_and_queue(&mut self, notifications: Vec<Notification>) {
         let revision = notifications
             .iter()
             .filter_map(Notification::last_revision)
@@ -517,7 +521,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             Notification::Events {
                 tag: id,
                 events,
-                through,
+                through: through_revision,
                 ..
             } => {
                 let Some(watch) = self.watches.get_mut(&id) else {
@@ -529,7 +533,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 }
 
                 let splitter = &self.watches[&id].splitter;
-                let responses = splitter.split_events(events, through, |revision| {
+                let responses = splitter.split_events(events, through_revision, |revision| {
                     self.empty_response(id, revision)
                 });
                 self.responses.extend(responses);
@@ -552,7 +556,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
     }
 
-    /// Takes the events that wait in the feed, because no watch has progress to report until then.
+    /// Takes the notifications that wait in the feed. The feed reports no progress for a watch
+    /// until its events have been taken.
     fn take_waiting_notifications(&mut self) -> Vec<Notification> {
         let waiting = self.feed.next().now_or_never();
         waiting.and_then(Result::ok).unwrap_or_default()
@@ -568,7 +573,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             .filter(|(_, watch)| needs_progress(watch))
         {
             // Only progress that advances the resume revision is of any use.
-            if let Some(revision) = self.feed.progress(Some(watch.key))
+            if let Some(revision) = self.feed.progress(Some(watch.feed_key))
                 && watch.resume_revision() <= revision
             {
                 self.responses
@@ -586,8 +591,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             .iter_mut()
             .filter(|(_, watch)| watch.progress_notify)
         {
-            if std::mem::replace(&mut watch.is_idle, true)
-                && let Some(revision) = self.feed.progress(Some(watch.key))
+            let was_idle = std::mem::replace(&mut watch.is_idle, true);
+            if was_idle
+                && let Some(revision) = self.feed.progress(Some(watch.feed_key))
                 && watch.accepts_progress(revision)
             {
                 watch.last_sent_revision = revision;
