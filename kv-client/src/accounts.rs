@@ -16,8 +16,9 @@ use kv_proto::etcdserverpb::{
 
 use crate::{Client, Error};
 
-/// Defines a method for each line. The line ends with the `Client` method that sends the request.
-macro_rules! calls {
+/// Defines a `Client` method for each line of the form `name(Request) -> Response, write;`. A read
+/// ends with `read(needs_leader = true)` instead, so that a member without a leader rejects it.
+macro_rules! define_auth_methods {
     ($($(#[$doc:meta])* $method:ident($request:ty) -> $response:ty, $send:ident $((needs_leader = $needs_leader:literal))?;)*) => {
         /// Users and roles. Errors are those of [`Client::range`] for reads and those of
         /// [`Client::put`] for changes.
@@ -33,7 +34,7 @@ macro_rules! calls {
     };
 }
 
-calls! {
+define_auth_methods! {
     /// Adds a user, with or without a password.
     user_add(AuthUserAddRequest) -> AuthUserAddResponse, write;
     /// Returns the roles of a user.

@@ -20,8 +20,8 @@ use crate::{Client, Error, Lease, LeaseLoss, WatchItem};
 const TTL_S: i64 = 5;
 /// Pause after a failed attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Pause while the store is unavailable. The failed call has already backed off, and visitors may
-/// be waiting.
+/// Pause while the store is unavailable. The failed call has already backed off, and requests for
+/// this service may be waiting at the balancer.
 const OUTAGE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Pause after a refusal, which lasts until an administrator acts. Each attempt may be a login,
 /// which is expensive for the store.
@@ -89,6 +89,14 @@ pub struct Announcement {
     protocol: Option<String>,
 }
 
+/// The result of checking the stored announcement.
+enum KeyCheck {
+    /// The key is missing or has another value.
+    DeletedOrChanged,
+    /// The key was correct when it was read, but may have changed since.
+    NeedsRecheck,
+}
+
 impl Announcement {
     /// The announcement of an instance of `service`.
     pub fn new(service: &str, instance: Instance) -> Announcement {
@@ -140,10 +148,10 @@ impl Announcement {
     /// lost lease, and retries after every error.
     pub async fn keep(&self, client: Client, stop: impl Future<Output = ()> + Send) {
         let initial_lease = None;
-        // Whatever an interrupted attempt leaves behind expires with its lease.
+        // `stop` may interrupt a put. If it still takes effect, the key expires with its lease.
         tokio::select! {
             () = stop => {}
-            () = self.maintain(&client, initial_lease) => {}
+            () = self.register_whenever_lost(&client, initial_lease) => {}
         }
         self.withdraw(&client).await;
     }
@@ -161,7 +169,7 @@ impl Announcement {
     ) -> Result<(), Error> {
         let announcing = async {
             let lease = self.register(&client, Error::is_refusal).await?;
-            self.maintain(&client, Some(lease)).await;
+            self.register_whenever_lost(&client, Some(lease)).await;
             Ok(())
         };
         tokio::select! {
@@ -175,11 +183,14 @@ impl Announcement {
 
     /// Writes the key whenever it is lost. `lease` is that of the key, or `None` if the key has to
     /// be written first. Never returns.
-    async fn maintain(&self, client: &Client, mut lease: Option<Lease>) {
+    async fn register_whenever_lost(&self, client: &Client, mut lease: Option<Lease>) {
         loop {
             lease = match lease {
                 Some(lease) => self.wait_until_lost(client, lease).await,
-                None => self.register(client, |_| false).await.ok(),
+                None => {
+                    let no_error_is_final = |_: &Error| false;
+                    self.register(client, no_error_is_final).await.ok()
+                }
             };
         }
     }
@@ -190,7 +201,7 @@ impl Announcement {
         let key = self.key();
         let loss = tokio::select! {
             loss = lease.lost() => loss,
-            () = self.wait_until_overwritten(client) => {
+            () = self.wait_until_deleted_or_changed(client) => {
                 tracing::warn!(key, "the announcement was deleted or changed; writing it again");
                 return None;
             }
@@ -230,7 +241,7 @@ impl Announcement {
         let delete = async {
             loop {
                 match client.delete_range(request.clone()).await {
-                    // Nobody else writes this key, so deleting it twice does no harm.
+                    // No other client writes this key, so deleting it twice does no harm.
                     Err(Error::OutcomeUnknown { .. }) => sleep(RETRY_DELAY).await,
                     result => return result,
                 }
@@ -250,11 +261,11 @@ impl Announcement {
     }
 
     /// Resolves when the store no longer contains this announcement. Retries after errors.
-    async fn wait_until_overwritten(&self, client: &Client) {
+    async fn wait_until_deleted_or_changed(&self, client: &Client) {
         let mut has_warned = false;
         loop {
             match self.verify_and_watch(client).await {
-                Ok(false) => return,
+                Ok(KeyCheck::DeletedOrChanged) => return,
                 Err(error) if error.is_refusal() => {
                     if !has_warned {
                         has_warned = true;
@@ -262,14 +273,13 @@ impl Announcement {
                     }
                     sleep(REFUSAL_RETRY_DELAY).await;
                 }
-                Ok(true) | Err(_) => sleep(RETRY_DELAY).await,
+                Ok(KeyCheck::NeedsRecheck) | Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
 
-    /// Returns false if the store does not contain this announcement. Otherwise returns true once
-    /// the key may have changed.
-    async fn verify_and_watch(&self, client: &Client) -> Result<bool, Error> {
+    /// Reads the key. If it holds this announcement, watches it until it may have changed.
+    async fn verify_and_watch(&self, client: &Client) -> Result<KeyCheck, Error> {
         let request = RangeRequest {
             key: self.key.clone().into(),
             ..RangeRequest::default()
@@ -277,7 +287,7 @@ impl Announcement {
         let response = client.range(request).await?;
         let stored = response.kvs.first();
         if stored.is_none_or(|kv| kv.value != self.value()) {
-            return Ok(false);
+            return Ok(KeyCheck::DeletedOrChanged);
         }
 
         let request = WatchCreateRequest {
@@ -294,10 +304,10 @@ impl Announcement {
             }
         }
 
-        Ok(true)
+        Ok(KeyCheck::NeedsRecheck)
     }
 
-    /// Retries until the instance is announced, or an error `is_final`.
+    /// Writes the key under a new lease. Retries after every error for which `is_final` is false.
     async fn register(
         &self,
         client: &Client,
@@ -316,7 +326,9 @@ impl Announcement {
 
             // One warning is enough for an outage, but it must not hide a refusal that follows.
             let is_refusal = error.is_refusal();
-            if last_was_refusal.replace(is_refusal) == Some(is_refusal) {
+            let has_warned_of_this_kind = last_was_refusal == Some(is_refusal);
+            last_was_refusal = Some(is_refusal);
+            if has_warned_of_this_kind {
                 tracing::debug!(%error, "cannot announce this instance yet");
             } else {
                 tracing::warn!(%error, "cannot announce this instance yet");

@@ -67,6 +67,7 @@ impl Auth {
 
         let fetch = async {
             let _login_guard = channel.login_lock.lock().await;
+            // Another call may have logged in while this one waited for the lock.
             match self.cached_token() {
                 Some(token) => Ok(token),
                 None => self.fetch_token(credentials, &channel).await,
@@ -76,7 +77,7 @@ impl Auth {
             // Hashing a password takes a while, especially on a busy server.
             Err(Failure {
                 code: Code::DeadlineExceeded,
-                ..login_failure("the login timed out")
+                ..retryable_login_failure("the login timed out")
             })
         })?;
 
@@ -94,7 +95,8 @@ impl Auth {
         self.credentials.is_some()
     }
 
-    /// The token to send, if known. `Some(None)`: none is needed.
+    /// Returns `None` if the client must log in first. Otherwise returns the token to send, which
+    /// is itself `None` if authentication is not enabled.
     fn cached_token(&self) -> Option<Option<HeaderValue>> {
         match &*self.token.lock().unwrap_or_else(PoisonError::into_inner) {
             TokenState::Missing => None,
@@ -115,7 +117,7 @@ impl Auth {
         &self,
         status: &Status,
         file: &PasswordFile,
-        problem: &str,
+        file_problem: &str,
     ) -> Failure {
         let failure = Failure::from(status.clone());
         if !self.has_logged_in.load(Relaxed) {
@@ -125,7 +127,7 @@ impl Auth {
         Failure {
             code: Code::Unavailable,
             message: format!(
-                "{} (no valid password in {}: {problem})",
+                "{} (no valid password in {}: {file_problem})",
                 failure.message,
                 file.path.display()
             ),
@@ -133,40 +135,41 @@ impl Auth {
         }
     }
 
-    /// Logs in, and once more if the password is rejected and its file has another one.
+    /// Logs in. If the password is rejected, rereads its file and tries again if it has changed.
     async fn fetch_token(
         &self,
         credentials: &Mutex<Credentials>,
         channel: &Channel,
     ) -> Result<Option<HeaderValue>, Failure> {
-        let mut current = credentials
+        let mut current_credentials = credentials
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let mut response = authenticate(&current, channel).await;
+        let mut response = authenticate(&current_credentials, channel).await;
         let file = match self.password_file.get() {
             Some(file) if response.as_ref().is_err_and(is_wrong_password) => file,
             _ => return self.store_token(response),
         };
 
-        let mut problem = "its password is rejected".to_owned();
+        let mut file_problem = "its password is rejected".to_owned();
         match file.reload().await {
-            Ok(password) if password != current.password => {
+            Ok(password) if password != current_credentials.password => {
                 tracing::info!(file = %file.path.display(), "using the new password");
-                current.password = password;
+                current_credentials.password = password;
                 // Store the new password before trying it. Nodes delay a login that follows a
                 // failed one, so this call may time out, and the next call must not fail with the
                 // old password again.
-                *credentials.lock().unwrap_or_else(PoisonError::into_inner) = current.clone();
-                response = authenticate(&current, channel).await;
+                *credentials.lock().unwrap_or_else(PoisonError::into_inner) =
+                    current_credentials.clone();
+                response = authenticate(&current_credentials, channel).await;
             }
             Ok(_) => {}
-            Err(error) => problem = error.to_string(),
+            Err(error) => file_problem = error.to_string(),
         }
 
         match response {
             Err(status) if is_wrong_password(&status) => {
-                Err(self.outdated_password_failure(&status, file, &problem))
+                Err(self.outdated_password_failure(&status, file, &file_problem))
             }
             response => self.store_token(response),
         }
@@ -181,8 +184,9 @@ impl Auth {
         match response {
             Ok(response) => {
                 let token = HeaderValue::from_bytes(response.token.as_bytes());
-                let mut token =
-                    token.map_err(|_| login_failure("the server's token is not a valid header"))?;
+                let mut token = token.map_err(|_| {
+                    retryable_login_failure("the server's token is not a valid header")
+                })?;
                 token.set_sensitive(true);
 
                 self.set_token(TokenState::Valid(token.clone()));
@@ -195,12 +199,12 @@ impl Auth {
             }
             Err(status) => {
                 let failure = Failure::from(status);
-                // Whatever became of the login, the call that needs the token was not sent, so it
-                // can be retried even if it is a write.
+                // The call that needs the token was not sent, so it can be retried even if it is a
+                // write and the outcome of the login is unknown.
                 Err(match failure.kind {
                     FailureKind::ResponseLost
                     | FailureKind::Unavailable
-                    | FailureKind::ServerError => login_failure(&failure.message),
+                    | FailureKind::ServerError => retryable_login_failure(&failure.message),
                     _ => failure,
                 })
             }
@@ -243,7 +247,7 @@ const OUTDATED_TOKEN_MESSAGES: [&str; 3] = [
 
 /// There is no token, so the call was not sent. Another endpoint or a later attempt may succeed.
 /// Such failures are retried like `NoLeader`, whatever their cause.
-fn login_failure(reason: &str) -> Failure {
+fn retryable_login_failure(reason: &str) -> Failure {
     Failure {
         kind: FailureKind::NoLeader,
         code: Code::Unavailable,

@@ -12,7 +12,7 @@ use kv_proto::{
     cluster::{Cluster, Next},
     diagnosis::Finding,
     internals::messages,
-    was_no_grpc,
+    was_no_grpc as is_rejected_as_non_grpc,
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use tonic::body::Body;
@@ -25,12 +25,12 @@ use crate::{Client, Error, failover};
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// Timeout for asking all endpoints, after the first report came from a node that reaches no
 /// majority. A node needs about a second for its first report.
-const FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
+const ALL_ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum age of a member's last response for it to count as reachable, in milliseconds.
 const RESPONSE_AGE_MAX_MS: u64 = 3_000;
 
-/// Marks a status, see [`is_marked_not_executed`].
+/// The metadata key that marks the status of a request that an unavailable server did not execute.
 const NOT_EXECUTED_MARKER: &str = "quorate-turned-away";
 
 /// The members as the leader sees them, and its planned changes. IDs are hexadecimal, times in
@@ -109,7 +109,8 @@ impl Client {
     /// # Errors
     /// As [`Client::autopilot`].
     pub async fn cluster(&self) -> Result<Cluster, Error> {
-        Ok(self.cluster_with_copies().await?.0)
+        let (cluster, _copies) = self.cluster_with_copies().await?;
+        Ok(cluster)
     }
 
     /// Like [`Client::cluster`], with the progress of its archive and of its replication as a
@@ -169,7 +170,7 @@ impl ClusterReport {
     }
 
     /// Orders reports: one that knows a leader is better, and then one that reaches more voters.
-    fn rank(&self) -> (bool, usize) {
+    fn quality_rank(&self) -> (bool, usize) {
         (self.cluster.leader.is_some(), self.responding_voters())
     }
 
@@ -188,12 +189,13 @@ pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
         return Ok(best);
     }
 
-    // The member that answered may be cut off from the others. A node that is still joining knows
-    // nothing about the cluster, so the others then get the full timeout.
-    let timeouts = if best.cluster.voters == 0 {
+    // The member that answered may be cut off from the others, so ask all endpoints. The report of
+    // a node that is still joining is useless, so the others then get the full timeout.
+    let is_still_joining = best.cluster.voters == 0;
+    let timeouts = if is_still_joining {
         client.timeouts()
     } else {
-        client.timeouts_for_request(FALLBACK_TIMEOUT.min(client.timeouts().request))
+        client.timeouts_with_request_timeout(ALL_ENDPOINTS_TIMEOUT.min(client.timeouts().request))
     };
     let mut requests = FuturesUnordered::new();
     for connection in client.pool().connections() {
@@ -208,7 +210,7 @@ pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
     while let Some(result) = requests.next().await {
         match result {
             Ok(report) if report.reaches_majority() => return Ok(report),
-            Ok(report) if report.rank() > best.rank() => best = report,
+            Ok(report) if report.quality_rank() > best.quality_rank() => best = report,
             _ => {}
         }
     }
@@ -216,7 +218,7 @@ pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
     Ok(best)
 }
 
-/// The JSON at a path without its first slash, from any endpoint that responds.
+/// Fetches JSON from any endpoint that responds. `path` has no leading slash.
 ///
 /// # Errors
 /// As [`Client::autopilot`].
@@ -256,7 +258,6 @@ pub(crate) fn decode_json<T: DeserializeOwned>(json: &str) -> Result<T, Status> 
         .map_err(|error| Status::unimplemented(format!("cannot decode the response: {error}")))
 }
 
-/// Requests a document.
 async fn get_text(channel: Channel, path: &str) -> Result<String, Status> {
     request_text(channel, Method::GET, path, Bytes::new()).await
 }
@@ -302,7 +303,9 @@ pub(crate) async fn send_request(
         .await
         .map_err(|error| match &error {
             // etcd resets the stream of a request that is not gRPC.
-            SendError::Broken(cause) if was_no_grpc(cause) => unsupported_call_error(),
+            SendError::ConnectionLost(cause) if is_rejected_as_non_grpc(cause) => {
+                unsupported_call_error()
+            }
             _ => Status::from_error(Box::new(error)),
         })?;
 
@@ -334,8 +337,8 @@ fn parse_error_response(status: StatusCode, body: &[u8]) -> Status {
     #[derive(Deserialize)]
     struct ErrorBody {
         message: Option<String>,
-        /// The name of the error; the text if there is no message, as at the limits for connections
-        /// and requests.
+        /// The name of the error. Responses without `message`, such as rejections by a connection
+        /// or request limit, have their text here instead.
         error: Option<String>,
         outcome: Option<String>,
     }
@@ -348,11 +351,11 @@ fn parse_error_response(status: StatusCode, body: &[u8]) -> Status {
         return unsupported_call_error();
     }
 
-    let problem = serde_json::from_slice::<ErrorBody>(body).ok();
-    let is_not_executed = problem
+    let error_body = serde_json::from_slice::<ErrorBody>(body).ok();
+    let is_not_executed = error_body
         .as_ref()
-        .is_some_and(|problem| problem.outcome.as_deref() == Some("not executed"));
-    let message = problem.and_then(|problem| problem.message.or(problem.error));
+        .is_some_and(|parsed| parsed.outcome.as_deref() == Some("not executed"));
+    let message = error_body.and_then(|parsed| parsed.message.or(parsed.error));
     let message = message.unwrap_or_else(|| {
         format!(
             "HTTP status {}: {}",
@@ -387,8 +390,8 @@ pub(crate) fn make_retryable_if_not_executed(status: Status) -> Status {
         return status;
     }
 
-    // The client retries even a write after this message. It shows the user the real reason from
-    // `quorate-reason` instead.
+    // "No leader" proves that a request was not executed, so the client retries even a write after
+    // it. The message that the user sees is taken from the `quorate-reason` metadata.
     let mut retryable = Status::unavailable(messages::NO_LEADER);
     if let Ok(reason) = status.message().parse() {
         retryable.metadata_mut().insert("quorate-reason", reason);

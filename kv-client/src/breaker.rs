@@ -35,16 +35,15 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub struct Breaker {
     rules: BreakerRules,
-    /// Failures in a row since the circuit was closed.
-    failures: u32,
-    /// Times that the circuit has opened without a long recovery in between.
-    openings: u32,
+    consecutive_failures: u32,
+    /// How often the circuit has opened without a long recovery in between.
+    backoff_exponent: u32,
     /// End of the current or of the last pause.
     pause_until: Option<Instant>,
     is_closed: bool,
-    /// While a trial is running: when another one may start, in case the first is never heard of
-    /// again.
-    trial_until: Option<Instant>,
+    /// Set while a trial call is running. After this time another trial may start, in case the
+    /// outcome of the first is never reported.
+    trial_deadline: Option<Instant>,
 }
 
 /// The thresholds and timeouts of a [`Breaker`].
@@ -87,11 +86,11 @@ impl Breaker {
     pub fn new(rules: BreakerRules) -> Breaker {
         Breaker {
             rules,
-            failures: 0,
-            openings: 0,
+            consecutive_failures: 0,
+            backoff_exponent: 0,
             pause_until: None,
             is_closed: true,
-            trial_until: None,
+            trial_deadline: None,
         }
     }
 
@@ -110,69 +109,73 @@ impl Breaker {
         match self.circuit(now) {
             Circuit::Closed => true,
             Circuit::Open => false,
-            Circuit::HalfOpen if self.trial_until.is_some_and(|until| now < until) => false,
+            Circuit::HalfOpen if self.trial_deadline.is_some_and(|until| now < until) => false,
             Circuit::HalfOpen => {
-                self.trial_until = Some(now + self.rules.trial_max);
+                self.trial_deadline = Some(now + self.rules.trial_max);
                 true
             }
         }
     }
 
-    /// The earliest time at which [`Breaker::admits`] may say yes; none if that is now.
+    /// The earliest time at which [`Breaker::admits`] may return true, or `None` if the circuit
+    /// is closed.
     pub fn admits_from(&self) -> Option<Instant> {
         if self.is_closed {
             None
         } else {
-            self.trial_until.or(self.pause_until)
+            self.trial_deadline.or(self.pause_until)
         }
     }
 
     /// Records that a call has ended. Only needed for calls without an outcome, such as
     /// cancelled ones: in a half-open circuit, the next trial can start.
     pub fn trial_ended(&mut self) {
-        self.trial_until = None;
+        self.trial_deadline = None;
     }
 
     /// Records a successful call.
     pub fn succeeded(&mut self) {
-        self.failures = 0;
+        self.consecutive_failures = 0;
         self.is_closed = true;
-        self.trial_until = None;
+        self.trial_deadline = None;
     }
 
     /// Records a failed call.
     pub fn failed(&mut self, now: Instant) {
-        self.failures = self.failures.saturating_add(1);
-        if self.failures >= self.rules.failures_max || self.circuit(now) == Circuit::HalfOpen {
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+        if self.consecutive_failures >= self.rules.failures_max
+            || self.circuit(now) == Circuit::HalfOpen
+        {
             self.open(now);
         }
     }
 
     /// Opens the circuit without waiting for more failures.
     pub fn open(&mut self, now: Instant) {
-        match self.pause_until {
-            // Calls that were in progress when the circuit opened say nothing new.
-            Some(until) if !self.is_closed && now < until => return,
-            Some(until)
-                if self.is_closed && now.saturating_duration_since(until) > BACKOFF_RESET_AFTER =>
-            {
-                self.openings = 0
-            }
-            _ => {}
+        // Failures of calls that began before the circuit opened must not extend the pause.
+        if self.circuit(now) == Circuit::Open {
+            return;
         }
 
-        let factor = 2u32.saturating_pow(self.openings);
+        let is_last_pause_long_ago = self
+            .pause_until
+            .is_some_and(|until| now.saturating_duration_since(until) > BACKOFF_RESET_AFTER);
+        if self.is_closed && is_last_pause_long_ago {
+            self.backoff_exponent = 0;
+        }
+
+        let factor = 2u32.saturating_pow(self.backoff_exponent);
         let pause = self
             .rules
             .pause_min
             .saturating_mul(factor)
             .min(self.rules.pause_max);
 
-        self.openings = self.openings.saturating_add(1);
-        self.failures = 0;
+        self.backoff_exponent = self.backoff_exponent.saturating_add(1);
+        self.consecutive_failures = 0;
         self.pause_until = Some(now + pause);
         self.is_closed = false;
-        self.trial_until = None;
+        self.trial_deadline = None;
     }
 }
 
@@ -241,6 +244,7 @@ mod tests {
         let start = Instant::now();
         breaker.open(start);
 
+        // The first trial starts after the pause of 1 s, and blocks the next one for 5 s.
         assert!(breaker.admits(plus_ms(start, 1000)));
         assert!(!breaker.admits(plus_ms(start, 5999)));
         assert!(breaker.admits(plus_ms(start, 6000)));

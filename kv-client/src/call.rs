@@ -16,6 +16,7 @@ use crate::connection::Channel;
 pub(crate) struct EncodedRequest {
     method: Method,
     message: Bytes,
+    /// Whether a member without a leader should reject the request at once.
     needs_leader: bool,
     /// The trace that the request belongs to.
     trace: Option<Context>,
@@ -33,10 +34,10 @@ impl EncodedRequest {
 
     pub(crate) async fn send(self, channel: Channel) -> Result<Bytes, Status> {
         let request_bytes = self.message.len();
-        let bytes_max = channel.options.request_bytes_max;
-        if request_bytes > bytes_max {
+        let request_bytes_max = channel.options.request_bytes_max;
+        if request_bytes > request_bytes_max {
             let message = format!(
-                "the request has {request_bytes} bytes, but --max-request-bytes is {bytes_max}"
+                "the request has {request_bytes} bytes, but --max-request-bytes is {request_bytes_max}"
             );
             return Err(Status::resource_exhausted(message));
         }
@@ -46,8 +47,8 @@ impl EncodedRequest {
             // A limit on other responses could turn an executed write into an error.
             _ => usize::MAX,
         };
-        // A login for diagnosis works without a leader. Its token only permits reading the state of
-        // the cluster.
+        // Commands that diagnose a cluster must be able to log in while it has no leader. Their
+        // token only permits reading the state of the cluster.
         let is_diagnosis_login =
             self.method == Method::Authenticate && channel.options.is_for_diagnosis;
         let server_uri = channel.origin.clone();

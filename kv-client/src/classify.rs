@@ -52,7 +52,7 @@ impl FailureKind {
 /// A failed attempt.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// What it says about the request.
+    /// Whether the request may have been executed, and whether a retry can help.
     pub kind: FailureKind,
     /// The gRPC status.
     pub code: Code,
@@ -74,9 +74,11 @@ impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
         // Only a status that was created in this process has a source.
         let source = std::error::Error::source(&status);
-        let kind = match source.map(|source| source.downcast_ref::<SendError>()) {
+        let is_local_error = source.is_some();
+        let send_error = source.and_then(|source| source.downcast_ref::<SendError>());
+        let kind = match send_error {
             // h2 exposes the reason in a GOAWAY frame only as a part of its own message.
-            Some(Some(SendError::Refused(_)))
+            Some(SendError::Refused(_))
                 if status.message().contains(messages::TOO_MANY_CONNECTIONS) =>
             {
                 return Failure {
@@ -85,21 +87,21 @@ impl From<Status> for Failure {
                     message: messages::TOO_MANY_CONNECTIONS.to_owned(),
                 };
             }
-            Some(Some(SendError::NotSent(..) | SendError::Refused(_))) => FailureKind::Unreachable,
-            Some(Some(SendError::NotGrpc(http))) => {
+            Some(SendError::NotSent(..) | SendError::Refused(_)) => FailureKind::Unreachable,
+            Some(SendError::NotGrpc(http_status)) => {
                 return Failure {
-                    kind: classify_http_status(*http),
+                    kind: classify_http_status(*http_status),
                     code: Code::Unimplemented,
                     message: status.message().to_owned(),
                 };
             }
             // Any other local error occurs after the request was sent: the response was cut off.
-            Some(_) => FailureKind::ResponseLost,
-            None => classify_response(&status),
+            _ if is_local_error => FailureKind::ResponseLost,
+            _ => classify_response(&status),
         };
 
-        // A node that is catching up says "no leader", which every release retries, and adds the
-        // real reason.
+        // A node that is catching up responds with "no leader", because clients of all releases
+        // retry that error. It puts the real reason in the metadata.
         let reason = status.metadata().get("quorate-reason");
         let reason = reason.and_then(|reason| reason.to_str().ok());
         Failure {
@@ -110,8 +112,8 @@ impl From<Status> for Failure {
     }
 }
 
-/// Classifies a response that is not gRPC by its HTTP status. It may come from a proxy whose server
-/// has received the request, unless the status blames the request.
+/// Classifies a response that is not gRPC by its HTTP status. It may come from a proxy that has
+/// forwarded the request, so only a 4xx status other than 408 rules out execution.
 fn classify_http_status(status: StatusCode) -> FailureKind {
     match status {
         StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
@@ -125,31 +127,37 @@ fn classify_http_status(status: StatusCode) -> FailureKind {
 
 /// Classifies an error sent by the server itself.
 fn classify_response(status: &Status) -> FailureKind {
-    let by_error = ErrorCode::from_status(status).and_then(classify_refusal);
-    let by_code = classify_grpc_code(status.code());
+    let kind_by_error_code = ErrorCode::from_status(status).and_then(classify_error_code);
+    let kind_by_grpc_code = classify_grpc_code(status.code());
 
     match status.metadata().get(OUTCOME_HEADER) {
         // The request was not executed, so the error only decides whether a retry can help.
-        Some(outcome) if outcome == NOT_EXECUTED => by_error.unwrap_or(match by_code {
-            FailureKind::ResponseLost => FailureKind::Unavailable,
-            // Another node may be able to serve the request.
-            FailureKind::ServerError if status.code() == Code::Internal => FailureKind::NotAStore,
-            _ => FailureKind::Rejected,
-        }),
+        Some(outcome) if outcome == NOT_EXECUTED => {
+            kind_by_error_code.unwrap_or(match kind_by_grpc_code {
+                FailureKind::ResponseLost => FailureKind::Unavailable,
+                // This node has failed internally, but another one may serve the request.
+                FailureKind::ServerError if status.code() == Code::Internal => {
+                    FailureKind::NotAStore
+                }
+                _ => FailureKind::Rejected,
+            })
+        }
         // With any other stated outcome, the request may have been executed, whatever the error.
-        Some(_) if by_code == FailureKind::ResponseLost => FailureKind::ResponseLost,
+        Some(_) if kind_by_grpc_code == FailureKind::ResponseLost => FailureKind::ResponseLost,
         Some(_) => FailureKind::ServerError,
-        // grpc-go reports this after it has executed the request, with the code of a rejection.
+        // etcd reports an oversized response after it has executed the request, although the gRPC
+        // code is that of a rejection.
         None if status.message().contains(messages::RESPONSE_TOO_LARGE) => FailureKind::ServerError,
-        None => by_error.unwrap_or(by_code),
+        None => kind_by_error_code.unwrap_or(kind_by_grpc_code),
     }
 }
 
-/// Classifies the errors that exclude execution although their gRPC code does not, or that another
-/// endpoint may not return. etcd's `leader changed` and `server stopped` are not among them,
+/// Classifies the errors for which the gRPC code alone would give the wrong kind. All of them prove
+/// that the request was not executed. etcd's `leader changed` and `server stopped` are not listed,
 /// because they can occur after the proposal.
-fn classify_refusal(error: ErrorCode) -> Option<FailureKind> {
+fn classify_error_code(error: ErrorCode) -> Option<FailureKind> {
     match error {
+        // `NoBackend` comes from a balancer that found no node to take the request.
         ErrorCode::NoLeader
         | ErrorCode::NotLeader
         | ErrorCode::NotForLearners
@@ -160,6 +168,7 @@ fn classify_refusal(error: ErrorCode) -> Option<FailureKind> {
         | ErrorCode::NotCapable
         | ErrorCode::Corrupt
         | ErrorCode::UnsupportedProtocol => Some(FailureKind::Rejected),
+        // A balancer has routed the request to the web app instead of the store.
         ErrorCode::NoWebApp => Some(FailureKind::NotAStore),
         _ => None,
     }

@@ -47,10 +47,11 @@ struct ClientInner {
     extra_connections: Mutex<HashMap<String, Arc<Connection>>>,
 }
 
-/// Replaces TCP and TLS for a client and its clones. `connect` gets the host of an endpoint.
+/// Makes a client and its clones call `connect` instead of opening TCP or TLS connections, for
+/// tests and simulations. `connect` gets the host of an endpoint.
 ///
 /// # Panics
-/// If they were replaced before.
+/// If a connector was set before.
 pub fn set_connector(
     client: &Client,
     connect: impl Fn(&str) -> kv_tls::AnyStream + Send + Sync + 'static,
@@ -102,15 +103,15 @@ pub fn single_node_client(
     let connection =
         Connection::new(Endpoint::parse(endpoint)?, &client.inner.dialer).with_address(address);
     let auth = Arc::clone(client.pool().auth());
-    Ok(client.with_pool(EndpointPool::new(vec![Arc::new(connection)], auth)))
+    Ok(client.clone_with_pool(EndpointPool::new(vec![Arc::new(connection)], auth)))
 }
 
-/// A client with the same connections and no user. A login needs a quorum, even if authentication
-/// is disabled.
+/// Returns a client with the same connections but no credentials, for calls that must work without
+/// a quorum. A login needs a quorum, even if authentication is disabled.
 pub fn without_login(client: &Client) -> Client {
     let connections = client.pool().connections().cloned().collect();
     let credentials = None;
-    client.with_pool(EndpointPool::new(
+    client.clone_with_pool(EndpointPool::new(
         connections,
         Arc::new(Auth::new(credentials)),
     ))
@@ -166,7 +167,7 @@ impl Client {
         })
     }
 
-    fn with_pool(&self, pool: EndpointPool) -> Client {
+    fn clone_with_pool(&self, pool: EndpointPool) -> Client {
         Client {
             inner: Arc::new(ClientInner {
                 pool,
@@ -182,7 +183,8 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        self.read(&request, !request.serializable).await
+        let needs_leader = !request.serializable;
+        self.read(&request, needs_leader).await
     }
 
     /// Writes one key. Retried only if the previous attempt was certainly not executed.
@@ -253,26 +255,26 @@ impl Client {
     }
 
     /// The connection to an endpoint, shared with the pool if the endpoint is in it.
-    pub(crate) fn connection(&self, text: &str) -> Result<Arc<Connection>, Error> {
-        let endpoint = Endpoint::parse(text)?;
+    pub(crate) fn connection_to(&self, endpoint_text: &str) -> Result<Arc<Connection>, Error> {
+        let endpoint = Endpoint::parse(endpoint_text)?;
         for connection in self.inner.pool.connections() {
             if *connection.endpoint() == endpoint {
                 return Ok(connection.clone());
             }
         }
 
-        let mut extra = self
+        let mut extra_connections = self
             .inner
             .extra_connections
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = extra.get(text) {
+        if let Some(cached) = extra_connections.get(endpoint_text) {
             return Ok(cached.clone());
         }
 
         let connection = Arc::new(Connection::new(endpoint, &self.inner.dialer));
-        if extra.len() < EXTRA_CONNECTIONS_MAX {
-            extra.insert(text.to_owned(), connection.clone());
+        if extra_connections.len() < EXTRA_CONNECTIONS_MAX {
+            extra_connections.insert(endpoint_text.to_owned(), connection.clone());
         }
         Ok(connection)
     }
@@ -316,24 +318,24 @@ impl Client {
     }
 
     /// Sends a request to one endpoint only.
-    pub(crate) async fn call_endpoint<C: Call>(
+    pub(crate) async fn call_single_endpoint<C: Call>(
         &self,
         endpoint: &str,
         request: &C,
     ) -> Result<C::Response, Error> {
         let needs_leader = false;
         let request = EncodedRequest::new(request, needs_leader);
-        let response = self.call_endpoint_encoded(endpoint, request).await?;
+        let response = self.call_single_endpoint_encoded(endpoint, request).await?;
         C::Response::decode(response).map_err(invalid_response_error)
     }
 
-    pub(crate) fn call_endpoint_encoded<'a>(
+    pub(crate) fn call_single_endpoint_encoded<'a>(
         &'a self,
         endpoint: &'a str,
         request: EncodedRequest,
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
         Box::pin(async move {
-            let connection = self.connection(endpoint)?;
+            let connection = self.connection_to(endpoint)?;
             let call = |channel| request.clone().send(channel);
             failover::read_from_endpoint(self.pool(), &connection, self.timeouts(), call).await
         })

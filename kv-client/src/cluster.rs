@@ -26,7 +26,8 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn member_list(&self, linearizable: bool) -> Result<MemberListResponse, Error> {
-        self.read(&MemberListRequest { linearizable }, linearizable)
+        let needs_leader = linearizable;
+        self.read(&MemberListRequest { linearizable }, needs_leader)
             .await
     }
 
@@ -84,7 +85,7 @@ impl Client {
     /// [`Error::InvalidEndpoint`], [`Error::NoQuorum`] if it cannot be reached, [`Error::Timeout`],
     /// [`Error::Rejected`].
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse, Error> {
-        self.call_endpoint(endpoint, &StatusRequest {}).await
+        self.call_single_endpoint(endpoint, &StatusRequest {}).await
     }
 
     /// Returns the hash of all keys at a revision (0: the current one) from one endpoint. For the
@@ -93,7 +94,7 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse, Error> {
-        self.call_endpoint(endpoint, &HashKvRequest { revision })
+        self.call_single_endpoint(endpoint, &HashKvRequest { revision })
             .await
     }
 
@@ -103,7 +104,8 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn defragment(&self, endpoint: &str) -> Result<DefragmentResponse, Error> {
-        self.call_endpoint(endpoint, &DefragmentRequest {}).await
+        self.call_single_endpoint(endpoint, &DefragmentRequest {})
+            .await
     }
 
     /// Transfers leadership to another member. `endpoint` must be that of the current leader.
@@ -116,7 +118,7 @@ impl Client {
         target_id: u64,
     ) -> Result<MoveLeaderResponse, Error> {
         let result = self
-            .call_endpoint(endpoint, &MoveLeaderRequest { target_id })
+            .call_single_endpoint(endpoint, &MoveLeaderRequest { target_id })
             .await;
         result.map_err(|error| match error {
             Error::Timeout { message } => Error::OutcomeUnknown { message },
@@ -129,7 +131,7 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn snapshot(&self, endpoint: &str) -> Result<Snapshot, Error> {
-        let connection = self.connection(endpoint)?;
+        let connection = self.connection_to(endpoint)?;
         let parts = failover::read_from_endpoint(
             self.pool(),
             &connection,
@@ -140,8 +142,7 @@ impl Client {
         Ok(Snapshot { parts })
     }
 
-    /// The timeouts of this client, with another request timeout.
-    pub(crate) fn timeouts_for_request(&self, request: std::time::Duration) -> Timeouts {
+    pub(crate) fn timeouts_with_request_timeout(&self, request: std::time::Duration) -> Timeouts {
         Timeouts {
             request,
             ..self.timeouts()

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kv_tls::{Allowed, ClientFiles, ClientTls, Flags};
+use kv_tls::{Allowed as AllowedServers, ClientFiles, ClientTls, Flags as FlagNames};
 
 use crate::Error;
 
@@ -51,15 +51,17 @@ impl Tls {
     pub fn load(&self) -> Result<ClientTls, Error> {
         let files = ClientFiles {
             ca: self.ca.clone(),
-            allowed: Allowed::default(),
+            // The default accepts every trusted certificate.
+            allowed: AllowedServers::default(),
             cert: self.cert.clone(),
             key: self.key.clone(),
             insecure_skip_verify: self.insecure_skip_verify,
             // The names by which error messages refer to the files.
-            flags: Flags {
+            flags: FlagNames {
                 cert: "--cert",
                 key: "--key",
                 ca: "--cacert",
+                // Only servers have a flag that requires client certificates.
                 client_auth: "",
             },
         };

@@ -18,9 +18,9 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use kv_proto::internals::hold;
-use kv_proto::{body::ends_with_its_last_frame, was_cut_off};
-use kv_tls::{Alpn, AnyStream, ClientTls, Corked, heard};
+use kv_proto::internals::hold::{CLIENT_HEADER, CONNECTION_WINDOW_BYTES as HTTP2_WINDOW_BYTES_MAX};
+use kv_proto::{body::ends_with_its_last_frame, was_cut_off as is_unprocessed_after_goaway};
+use kv_tls::{Alpn, AnyStream, ClientTls, Corked, heard as notify_on_first_byte};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -38,11 +38,11 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// counts unread frames of less than 256 bytes against a budget that grows with this window, and
 /// fails all requests of the connection with `too_many_data_frames` when it is spent. With hyper's
 /// default window, about 10,000 small events suffice.
-const CONNECTION_WINDOW_BYTES: u32 = hold::CONNECTION_WINDOW_BYTES;
+const CONNECTION_WINDOW_BYTES: u32 = HTTP2_WINDOW_BYTES_MAX;
 /// The value of the header that identifies this client.
-const VERSION: HeaderValue = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
+const CLIENT_VERSION: HeaderValue = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
 
-/// A server that requires TLS closes other connections.
+/// Appended to errors of plaintext connections, which a server that requires TLS just closes.
 const HTTPS_HINT: &str = " (does the server require https://?)";
 
 /// Opens a stream to the host with the given name.
@@ -186,16 +186,15 @@ impl Connection {
     }
 
     async fn dial_unboxed(&self) -> Result<Channel, DialError> {
-        // `heard` wraps a stream, so that `first_byte` resolves once the server has sent something.
         if let Some(connect) = self.dialer.connector.get() {
-            let (stream, first_byte) = heard(connect(&self.endpoint.host));
+            let (stream, first_byte) = notify_on_first_byte(connect(&self.endpoint.host));
             return self.start_http2(Box::new(stream), first_byte).await;
         }
 
         let stream = self.connect_tcp().await.map_err(DialError::from_io)?;
         stream.set_nodelay(true).map_err(DialError::from_io)?;
         if !self.endpoint.is_tls() {
-            let (stream, first_byte) = heard(stream);
+            let (stream, first_byte) = notify_on_first_byte(stream);
             return self.start_http2(Box::new(stream), first_byte).await;
         }
 
@@ -208,12 +207,12 @@ impl Connection {
             .connect(stream, &self.endpoint.host, Alpn::Http2)
             .await
             .map_err(DialError::from_io)?;
-        let (stream, first_byte) = heard(stream);
+        let (stream, first_byte) = notify_on_first_byte(stream);
         self.start_http2(Box::new(stream), first_byte).await
     }
 
-    /// Connects to the first address of the host that responds. One whose machine is down does not
-    /// even refuse, so each address only gets its share of the time that is left.
+    /// Connects to the first address of the host that responds. An attempt hangs if the machine is
+    /// down, so the remaining dial timeout is divided evenly among the remaining addresses.
     async fn connect_tcp(&self) -> io::Result<TcpStream> {
         if let Some(address) = self.address {
             return TcpStream::connect(address).await;
@@ -228,8 +227,9 @@ impl Connection {
         let address_count = addresses.len();
         for (index, address) in addresses.into_iter().enumerate() {
             let addresses_left = (address_count - index) as u32;
-            let share = self.dialer.timeout.saturating_sub(started.elapsed()) / addresses_left;
-            match tokio::time::timeout(share, TcpStream::connect(address)).await {
+            let address_timeout =
+                self.dialer.timeout.saturating_sub(started.elapsed()) / addresses_left;
+            match tokio::time::timeout(address_timeout, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => last_error = error,
                 Err(_) => {
@@ -265,13 +265,13 @@ impl Connection {
             .await
             .map_err(|error| DialError(format_error_chain(&error)))?;
 
-        let name = self.endpoint.to_string();
-        // Ends when the last sender is dropped or the connection breaks, which requests in flight
-        // report themselves.
+        let endpoint_name = self.endpoint.to_string();
+        // The task ends when the last sender is dropped or the connection breaks. Requests in
+        // flight get their own errors, so this one is only logged.
         tokio::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(
-                    endpoint = name,
+                    endpoint = endpoint_name,
                     error = format_error_chain(&error),
                     "connection ended"
                 );
@@ -317,7 +317,7 @@ pub struct Channel {
     forwarded_for: Option<HeaderValue>,
     pub(crate) options: Arc<Options>,
     /// Held while logging in at this server, so that concurrent requests wait for the same token.
-    /// One that does not respond must not keep requests from logging in at another one.
+    /// Each server has its own lock, so that an unresponsive one does not block logins elsewhere.
     pub(crate) login_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -342,7 +342,7 @@ impl Channel {
         &mut self,
         mut request: Request<Body>,
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + Send + use<> {
-        request.headers_mut().insert(hold::CLIENT_HEADER, VERSION);
+        request.headers_mut().insert(CLIENT_HEADER, CLIENT_VERSION);
         if let Some(token) = &self.token {
             request.headers_mut().insert(TOKEN_HEADER, token.clone());
         }
@@ -364,8 +364,10 @@ impl Channel {
                     // hyper returns the request as the error's "message" if it has not sent it.
                     Some(_) => SendError::NotSent(error.into_error(), hint),
                     // The server shut the connection down before it processed the request.
-                    None if was_cut_off(error.error()) => SendError::Refused(error.into_error()),
-                    None => SendError::Broken(error.into_error()),
+                    None if is_unprocessed_after_goaway(error.error()) => {
+                        SendError::Refused(error.into_error())
+                    }
+                    None => SendError::ConnectionLost(error.into_error()),
                 })
         }
     }
@@ -386,7 +388,7 @@ pub enum SendError {
     Refused(hyper::Error),
     /// The request may have reached the server.
     #[error("connection lost: {}", format_error_chain(.0))]
-    Broken(hyper::Error),
+    ConnectionLost(hyper::Error),
     /// The server does not speak gRPC.
     #[error("this is not a store's client port (HTTP status {})", .0.as_u16())]
     NotGrpc(StatusCode),

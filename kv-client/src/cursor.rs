@@ -16,9 +16,9 @@ pub(crate) const REVISION_BYTES_MAX: usize = 1 << 30;
 pub(crate) struct Cursor {
     /// The first revision with events that may not have been returned yet; 0 until the server
     /// reports its current revision.
-    next: i64,
+    next_revision: i64,
     /// The first events of a revision whose other fragments are still to come.
-    pending: Vec<Event>,
+    pending_events: Vec<Event>,
     pending_bytes: usize,
 }
 
@@ -27,30 +27,31 @@ pub(crate) struct Cursor {
 pub(crate) struct RevisionTooLarge;
 
 impl Cursor {
-    /// Starts at this revision; if it is 0 or less, after the creation of the watch.
+    /// Starts at this revision. With 0 or less, starts after the revision at which the watch is
+    /// first created.
     pub(crate) fn new(start_revision: i64) -> Cursor {
         Cursor {
-            next: start_revision.max(0),
+            next_revision: start_revision.max(0),
             ..Cursor::default()
         }
     }
 
     /// The revision from which to create the watch.
     pub(crate) fn next_revision(&self) -> i64 {
-        self.next
+        self.next_revision
     }
 
     /// The watch was created, possibly again, when the store was at this revision.
     pub(crate) fn on_created(&mut self, revision: i64) {
         self.drop_pending();
-        if self.next == 0 {
-            self.next = revision + 1;
+        if self.next_revision == 0 {
+            self.next_revision = revision + 1;
         }
     }
 
     /// The server has sent all events up to this revision.
     pub(crate) fn on_progress(&mut self, revision: i64) {
-        self.next = self.next.max(revision + 1);
+        self.next_revision = self.next_revision.max(revision + 1);
     }
 
     /// Adds the events of a response. Returns the new events of all revisions that are complete.
@@ -58,13 +59,13 @@ impl Cursor {
         &mut self,
         response: WatchResponse,
     ) -> Result<Vec<Event>, RevisionTooLarge> {
-        let mut events = std::mem::take(&mut self.pending);
+        let mut events = std::mem::take(&mut self.pending_events);
         self.pending_bytes += response.events.iter().map(event_bytes).sum::<usize>();
         events.extend(
             response
                 .events
                 .into_iter()
-                .filter(|event| event_revision(event) >= self.next),
+                .filter(|event| event_revision(event) >= self.next_revision),
         );
         let Some(last_revision) = events.last().map(event_revision) else {
             return Ok(events);
@@ -74,28 +75,28 @@ impl Cursor {
             // The last revision may continue in the next fragment, so hold its events back.
             let complete_count =
                 events.partition_point(|event| event_revision(event) < last_revision);
-            self.pending = events.split_off(complete_count);
+            self.pending_events = events.split_off(complete_count);
             // Recount only when a new revision begins, so that a large one is not summed again for
             // each of its fragments.
             if complete_count > 0 {
-                self.pending_bytes = self.pending.iter().map(event_bytes).sum();
+                self.pending_bytes = self.pending_events.iter().map(event_bytes).sum();
             }
             if self.pending_bytes > REVISION_BYTES_MAX {
                 self.drop_pending();
                 return Err(RevisionTooLarge);
             }
             // A new stream must send the incomplete revision again from its first event.
-            self.next = self.next.max(last_revision);
+            self.next_revision = self.next_revision.max(last_revision);
         } else {
             self.pending_bytes = 0;
-            self.next = last_revision + 1;
+            self.next_revision = last_revision + 1;
         }
 
         Ok(events)
     }
 
     fn drop_pending(&mut self) {
-        self.pending = Vec::new();
+        self.pending_events = Vec::new();
         self.pending_bytes = 0;
     }
 }
@@ -148,12 +149,12 @@ mod tests {
         revisions_per_batch: usize,
         events_per_fragment: usize,
     ) -> Vec<WatchResponse> {
-        let rest: Vec<Event> = history
+        let requested_events: Vec<Event> = history
             .iter()
             .filter(|event| event_revision(event) >= start_revision)
             .cloned()
             .collect();
-        let by_revision: Vec<&[Event]> = rest
+        let by_revision: Vec<&[Event]> = requested_events
             .chunk_by(|a, b| event_revision(a) == event_revision(b))
             .collect();
 
@@ -168,34 +169,77 @@ mod tests {
         responses
     }
 
+    /// How a server behaves on one connection.
+    #[derive(Debug)]
+    struct ConnectionPlan {
+        revisions_per_batch: usize,
+        events_per_fragment: usize,
+        responses_before_break: usize,
+        /// How many revisions earlier than requested the server starts.
+        repeated_revisions: i64,
+    }
+
+    const UNBROKEN_CONNECTION: ConnectionPlan = ConnectionPlan {
+        revisions_per_batch: 3,
+        events_per_fragment: 3,
+        responses_before_break: usize::MAX,
+        repeated_revisions: 0,
+    };
+
+    const EMPTY_STORE_REVISION: i64 = 1;
+    const FIRST_WRITE_REVISION: i64 = 2;
+
+    fn arbitrary_connection() -> impl Strategy<Value = ConnectionPlan> {
+        (1..5_usize, 1..5_usize, 0..8_usize, 0..3_i64).prop_map(
+            |(
+                revisions_per_batch,
+                events_per_fragment,
+                responses_before_break,
+                repeated_revisions,
+            )| {
+                ConnectionPlan {
+                    revisions_per_batch,
+                    events_per_fragment,
+                    responses_before_break,
+                    repeated_revisions,
+                }
+            },
+        )
+    }
+
     proptest! {
         /// Each event is returned once, in order and by whole revisions, wherever connections break
         /// and however events are batched.
         #[test]
         fn each_event_is_returned_once_and_in_order(
-            sizes in vec(1..6_i64, 1..20),
-            connections in vec((1..5_usize, 1..5_usize, 0..8_usize, 0..3_i64), 0..12),
+            event_counts in vec(1..6_i64, 1..20),
+            connections in vec(arbitrary_connection(), 0..12),
         ) {
             let mut history = Vec::new();
-            for (mod_revision, &event_count) in (2..).zip(&sizes) {
+            for (mod_revision, &event_count) in (FIRST_WRITE_REVISION..).zip(&event_counts) {
                 history.extend((0..event_count).map(|position| event(mod_revision, position)));
             }
 
             // Every connection breaks after some responses, except the last one.
-            let connections = connections.into_iter().chain([(3, 3, usize::MAX, 0)]);
-            let mut cursor = Cursor::new(2);
+            let connections = connections.into_iter().chain([UNBROKEN_CONNECTION]);
+            let mut cursor = Cursor::new(FIRST_WRITE_REVISION);
             let mut returned = Vec::new();
-            for (batch_size, fragment_size, responses_max, overlap) in connections {
-                cursor.on_created(1);
-                // A server may start earlier than requested.
-                let start = cursor.next_revision() - overlap;
-                let responses = server_responses(&history, start, batch_size, fragment_size);
+            for plan in connections {
+                cursor.on_created(EMPTY_STORE_REVISION);
+                let start = cursor.next_revision() - plan.repeated_revisions;
+                let responses = server_responses(
+                    &history,
+                    start,
+                    plan.revisions_per_batch,
+                    plan.events_per_fragment,
+                );
 
-                for response in responses.into_iter().take(responses_max) {
+                for response in responses.into_iter().take(plan.responses_before_break) {
                     let events = cursor.on_response(response).unwrap();
                     if let Some(last) = events.last().map(event_revision) {
                         prop_assert!(cursor.next_revision() > last);
-                        let event_count = sizes[usize::try_from(last - 2).unwrap()];
+                        let revision_index = usize::try_from(last - FIRST_WRITE_REVISION).unwrap();
+                        let event_count = event_counts[revision_index];
                         let expected = event(last, event_count - 1);
                         prop_assert_eq!(events.last(), Some(&expected), "an incomplete revision");
                     }
@@ -213,7 +257,8 @@ mod tests {
         cursor.on_created(7);
         assert_eq!(cursor.next_revision(), 8);
 
-        cursor.on_created(12); // again, later: the events in between are still to come
+        // The watch is created again later, and the events in between are still to come.
+        cursor.on_created(12);
         assert_eq!(cursor.next_revision(), 8);
 
         cursor.on_progress(10);

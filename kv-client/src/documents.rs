@@ -117,7 +117,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         }
     }
 
-    /// The documents whose names begin with `name/`, under the rest of their names.
+    /// Returns a handle whose prefix is this one's followed by `name/`, like a subdirectory.
     #[must_use]
     pub fn below(&self, name: &str) -> Documents<T> {
         Documents {
@@ -132,7 +132,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     /// [`DocumentError::Store`], [`DocumentError::Json`].
     pub async fn get(&self, name: &str) -> Result<Option<Document<T>>, DocumentError> {
         let request = RangeRequest {
-            key: self.key(name).into(),
+            key: self.key_of(name).into(),
             ..Default::default()
         };
         let response = self.client.range(request).await?;
@@ -151,7 +151,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     ) -> Result<Vec<Document<T>>, DocumentError> {
         let start_key = match after {
             // The smallest key after this document.
-            Some(name) => (self.key(name) + "\0").into(),
+            Some(name) => (self.key_of(name) + "\0").into(),
             None => prefix_start(self.prefix.as_bytes()),
         };
         let request = RangeRequest {
@@ -242,35 +242,35 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         }
     }
 
-    /// For a transaction: true if no document with this name exists.
+    /// Builds a condition that no document with this name exists.
     pub fn absent(&self, name: &str) -> Compare {
         Compare {
             result: CompareResult::Equal.into(),
             target: CompareTarget::Create.into(),
-            key: self.key(name).into(),
+            key: self.key_of(name).into(),
             target_union: Some(TargetUnion::CreateRevision(0)),
             ..Default::default()
         }
     }
 
-    /// For a transaction: true if [`Documents::get`] would still return `read`, which is `None` for
-    /// a document that did not exist.
-    pub fn as_read(&self, name: &str, read: Option<&Document<T>>) -> Compare {
-        read.map_or_else(|| self.absent(name), |document| self.unchanged(document))
+    /// Builds a condition that the document is still as it was read: unchanged if `last_read` is
+    /// `Some`, and absent if it is `None`.
+    pub fn as_read(&self, name: &str, last_read: Option<&Document<T>>) -> Compare {
+        last_read.map_or_else(|| self.absent(name), |document| self.unchanged(document))
     }
 
-    /// For a transaction: true if a document has not changed since it was read.
+    /// Builds a condition that a document has not changed since it was read.
     pub fn unchanged(&self, document: &Document<T>) -> Compare {
         Compare {
             result: CompareResult::Equal.into(),
             target: CompareTarget::Mod.into(),
-            key: self.key(&document.name).into(),
+            key: self.key_of(&document.name).into(),
             target_union: Some(TargetUnion::ModRevision(document.revision)),
             ..Default::default()
         }
     }
 
-    /// For a transaction: stores a document.
+    /// Builds an operation for [`Client::change_if`] that stores a document. Sends nothing.
     ///
     /// # Errors
     /// [`DocumentError::Json`].
@@ -280,7 +280,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
             source,
         })?;
         let put = PutRequest {
-            key: self.key(name).into(),
+            key: self.key_of(name).into(),
             value: value.into(),
             lease: self.lease,
             ..Default::default()
@@ -288,19 +288,19 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         Ok(request_op(Request::RequestPut(put)))
     }
 
-    /// For a transaction: deletes a document.
+    /// Builds an operation for [`Client::change_if`] that deletes a document. Sends nothing.
     pub fn remove(&self, name: &str) -> RequestOp {
         request_op(Request::RequestDeleteRange(DeleteRangeRequest {
-            key: self.key(name).into(),
+            key: self.key_of(name).into(),
             ..Default::default()
         }))
     }
 
-    fn key(&self, name: &str) -> String {
+    fn key_of(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
 
-    pub(crate) fn name(&self, kv: &KeyValue) -> String {
+    pub(crate) fn name_of(&self, kv: &KeyValue) -> String {
         let name = kv.key.get(self.prefix.len()..).unwrap_or_default();
         String::from_utf8_lossy(name).into_owned()
     }
@@ -314,7 +314,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     }
 
     pub(crate) fn parse(&self, kv: &KeyValue) -> Result<Document<T>, DocumentError> {
-        let name = self.name(kv);
+        let name = self.name_of(kv);
         match serde_json::from_slice(&kv.value) {
             Ok(value) => Ok(Document {
                 name,

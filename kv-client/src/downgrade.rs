@@ -34,15 +34,17 @@ pub async fn status_with_downgrade(
 ) -> Result<(StatusResponse, Downgrade), Error> {
     let needs_leader = false;
     let response = client
-        .call_endpoint_encoded(
+        .call_single_endpoint_encoded(
             endpoint,
             EncodedRequest::new(&StatusRequest {}, needs_leader),
         )
         .await?;
-    decode(&response).map_err(invalid_response_error)
+    decode_status_and_downgrade(&response).map_err(invalid_response_error)
 }
 
-fn decode(response: &[u8]) -> Result<(StatusResponse, Downgrade), prost::DecodeError> {
+fn decode_status_and_downgrade(
+    response: &[u8],
+) -> Result<(StatusResponse, Downgrade), prost::DecodeError> {
     let downgrade = ExtraStatusFields::decode(response)?
         .downgrade
         .unwrap_or_default();
@@ -56,11 +58,14 @@ mod tests {
     #[test]
     fn status_is_decoded_with_its_downgrade_state() {
         // Field 2 (0x12) is the version, and field 13 (0x6a) the downgrade state.
-        let (status, downgrade) = decode(b"\x12\x053.6.0\x6a\x09\x08\x01\x12\x053.5.0").unwrap();
+        let (status, downgrade) =
+            decode_status_and_downgrade(b"\x12\x053.6.0\x6a\x09\x08\x01\x12\x053.5.0").unwrap();
         assert_eq!(status.version, "3.6.0");
         assert!(downgrade.enabled);
         assert_eq!(downgrade.target_version, "3.5.0");
 
-        assert_eq!(decode(b"\x12\x053.5.0").unwrap().1, Downgrade::default());
+        let version_only = b"\x12\x053.5.0";
+        let (_, downgrade) = decode_status_and_downgrade(version_only).unwrap();
+        assert_eq!(downgrade, Downgrade::default());
     }
 }

@@ -12,7 +12,7 @@ use kv_proto::mvccpb::event::EventType;
 use kv_proto::mvccpb::{Event, KeyValue};
 
 use crate::cursor::event_revision;
-use crate::lock_queue::{self, Entry};
+use crate::lock_queue::{self, QueueEntry};
 use crate::{Client, Error, Lease, LeaseLoss, Watch, WatchItem, prefix_end};
 
 /// The leadership in an election. It lasts until [`Leadership::resign`] or until the lease ends.
@@ -20,12 +20,12 @@ use crate::{Client, Error, Lease, LeaseLoss, Watch, WatchItem, prefix_end};
 #[must_use = "the leadership lasts until it is resigned or the lease ends"]
 pub struct Leadership {
     client: Client,
-    entry: Entry,
+    entry: QueueEntry,
     lease: i64,
 }
 
 impl Client {
-    /// Waits until it leads the election with this name, under a lease, and publishes `value`.
+    /// Enters the named election under a lease, waits to become its leader, and publishes `value`.
     /// Compatible with `etcdctl elect` and etcd's Election service. If the future is dropped while
     /// it waits, it remains a candidate until the lease ends.
     ///
@@ -64,8 +64,8 @@ impl Client {
             prefix: lock_queue::queue_prefix(name),
             candidates: BTreeMap::new(),
             watch: None,
-            events: VecDeque::new(),
-            reported: None,
+            unapplied_events: VecDeque::new(),
+            last_returned_leader: None,
             header: ResponseHeader::default(),
         }
     }
@@ -79,11 +79,11 @@ impl Leadership {
 
     /// The fencing token: larger than that of every earlier leader.
     pub fn revision(&self) -> i64 {
-        self.entry.revision
+        self.entry.create_revision
     }
 
-    /// For a transaction: true as long as this is the leader. It keeps a leader that was paused
-    /// from writing after its successor.
+    /// Builds a transaction condition that holds as long as this is the leader. It keeps a leader
+    /// that was paused from writing after its successor has taken over.
     pub fn is_current(&self) -> Compare {
         lock_queue::compare_entry_exists(&self.entry)
     }
@@ -141,9 +141,9 @@ pub struct Observe {
     /// `None` until the candidates are known.
     watch: Option<Watch>,
     /// Events that have not been applied to `candidates` yet.
-    events: VecDeque<Event>,
+    unapplied_events: VecDeque<Event>,
     /// Key and revision of the leader returned last.
-    reported: Option<(Bytes, i64)>,
+    last_returned_leader: Option<(Bytes, i64)>,
     header: ResponseHeader,
 }
 
@@ -174,7 +174,7 @@ impl Observe {
             match watch.next().await {
                 Some(Ok(WatchItem::Events { events, .. })) => {
                     self.header = watch.header();
-                    self.events.extend(events);
+                    self.unapplied_events.extend(events);
                 }
                 Some(Ok(_)) => {}
                 // Events may have been missed, so the next iteration reads the candidates again.
@@ -221,28 +221,28 @@ impl Observe {
             .candidates
             .values()
             .min_by_key(|kv| kv.create_revision)?;
-        let current = Some((leader.key.clone(), leader.mod_revision));
-        if current == self.reported {
+        let current_leader = Some((leader.key.clone(), leader.mod_revision));
+        if current_leader == self.last_returned_leader {
             return None;
         }
 
-        self.reported = current;
+        self.last_returned_leader = current_leader;
         Some(leader.clone())
     }
 
     /// Applies the events of the next revision. Returns false if there are none. Applying several
     /// revisions at once could skip a leader or one of its values.
     fn apply_one_revision(&mut self) -> bool {
-        let Some(next_revision) = self.events.front().map(event_revision) else {
+        let Some(next_revision) = self.unapplied_events.front().map(event_revision) else {
             return false;
         };
 
         while self
-            .events
+            .unapplied_events
             .front()
             .is_some_and(|event| event_revision(event) == next_revision)
         {
-            let Some(event) = self.events.pop_front() else {
+            let Some(event) = self.unapplied_events.pop_front() else {
                 break;
             };
             let is_delete = event.r#type() == EventType::Delete;

@@ -13,13 +13,12 @@ pub struct Endpoint {
     /// `http://host:port` or `https://host:port`, the origin of every request.
     pub(crate) origin: Uri,
     /// Whether the scheme is `https`; `None` if the endpoint was given without a scheme.
-    https: Option<bool>,
+    explicit_tls: Option<bool>,
     /// Host name or address, without brackets.
     pub(crate) host: String,
     /// TCP port.
     pub(crate) port: u16,
-    /// `host:port`, for display.
-    name: String,
+    host_and_port: String,
 }
 
 impl Endpoint {
@@ -37,28 +36,32 @@ impl Endpoint {
                 "no port: use HOST:PORT, such as 127.0.0.1:2379".to_owned(),
             ));
         }
-        // The default is never used. This call only rejects an explicit port 0.
-        let port = address.port_or(0).map_err(invalid_address)?;
+        // The address has a port, so this call only rejects an explicit port 0.
+        let unused_default_port = 0;
+        let port = address
+            .port_or(unused_default_port)
+            .map_err(invalid_address)?;
 
-        let name = address.to_string();
-        let origin = build_origin(address.tls == Some(true), &name);
+        let host_and_port = address.to_string();
+        let is_https = address.tls == Some(true);
+        let origin = build_origin(is_https, &host_and_port);
         Ok(Endpoint {
             origin: origin.ok_or_else(|| invalid("not a host name".to_owned()))?,
-            https: address.tls,
+            explicit_tls: address.tls,
             host: address.host,
             port,
-            name,
+            host_and_port,
         })
     }
 
-    /// Whether the text requires TLS.
+    /// Whether the endpoint was given with `https://`.
     pub(crate) fn has_https_scheme(&self) -> bool {
-        self.https == Some(true)
+        self.explicit_tls == Some(true)
     }
 
-    /// Sets whether to use TLS if the text has no scheme.
+    /// Sets whether to use TLS if the endpoint was given without a scheme.
     pub(crate) fn with_default_tls(mut self, tls: bool) -> Endpoint {
-        if let Some(origin) = build_origin(self.https.unwrap_or(tls), &self.name) {
+        if let Some(origin) = build_origin(self.explicit_tls.unwrap_or(tls), &self.host_and_port) {
             self.origin = origin;
         }
         self
@@ -75,17 +78,17 @@ fn build_origin(https: bool, address: &str) -> Option<Uri> {
     format!("{scheme}://{address}").parse().ok()
 }
 
-/// Endpoints are equal if their texts mean the same. The origin also depends on the client's TLS
-/// settings.
+/// Compares the scheme, host and port as they were given. Ignores `origin`, which also depends on
+/// the client's TLS settings.
 impl PartialEq for Endpoint {
     fn eq(&self, other: &Endpoint) -> bool {
-        (self.https, &self.host, self.port) == (other.https, &other.host, other.port)
+        (self.explicit_tls, &self.host, self.port) == (other.explicit_tls, &other.host, other.port)
     }
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.name)
+        f.write_str(&self.host_and_port)
     }
 }
 
@@ -124,7 +127,7 @@ mod tests {
 
     #[test]
     fn scheme_overrides_the_tls_default() {
-        for (text, by_default, expected) in [
+        for (text, tls_by_default, expected) in [
             ("a:1", false, false),
             ("a:1", true, true),
             ("http://a:1", true, false),
@@ -132,7 +135,7 @@ mod tests {
         ] {
             let endpoint = Endpoint::parse(text)
                 .expect(text)
-                .with_default_tls(by_default);
+                .with_default_tls(tls_by_default);
             assert_eq!(endpoint.is_tls(), expected, "{text}");
         }
     }

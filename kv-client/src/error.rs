@@ -66,8 +66,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether trying again is pointless until somebody changes the request, the credentials, the
-    /// permissions or the endpoints. An outage, an overload and a full disk are no refusals.
+    /// Whether the error is permanent: a retry fails until the request, the credentials, the
+    /// permissions or the endpoints are changed. False for an outage, an overload or a full disk.
     pub fn is_refusal(&self) -> bool {
         match self {
             Error::InvalidEndpoint { .. } | Error::Tls { .. } => true,

@@ -4,9 +4,10 @@
 //! executed. A read also starts a second attempt on another endpoint when the first one is slow,
 //! and uses the first response.
 //!
-//! A node without a leader holds a request for some time before it refuses it, in case an election
-//! ends. If the deadline came first, the outcome of a write would be unknown. So a write that was
-//! refused waits for a leader with a read, which can be given up.
+//! A node without a leader holds a request for some time before it responds with "no leader", in
+//! case an election ends. If the deadline came first, the outcome of a write would be unknown.
+//! After such a response, the client therefore waits for a leader with a read, which is safe to
+//! cancel, before it sends the write again.
 
 use std::future::Future;
 use std::time::Duration;
@@ -60,7 +61,7 @@ where
             // Without time for a response, an attempt would say nothing about the endpoint, and
             // make the outcome unknown.
             let started_at = Instant::now();
-            if !retries.has_time_at(started_at) {
+            if !retries.has_time_for_attempt_at(started_at) {
                 break;
             }
 
@@ -85,8 +86,8 @@ where
             retries.record_failure(index, started_at, failure);
         }
 
-        let pause = retries.next_round();
-        if retries.is_retry_futile() || retries.is_too_late(pause) {
+        let pause = retries.finish_round();
+        if retries.is_retry_futile() || retries.is_out_of_time_after(pause) {
             return Err(retries.into_error());
         }
         tokio::time::sleep(pause).await;
@@ -96,14 +97,14 @@ where
             if !wait_for_leader(pool, timeouts, deadline).await {
                 return Err(retries.into_error());
             }
-            // A leader has been found, so no time needs to be kept for another slow refusal.
-            retries.slowest_refusal = None;
+            // A leader has been found, so no time must be reserved for a slow "no leader".
+            retries.slowest_no_leader_response = None;
         }
     }
 }
 
-/// Waits until an endpoint has a leader. Also true if the servers reject the probe, because the
-/// write may still be accepted.
+/// Waits until an endpoint has a leader, and returns whether the write should be tried again. Also
+/// returns true if the servers reject the probe, because they may still accept the write.
 // Boxed, so that it does not enlarge the future of every write.
 fn wait_for_leader(
     pool: &EndpointPool,
@@ -111,7 +112,7 @@ fn wait_for_leader(
     deadline: Instant,
 ) -> BoxFuture<'_, bool> {
     let needs_leader = true;
-    // Every user may ask this, and standbys answer it, too.
+    // The probe is a member list, because it needs no permission and also works on a standby.
     let request = EncodedRequest::new(&MemberListRequest { linearizable: true }, needs_leader);
     let call = move |channel| request.clone().send(channel);
     Box::pin(async move {
@@ -131,11 +132,11 @@ where
     Fut: Future<Output = Result<T, Status>>,
 {
     let mut retries = RetryState::new(timeouts);
-    let mut queue = pool.attempt_order();
-    queue.reverse(); // taken from the end
+    let mut untried_endpoints = pool.attempt_order();
+    untried_endpoints.reverse(); // taken from the end
     let mut next_attempt_at = Instant::now();
     let mut attempts = FuturesUnordered::new();
-    // The endpoint and the start of each of these attempts.
+    // The endpoint index and the start time of each future in `attempts`.
     let mut in_flight: Vec<(usize, Instant)> = Vec::new();
 
     loop {
@@ -147,8 +148,8 @@ where
                 let failure: Failure = match result {
                     Ok(response) => {
                         // Endpoints that have not responded yet would slow down the next read, too.
-                        for &(slow, _) in &in_flight {
-                            pool.mark_failed(slow);
+                        for &(slow_index, _) in &in_flight {
+                            pool.mark_failed(slow_index);
                         }
                         pool.mark_succeeded(index);
                         return Ok(response);
@@ -163,23 +164,26 @@ where
                 retries.record_failure(index, started_at, failure);
 
                 next_attempt_at = Instant::now();
-                if queue.is_empty() {
-                    let pause = retries.next_round();
+                // The round is over: give up, or start the next one after a pause.
+                if untried_endpoints.is_empty() {
+                    let pause = retries.finish_round();
                     next_attempt_at += pause;
                     if in_flight.is_empty()
-                        && (retries.is_retry_futile() || retries.is_too_late(pause))
+                        && (retries.is_retry_futile() || retries.is_out_of_time_after(pause))
                     {
                         return Err(retries.into_error());
                     }
-                    queue = pool.attempt_order();
-                    queue.retain(|index| in_flight.iter().all(|(other, _)| other != index));
-                    queue.reverse();
+                    untried_endpoints = pool.attempt_order();
+                    // Skip the endpoints whose attempts are still running.
+                    untried_endpoints
+                        .retain(|index| in_flight.iter().all(|(other, _)| other != index));
+                    untried_endpoints.reverse();
                 }
             }
 
             // The next attempt is due.
-            () = sleep_until(next_attempt_at), if !queue.is_empty() => {
-                if let Some(index) = queue.pop() {
+            () = sleep_until(next_attempt_at), if !untried_endpoints.is_empty() => {
+                if let Some(index) = untried_endpoints.pop() {
                     let connection = pool.connection(index);
                     let deadline = retries.deadline;
                     let call = &call;
@@ -264,8 +268,8 @@ where
         };
 
         // A server at its connection limit would refuse the new connection too.
-        let is_full = failure.message == messages::TOO_MANY_CONNECTIONS;
-        if failure.kind == FailureKind::Unreachable && !has_redialled && !is_full {
+        let is_at_connection_limit = failure.message == messages::TOO_MANY_CONNECTIONS;
+        if failure.kind == FailureKind::Unreachable && !has_redialled && !is_at_connection_limit {
             has_redialled = true;
         } else if pool.auth().discard_rejected_token(&failure) && !has_renewed_token {
             // Only the first rejected token leads to a retry, but every one is discarded.
@@ -352,10 +356,11 @@ struct RetryState {
     started: Instant,
     deadline: Instant,
     rounds: u32,
+    /// The last failure of each endpoint, with the endpoint's index in the pool.
     failures: Vec<(usize, Failure)>,
     /// The longest time that an endpoint has taken to say that it has no leader. `None` if none has
     /// said so, or a leader has been found since.
-    slowest_refusal: Option<Duration>,
+    slowest_no_leader_response: Option<Duration>,
 }
 
 impl RetryState {
@@ -367,7 +372,7 @@ impl RetryState {
             deadline: started + timeouts.request,
             rounds: 0,
             failures: Vec::new(),
-            slowest_refusal: None,
+            slowest_no_leader_response: None,
         }
     }
 
@@ -376,11 +381,14 @@ impl RetryState {
         if failure.code == Code::DeadlineExceeded {
             // This attempt began too late to receive a "no leader" response before the deadline.
             // Keep the failures of the earlier attempts, which explain more than this timeout.
-            if self.has_failure(FailureKind::NoLeader) && !self.has_time_at(started_at) {
+            if self.has_failure(FailureKind::NoLeader) && !self.has_time_for_attempt_at(started_at)
+            {
                 return;
             }
         } else if failure.kind == FailureKind::NoLeader {
-            self.slowest_refusal = self.slowest_refusal.max(Some(started_at.elapsed()));
+            self.slowest_no_leader_response = self
+                .slowest_no_leader_response
+                .max(Some(started_at.elapsed()));
         }
 
         self.failures.retain(|(other, _)| *other != index);
@@ -389,10 +397,10 @@ impl RetryState {
 
     /// Counts a round over all endpoints and returns the pause after it. Up to half of the pause is
     /// random, so that clients that lost the same leader do not retry in step.
-    fn next_round(&mut self) -> Duration {
-        let longest = BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(self.rounds));
+    fn finish_round(&mut self) -> Duration {
+        let pause_max = BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(self.rounds));
         self.rounds += 1;
-        longest.mul_f64(rand::random_range(0.5..1.0))
+        pause_max.mul_f64(rand::random_range(0.5..1.0))
     }
 
     fn has_failure(&self, kind: FailureKind) -> bool {
@@ -423,12 +431,12 @@ impl RetryState {
             .all(|failure| matches!(failure.kind, ServerError | NotAStore | Unreachable))
     }
 
-    /// Whether an attempt that begins then can get a response before the deadline, even if it is
-    /// another refusal.
-    fn has_time_at(&self, start: Instant) -> bool {
+    /// Whether an attempt that begins at `start` can get a response before the deadline, even if
+    /// that is another slow "no leader".
+    fn has_time_for_attempt_at(&self, start: Instant) -> bool {
         let needed = self
-            .slowest_refusal
-            .map(|refusal| refusal + self.last_attempt_reserve());
+            .slowest_no_leader_response
+            .map(|response_time| response_time + self.last_attempt_reserve());
         start + needed.unwrap_or_default() < self.deadline
     }
 
@@ -438,7 +446,7 @@ impl RetryState {
     }
 
     /// Whether the time left after this pause is too short for another round.
-    fn is_too_late(&self, pause: Duration) -> bool {
+    fn is_out_of_time_after(&self, pause: Duration) -> bool {
         self.deadline <= Instant::now() + pause + self.last_attempt_reserve()
     }
 
@@ -454,12 +462,12 @@ impl RetryState {
 
         // A timeout promises that nothing was changed. That also holds for a write, which only gets
         // here if it timed out in a step before its proposal, such as the login.
-        if self.has_failure(FailureKind::ResponseLost)
+        let has_timed_out = self.has_failure(FailureKind::ResponseLost)
             || self.has_failure(FailureKind::Unavailable)
             || self
                 .last_failures()
-                .any(|failure| failure.code == Code::DeadlineExceeded)
-        {
+                .any(|failure| failure.code == Code::DeadlineExceeded);
+        if has_timed_out {
             return Error::Timeout {
                 message: format!("no response after {elapsed} ({details})"),
             };

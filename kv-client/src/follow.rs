@@ -16,7 +16,7 @@ pub struct Follow {
     client: Client,
     prefix: Bytes,
     /// The most keys that are listed; 0 for all.
-    keys_max: u32,
+    listed_keys_max: u32,
     /// None until the keys have been read.
     watch: Option<Watch>,
 }
@@ -37,18 +37,21 @@ impl Client {
         Follow {
             client: self.clone(),
             prefix: prefix.into(),
-            keys_max: 0,
+            listed_keys_max: 0,
             watch: None,
         }
     }
 }
 
 impl Follow {
-    /// Lists only the first `keys_max` keys, or all of them if it is 0. Changes are reported for
-    /// all keys.
+    /// Lists only the first `listed_keys_max` keys, or all of them if it is 0. Changes are reported
+    /// for all keys.
     #[must_use]
-    pub fn list_at_most(self, keys_max: u32) -> Follow {
-        Follow { keys_max, ..self }
+    pub fn list_at_most(self, listed_keys_max: u32) -> Follow {
+        Follow {
+            listed_keys_max,
+            ..self
+        }
     }
 
     /// Waits for the next item. Cancel-safe. After an error, the next call reads all keys again.
@@ -59,7 +62,9 @@ impl Follow {
         while let Some(watch) = &mut self.watch {
             match watch.next().await {
                 Some(Ok(WatchItem::Events { events, .. })) => return Ok(Followed::Events(events)),
+                // Progress reports and reconnections change no keys.
                 Some(Ok(_)) => {}
+                // Events may have been missed, so all keys are read again.
                 Some(Err(Error::Compacted { .. })) | None => self.watch = None,
                 Some(Err(error)) => {
                     self.watch = None;
@@ -77,7 +82,7 @@ impl Follow {
         let request = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
-            limit: self.keys_max.into(),
+            limit: self.listed_keys_max.into(),
             ..RangeRequest::default()
         };
         let response = self.client.range(request).await?;

@@ -32,7 +32,7 @@ pub enum When {
     Ago(Duration),
 }
 
-/// The form that the REST API reads.
+/// The syntax of the REST API: `42` is a revision, `@SECONDS` a Unix time, and `500ms` an age.
 impl fmt::Display for When {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -59,11 +59,11 @@ impl fmt::Display for When {
 pub struct HistoryRequest {
     /// The key.
     pub key: Bytes,
-    /// Whether all keys that begin with it are meant.
+    /// Whether `key` is a prefix, which selects all keys that begin with it.
     pub is_prefix: bool,
-    /// Only this revision and later ones, or those after this time.
+    /// The lower bound: the oldest revision to return, or the time after which they were written.
     pub since: Option<When>,
-    /// Only revisions up to this one. Set it to [`History::next`] for the next page.
+    /// The newest revision to return. Set it to [`History::next`] for the next page.
     pub until: Option<When>,
     /// Maximum number of revisions, up to 1,000. A page can have fewer even if there are more.
     pub limit: usize,
@@ -97,11 +97,11 @@ impl HistoryRequest {
     }
 
     fn path_and_query(&self) -> String {
-        let name = if self.is_prefix { "prefix" } else { "key" };
+        let key_parameter = if self.is_prefix { "prefix" } else { "key" };
         let optional_parameter =
             |name, when: Option<When>| when.map_or(String::new(), |when| format!("&{name}={when}"));
         format!(
-            "v1/history?{name}={}&limit={}&keys={}&values={}{}{}",
+            "v1/history?{key_parameter}={}&limit={}&keys={}&values={}{}{}",
             percent_encode(&self.key),
             self.limit,
             self.keys,
@@ -120,8 +120,8 @@ pub async fn serializable_history(
     client: &Client,
     request: &HistoryRequest,
 ) -> Result<History, Error> {
-    let target = format!("{}&consistency=serializable", request.path_and_query());
-    client.get_json(&target).await
+    let path_and_query = format!("{}&consistency=serializable", request.path_and_query());
+    client.get_json(&path_and_query).await
 }
 
 impl Client {
@@ -153,9 +153,9 @@ impl Client {
         self.get_json("v1/cluster/usage").await
     }
 
-    async fn get_json<T: DeserializeOwned>(&self, target: &str) -> Result<T, Error> {
+    async fn get_json<T: DeserializeOwned>(&self, path_and_query: &str) -> Result<T, Error> {
         let call = async |channel| {
-            let json = request_text(channel, Method::GET, target, Bytes::new())
+            let json = request_text(channel, Method::GET, path_and_query, Bytes::new())
                 .await
                 .map_err(make_retryable_if_not_executed)?;
             decode_json(&json)

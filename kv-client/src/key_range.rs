@@ -13,10 +13,11 @@ pub(crate) fn prefix_start(prefix: &[u8]) -> Bytes {
 /// The `range_end` that selects all keys with this prefix: the first key after them, or `\0` (no
 /// upper end) if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    // Trailing 0xff bytes cannot be incremented, so they are dropped.
     match prefix.iter().rposition(|&byte| byte != u8::MAX) {
-        Some(last) => {
-            let mut end = prefix[..=last].to_vec();
-            end[last] += 1;
+        Some(last_incrementable) => {
+            let mut end = prefix[..=last_incrementable].to_vec();
+            end[last_incrementable] += 1;
             end.into()
         }
         None => Bytes::from_static(ZERO_KEY),

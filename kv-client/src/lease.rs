@@ -20,6 +20,8 @@ use crate::connection::Channel;
 use crate::failover;
 use crate::{Client, Error, LeaseLoss};
 
+/// The ID in a grant request that lets the server choose one.
+const SERVER_CHOSEN_ID: i64 = 0;
 /// How many times a lease is renewed within its TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 /// Pause after a failed renewal.
@@ -87,9 +89,9 @@ impl Client {
     /// As [`Client::lease_grant`].
     pub async fn lease(&self, ttl_s: i64) -> Result<Lease, Error> {
         let requested_at = Instant::now();
-        let granted = self.lease_grant(ttl_s, 0).await?;
+        let granted = self.lease_grant(ttl_s, SERVER_CHOSEN_ID).await?;
         let first_renewal = Renewal::new(granted.ttl, granted.header);
-        Ok(Lease::spawn(
+        Ok(Lease::start_renewing(
             self.clone(),
             granted.id,
             first_renewal,
@@ -109,13 +111,18 @@ impl Client {
         }
 
         let first_renewal = Renewal::new(renewed.ttl, renewed.header);
-        Ok(Lease::spawn(self.clone(), id, first_renewal, requested_at))
+        Ok(Lease::start_renewing(
+            self.clone(),
+            id,
+            first_renewal,
+            requested_at,
+        ))
     }
 
     /// Renews a lease once, within `timeout` or the request timeout, whichever is shorter. It is
     /// retried like a read, because a repeated renewal does no harm.
     async fn renew(&self, id: i64, timeout: Duration) -> Result<LeaseKeepAliveResponse, Error> {
-        let timeouts = self.timeouts_for_request(timeout.min(self.timeouts().request));
+        let timeouts = self.timeouts_with_request_timeout(timeout.min(self.timeouts().request));
         failover::read(self.pool(), timeouts, |channel| {
             send_keep_alive(channel, id)
         })
@@ -158,7 +165,12 @@ impl Renewal {
 }
 
 impl Lease {
-    fn spawn(client: Client, id: i64, first_renewal: Renewal, requested_at: Instant) -> Lease {
+    fn start_renewing(
+        client: Client,
+        id: i64,
+        first_renewal: Renewal,
+        requested_at: Instant,
+    ) -> Lease {
         let (sender, state) = watch::channel(LeaseState::Alive(first_renewal));
         let renewal_task = tokio::spawn(renew_until_lost(
             client.clone(),
@@ -319,6 +331,15 @@ mod tests {
     use crate::Config;
     use crate::client::set_connector;
 
+    const LEASE_ID: i64 = 7;
+
+    fn renewal_with_ttl(ttl: Duration) -> Renewal {
+        Renewal {
+            ttl_s: i64::try_from(ttl.as_secs()).unwrap(),
+            header: ResponseHeader::default(),
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_lease_that_cannot_be_renewed_is_lost_in_time() {
         // The system never assigns this port automatically, so nothing listens there.
@@ -326,7 +347,7 @@ mod tests {
         let ttl = Duration::from_secs(2);
         let requested_at = Instant::now();
 
-        let lease = Lease::spawn(client, 7, Renewal::new(2, None), requested_at);
+        let lease = Lease::start_renewing(client, LEASE_ID, renewal_with_ttl(ttl), requested_at);
         assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);
 
         let elapsed = requested_at.elapsed();
@@ -349,8 +370,9 @@ mod tests {
 
         let ttl = Duration::from_secs(2);
         let granted_at = Instant::now();
+        // Start so late that the timeout of the first renewal would end after the TTL.
         tokio::time::sleep_until(granted_at + ttl - RENEWAL_TIMEOUT_MIN / 2).await;
-        let lease = Lease::spawn(client, 7, Renewal::new(2, None), granted_at);
+        let lease = Lease::start_renewing(client, LEASE_ID, renewal_with_ttl(ttl), granted_at);
 
         assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);
         assert_eq!(granted_at.elapsed(), ttl);

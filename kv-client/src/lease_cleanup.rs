@@ -11,9 +11,9 @@ use crate::connection::Channel;
 use crate::{Client, Error, failover};
 
 impl Client {
-    /// Writes one key that expires after this many seconds: it gets a new lease, instead of the one
-    /// in the request. Returns the ID of that lease as well. Quorate revokes it after the next such
-    /// write of the key, unless it has other keys.
+    /// Writes one key that expires after `ttl_s` seconds. The key is attached to a new lease
+    /// instead of the one in the request, and the ID of that lease is returned as well. Quorate
+    /// revokes the lease after the next such write of the key, unless other keys are attached.
     ///
     /// # Errors
     /// Those of [`Client::put`].
@@ -33,15 +33,16 @@ impl Client {
     }
 }
 
-/// Grants a lease for a single put of `key`, and returns its ID. Quorate recognizes such leases by
-/// their IDs, and revokes one when the next has replaced it.
+/// Grants an implicit lease, which only provides the TTL for one put of `key`, and returns its ID.
+/// Quorate recognizes such a lease by its ID, and revokes it when a newer one replaces it.
 ///
 /// # Errors
 /// As [`Client::lease_grant`].
 pub async fn grant_implicit_lease(client: &Client, key: &[u8], ttl_s: i64) -> Result<i64, Error> {
     let mut is_retry = false;
     loop {
-        let id = implicit_lease_id(key, rand::random_range(1..=i32::MAX));
+        let nonce = rand::random_range(1..=i32::MAX);
+        let id = implicit_lease_id(key, nonce);
         match client.lease_grant(ttl_s, id).await {
             // The random ID may be in use, so try once more with another one.
             Err(Error::Rejected {
@@ -57,10 +58,12 @@ pub async fn grant_implicit_lease(client: &Client, key: &[u8], ttl_s: i64) -> Re
 /// hash of it and the key in the lower half. Must equal the function of this name in `kv_core`,
 /// which this published crate cannot depend on.
 fn implicit_lease_id(key: &[u8], nonce: i32) -> i64 {
-    // FNV-1a.
-    let mut hash = 0x811c_9dc5_u32;
+    const FNV_1A_OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const FNV_1A_PRIME: u32 = 0x0100_0193;
+
+    let mut hash = FNV_1A_OFFSET_BASIS;
     for byte in nonce.to_be_bytes().iter().chain(key) {
-        hash = (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+        hash = (hash ^ u32::from(*byte)).wrapping_mul(FNV_1A_PRIME);
     }
     (i64::from(nonce) << 32) | i64::from(hash)
 }
@@ -76,9 +79,10 @@ pub async fn prune_leases(client: &Client, request: &PruneRequest) -> Result<Pru
         decode_json(&response.map_err(make_retryable_if_not_executed)?)
     };
 
-    if request.revoke.is_some() {
-        failover::write(client.pool(), client.timeouts(), call).await
-    } else {
+    let is_preview = request.revoke.is_none();
+    if is_preview {
         failover::read(client.pool(), client.timeouts(), call).await
+    } else {
+        failover::write(client.pool(), client.timeouts(), call).await
     }
 }

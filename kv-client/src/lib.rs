@@ -66,6 +66,7 @@ pub use login::{LoginArgs, LoginError};
 pub use mirror::{Mirror, Mirrored};
 // How long an endpoint that has failed is tried only after the others.
 pub use pool::PENALTY;
+// A `Rewrite` is an undo, a revert or an import, which changes many keys in one revision.
 pub use rewrite::{Export, Rewrite};
 pub use watch::{Watch, WatchItem};
 
@@ -74,8 +75,8 @@ pub use watch::{Watch, WatchItem};
 #[doc = include_str!("../clients.md")]
 struct ClientsPage;
 
-/// For the command line, whose load generator sends requests without retries, the balancer and the
-/// simulation. Not a stable API.
+/// Items for the command line, the balancer and the simulation. Not a stable API. Connections are
+/// exported because the load generator sends requests without retries.
 #[doc(hidden)]
 pub mod internals {
     #[cfg(feature = "clap")]

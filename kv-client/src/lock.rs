@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 
-use crate::lock_queue::{self, Entry};
+use crate::lock_queue::{self, QueueEntry};
 use crate::{Client, Error, Lease};
 
 /// A lock that is held until it is unlocked or its lease ends.
@@ -15,7 +15,7 @@ use crate::{Client, Error, Lease};
 #[must_use = "the lock is held until it is unlocked or its lease ends"]
 pub struct Lock {
     client: Client,
-    entry: Entry,
+    entry: QueueEntry,
 }
 
 impl Client {
@@ -27,7 +27,8 @@ impl Client {
     /// [`Error::LeaseLost`]; [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`] if no
     /// endpoint answers.
     pub async fn lock(&self, lease: &Lease, name: &[u8]) -> Result<Lock, Error> {
-        let entry = lock_queue::acquire(self, lease, name, Bytes::new()).await?;
+        let empty_value = Bytes::new();
+        let entry = lock_queue::acquire(self, lease, name, empty_value).await?;
         Ok(Lock {
             client: self.clone(),
             entry,
@@ -43,7 +44,7 @@ impl Lock {
 
     /// The fencing token: larger than that of every earlier holder.
     pub fn revision(&self) -> i64 {
-        self.entry.revision
+        self.entry.create_revision
     }
 
     /// Releases the lock.

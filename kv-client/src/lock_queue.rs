@@ -1,9 +1,9 @@
 //! The queue behind locks and elections, compatible with etcd's client libraries and its Lock and
 //! Election services.
 //!
-//! A participant writes a key under the name of the lock, named after its lease. The oldest key
-//! holds the lock, and every other participant waits until the key before its own is deleted. Keys
-//! are deleted with their lease, so a dead process does not block the others.
+//! Each participant writes the key `NAME/LEASE`. The oldest key holds the lock, and every other
+//! participant waits until the key before its own is deleted. Keys are deleted with their lease, so
+//! a dead process does not block the others.
 
 use std::time::Duration;
 
@@ -26,11 +26,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An entry in a queue.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct QueueEntry {
     /// `NAME/LEASE`, with the lease ID in hexadecimal.
     pub(crate) key: Bytes,
-    /// The create revision of the key. The entry with the smallest one is first.
-    pub(crate) revision: i64,
+    /// The entry with the smallest create revision is first in the queue.
+    pub(crate) create_revision: i64,
 }
 
 /// The common prefix of all keys in a queue.
@@ -45,7 +45,7 @@ pub(crate) async fn acquire(
     lease: &Lease,
     name: &[u8],
     value: Bytes,
-) -> Result<Entry, Error> {
+) -> Result<QueueEntry, Error> {
     let wait = async {
         let entry = enqueue(client, lease.id(), name, value).await?;
         loop {
@@ -67,7 +67,7 @@ pub(crate) async fn acquire(
     }
 }
 
-async fn wait_until_first(client: &Client, name: &[u8], entry: &Entry) -> Result<(), Error> {
+async fn wait_until_first(client: &Client, name: &[u8], entry: &QueueEntry) -> Result<(), Error> {
     while let Some((key, revision)) = find_predecessor(client, name, entry).await? {
         wait_until_deleted(client, key, revision).await?;
     }
@@ -75,8 +75,8 @@ async fn wait_until_first(client: &Client, name: &[u8], entry: &Entry) -> Result
 }
 
 /// A compare that is true while the entry exists.
-pub(crate) fn compare_entry_exists(entry: &Entry) -> Compare {
-    compare_create_revision(entry.key.clone(), entry.revision)
+pub(crate) fn compare_entry_exists(entry: &QueueEntry) -> Compare {
+    compare_create_revision(entry.key.clone(), entry.create_revision)
 }
 
 /// Wraps a request for use in a transaction.
@@ -98,7 +98,12 @@ fn compare_create_revision(key: Bytes, revision: i64) -> Compare {
 
 /// Enters the queue. Retrying after an unknown outcome is safe, because a lease has only one entry
 /// in a queue.
-async fn enqueue(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result<Entry, Error> {
+async fn enqueue(
+    client: &Client,
+    lease: i64,
+    name: &[u8],
+    value: Bytes,
+) -> Result<QueueEntry, Error> {
     let key: Bytes = [&queue_prefix(name)[..], format!("{lease:x}").as_bytes()]
         .concat()
         .into();
@@ -112,8 +117,10 @@ async fn enqueue(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Resu
         key: key.clone(),
         ..Default::default()
     };
+    // A key that does not exist has the create revision 0.
+    let key_is_absent = compare_create_revision(key.clone(), 0);
     let request = TxnRequest {
-        compare: vec![compare_create_revision(key.clone(), 0)],
+        compare: vec![key_is_absent],
         success: vec![request_op(Request::RequestPut(put))],
         failure: vec![request_op(Request::RequestRange(get))],
     };
@@ -137,14 +144,17 @@ async fn enqueue(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Resu
         };
 
         let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let revision = if response.succeeded {
+        let create_revision = if response.succeeded {
             header_revision
         } else {
             first_range_response(&response.responses)
                 .and_then(|range| range.kvs.first())
                 .map_or(0, |kv| kv.create_revision)
         };
-        return Ok(Entry { key, revision });
+        return Ok(QueueEntry {
+            key,
+            create_revision,
+        });
     }
 }
 
@@ -153,13 +163,13 @@ async fn enqueue(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Resu
 async fn find_predecessor(
     client: &Client,
     name: &[u8],
-    entry: &Entry,
+    entry: &QueueEntry,
 ) -> Result<Option<(Bytes, i64)>, Error> {
     let prefix = queue_prefix(name);
     let newest_older_key = RangeRequest {
         range_end: prefix_end(&prefix),
         key: prefix,
-        max_create_revision: entry.revision - 1,
+        max_create_revision: entry.create_revision - 1,
         sort_order: SortOrder::Descend.into(),
         sort_target: SortTarget::Create.into(),
         limit: 1,

@@ -1,5 +1,4 @@
-//! Flags for the user as which a server connects to the store. Used by the balancer and the web
-//! app.
+//! The flags with which the balancer and the web app get their credentials for the store.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -50,7 +49,7 @@ pub enum LoginError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The error of the read.
         source: io::Error,
     },
     /// A user was named without a password.
@@ -99,9 +98,9 @@ fn user_name(user: &str) -> &str {
 /// it, and an empty value counts as not set.
 pub fn password_file(login: &LoginArgs) -> Option<PasswordFile> {
     let path = login.password_file.as_deref()?;
-    let is_used =
+    let is_file_used =
         !path.as_os_str().is_empty() && login.password.as_deref().is_none_or(str::is_empty);
-    is_used.then(|| PasswordFile::new(path))
+    is_file_used.then(|| PasswordFile::new(path))
 }
 
 #[cfg(test)]
@@ -113,7 +112,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("password");
         std::fs::write(&file, "from: a file\n").unwrap();
-        let login = |user: &str, password: &str, file: Option<&PathBuf>| {
+        let resolve_credentials = |user: &str, password: &str, file: Option<&PathBuf>| {
             let args = LoginArgs {
                 user: Some(user.into()),
                 password: Some(password.into()),
@@ -127,19 +126,26 @@ mod tests {
         let expected =
             |name: &str, password: &str| Ok(Some((name.to_owned(), password.to_owned())));
 
-        assert_eq!(login("", "", Some(&file)), Ok(None));
-        assert_eq!(login("web:s:3", "", None), expected("web", "s:3"));
-        assert_eq!(login("web", "s3", Some(&file)), expected("web", "s3"));
+        assert_eq!(resolve_credentials("", "", Some(&file)), Ok(None));
         assert_eq!(
-            login("web", "", Some(&file)),
+            resolve_credentials("web:s:3", "", None),
+            expected("web", "s:3")
+        );
+        assert_eq!(
+            resolve_credentials("web", "s3", Some(&file)),
+            expected("web", "s3")
+        );
+        assert_eq!(
+            resolve_credentials("web", "", Some(&file)),
             expected("web", "from: a file")
         );
 
-        let missing: Result<_, String> = login("web", "", None);
+        let missing: Result<_, String> = resolve_credentials("web", "", None);
         assert!(missing.unwrap_err().contains("--password-file"));
-        let empty: Result<_, String> = login("web:s3", "", Some(&"/dev/null".into()));
+        let empty: Result<_, String> = resolve_credentials("web:s3", "", Some(&"/dev/null".into()));
         assert!(empty.unwrap_err().starts_with("--user web needs"));
-        let unreadable: Result<_, String> = login("web", "", Some(&dir.path().join("none")));
+        let unreadable: Result<_, String> =
+            resolve_credentials("web", "", Some(&dir.path().join("none")));
         assert!(unreadable.unwrap_err().starts_with("--password-file"));
     }
 }

@@ -28,7 +28,7 @@ pub type Mirrored<T> = Arc<BTreeMap<String, Document<T>>>;
 ///
 /// Reading it needs no request, and works while the store does not answer; then it shows the last
 /// known state. It may be behind the store at any time, so changes that depend on it need a
-/// condition such as [`Documents::unchanged`]. Clones share one copy, which is followed until the
+/// condition such as [`Documents::unchanged`]. Clones share one copy, which is updated until the
 /// last of them is dropped.
 pub struct Mirror<T> {
     /// None until the documents have been read for the first time.
@@ -71,7 +71,7 @@ impl<T> Mirror<T> {
     pub async fn changed(&mut self) -> Mirrored<T> {
         loop {
             if self.documents.changed().await.is_err() {
-                // The task ends only with the runtime.
+                // The updating task ends only when the runtime shuts down, so no change follows.
                 std::future::pending::<()>().await;
             }
             if let Some(documents) = &*self.documents.borrow_and_update() {
@@ -85,8 +85,8 @@ async fn keep_up_to_date<T>(documents: Documents<T>, mirror: watch::Sender<Optio
 where
     T: Serialize + DeserializeOwned + Clone,
 {
-    // Yields all keys first, and then their events. It yields all keys again if it has to start
-    // over.
+    // `follow` yields all keys first, and then their events. After an error or a compaction, it
+    // yields all keys again.
     let mut changes = documents.client().follow(documents.prefix().to_owned());
     let mut has_warned = false;
 
@@ -101,7 +101,7 @@ where
                 mirror.send_replace(Some(Arc::new(by_name)));
             }
             Ok(Followed::Events(events)) => mirror.send_modify(|mirror| {
-                // Copies the map only if somebody is reading it.
+                // Copies the map only if a reader still holds a reference to it.
                 let by_name = Arc::make_mut(mirror.get_or_insert_default());
                 for event in &events {
                     apply_event(&documents, by_name, event);
@@ -133,7 +133,7 @@ fn apply_event<T>(
         by_name.insert(name, document);
     } else {
         // The key was deleted, or its new value does not fit the type.
-        by_name.remove(&documents.name(kv));
+        by_name.remove(&documents.name_of(kv));
     }
 }
 

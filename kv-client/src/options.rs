@@ -15,13 +15,13 @@ pub struct Options {
     pub keep_alive_timeout: Duration,
     /// Larger requests are not sent.
     pub request_bytes_max: usize,
-    /// Larger responses to ranges are errors. Other responses have no limit, because one could turn
-    /// an executed write into an error.
+    /// The size limit of a range response. Other responses have no limit, because it could turn an
+    /// executed write into an error.
     pub range_bytes_max: usize,
-    /// Sent with every request, unless the client logs in.
+    /// An existing authentication token. Sent with every request, unless the client logs in.
     pub token: Option<HeaderValue>,
-    /// Whether to log in even without a leader. The token then only permits reading the state of
-    /// the cluster.
+    /// Set by commands that diagnose a cluster. They can log in even without a leader, but their
+    /// token only permits reading the state of the cluster.
     pub is_for_diagnosis: bool,
 }
 

@@ -13,7 +13,7 @@ const FILE_BYTES_MAX: usize = 2 << 20;
 pub struct PasswordFile {
     /// The file.
     pub path: PathBuf,
-    /// Reads the password in it.
+    /// Extracts the password from the file. Replaceable, for files in other formats.
     pub read: fn(&Path) -> io::Result<String>,
 }
 
@@ -45,13 +45,13 @@ impl PasswordFile {
     }
 }
 
-/// Reads a password file. A byte order mark of UTF-8 stays, because it is part of the password if
-/// the user was created from this file.
+/// Reads a password file, without trailing line breaks. Keeps a UTF-8 byte order mark, because it
+/// is part of the password if the user was created from this file.
 ///
 /// # Errors
 /// If the file cannot be read, is too large, or is neither UTF-8 nor UTF-16.
 pub fn read_password(file: &Path) -> io::Result<String> {
-    // `kv_input::decode` would strip the byte order mark, so it only gets what is not UTF-8.
+    // `kv_input::decode` handles UTF-16, but it strips byte order marks, so try UTF-8 first.
     let text = String::from_utf8(kv_input::read(file, FILE_BYTES_MAX)?);
     let text = text.or_else(|not_utf8| kv_input::decode(not_utf8.as_bytes()))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())

@@ -21,7 +21,7 @@ pub const PENALTY: Duration = Duration::from_secs(5);
 pub(crate) struct EndpointPool {
     endpoints: Vec<EndpointState>,
     auth: Arc<Auth>,
-    preferred: AtomicUsize,
+    preferred_index: AtomicUsize,
 }
 
 struct EndpointState {
@@ -60,7 +60,7 @@ impl EndpointPool {
         EndpointPool {
             endpoints,
             auth,
-            preferred: AtomicUsize::new(0),
+            preferred_index: AtomicUsize::new(0),
         }
     }
 
@@ -79,7 +79,7 @@ impl EndpointPool {
     /// All endpoints: the preferred one, then those after it. Endpoints that failed recently come
     /// last.
     pub(crate) fn attempt_order(&self) -> Vec<usize> {
-        let first = self.preferred.load(Ordering::Relaxed);
+        let first = self.preferred_index.load(Ordering::Relaxed);
         let mut order: Vec<usize> = (0..self.endpoints.len())
             .map(|step| (first + step) % self.endpoints.len())
             .collect();
@@ -90,12 +90,12 @@ impl EndpointPool {
     /// The endpoint served a request. It replaces the preferred endpoint if that one is penalized.
     pub(crate) fn mark_succeeded(&self, index: usize) {
         self.endpoints[index].set_penalized_until(None);
-        if self.endpoints[self.preferred.load(Ordering::Relaxed)].is_penalized() {
-            self.preferred.store(index, Ordering::Relaxed);
+        if self.endpoints[self.preferred_index.load(Ordering::Relaxed)].is_penalized() {
+            self.preferred_index.store(index, Ordering::Relaxed);
         }
     }
 
-    /// A stream of the endpoint with this origin broke.
+    /// Marks the endpoint with this scheme, host and port as failed, after its stream broke.
     pub(crate) fn mark_stream_broken(&self, origin: &Uri) {
         let index = self
             .connections()
@@ -121,17 +121,18 @@ mod tests {
     use crate::connection::{Connection, Dialer};
     use crate::endpoint::Endpoint;
 
-    fn pool(size: usize) -> EndpointPool {
+    fn pool_of_size(size: usize) -> EndpointPool {
         let dialer = Dialer::new(&Config::new(["a:1"])).unwrap();
         let connections = (0..size)
             .map(|_| Arc::new(Connection::new(Endpoint::parse("a:1").unwrap(), &dialer)))
             .collect();
-        EndpointPool::new(connections, Arc::new(Auth::new(None)))
+        let credentials = None;
+        EndpointPool::new(connections, Arc::new(Auth::new(credentials)))
     }
 
     #[tokio::test(start_paused = true)]
     async fn failed_endpoint_is_tried_last_until_its_penalty_ends() {
-        let pool = pool(3);
+        let pool = pool_of_size(3);
         assert_eq!(pool.attempt_order(), [0, 1, 2]);
 
         pool.mark_failed(0);
@@ -143,7 +144,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn endpoint_that_replaces_the_preferred_one_stays_preferred() {
-        let pool = pool(3);
+        let pool = pool_of_size(3);
         pool.mark_failed(0);
         pool.mark_succeeded(1);
         tokio::time::advance(PENALTY).await;

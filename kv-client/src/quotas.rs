@@ -33,7 +33,7 @@ pub async fn set_quota(
     limits: QuotaLimits,
 ) -> Result<QuotaEntry, Error> {
     let body = Bytes::from(serde_json::json!(limits).to_string());
-    let json = send_change(client, &Method::PUT, prefix, &body).await?;
+    let json = send_quota_change(client, &Method::PUT, prefix, &body).await?;
 
     decode_json(&json).map_err(|status| Error::OutcomeUnknown {
         message: status.message().to_owned(),
@@ -45,13 +45,14 @@ pub async fn set_quota(
 /// # Errors
 /// As [`set_quota`].
 pub async fn remove_quota(client: &Client, prefix: &str) -> Result<(), Error> {
-    send_change(client, &Method::DELETE, prefix, &Bytes::new())
+    send_quota_change(client, &Method::DELETE, prefix, &Bytes::new())
         .await
         .map(drop)
 }
 
-/// Retries only what was certainly not executed. A repeated change could overwrite a later one.
-async fn send_change(
+/// Sends a request that changes a quota, and returns the response body. Retries only if the request
+/// was certainly not executed, because a repeated change could overwrite a later one.
+async fn send_quota_change(
     client: &Client,
     method: &Method,
     prefix: &str,

@@ -5,8 +5,8 @@ use tonic::Status;
 
 use crate::{Client, Error, call::request_with_leader_check, connection::Channel, failover};
 
-/// Like [`Client::range`], with the pieces of a stream merged. A stream that breaks begins again,
-/// so all keys are of one revision.
+/// Like [`Client::range`], but receives the response as a stream and merges its pieces. If the
+/// stream breaks, the whole request is repeated, so all keys are from one revision.
 ///
 /// # Errors
 /// Those of [`Client::range`].
@@ -23,9 +23,9 @@ async fn collect_range_stream(
     request: RangeRequest,
 ) -> Result<RangeResponse, Status> {
     let server_uri = channel.origin.clone();
-    let bytes_max = channel.options.range_bytes_max;
+    let response_bytes_max = channel.options.range_bytes_max;
     let mut service =
-        KvClient::with_origin(channel, server_uri).max_decoding_message_size(bytes_max);
+        KvClient::with_origin(channel, server_uri).max_decoding_message_size(response_bytes_max);
     let needs_leader = !request.serializable;
     let response = service
         .range_stream(request_with_leader_check(request, needs_leader))
@@ -33,15 +33,15 @@ async fn collect_range_stream(
 
     let mut pieces = response.into_inner();
     let mut kvs = Vec::new();
-    let mut last = RangeResponse::default();
+    let mut last_piece = RangeResponse::default();
     while let Some(piece) = pieces.message().await? {
-        last = piece.range_response.unwrap_or_default();
-        kvs.append(&mut last.kvs);
+        last_piece = piece.range_response.unwrap_or_default();
+        kvs.append(&mut last_piece.kvs);
     }
 
     // Only the last piece has a header.
-    match last.header {
-        Some(_) => Ok(RangeResponse { kvs, ..last }),
+    match last_piece.header {
+        Some(_) => Ok(RangeResponse { kvs, ..last_piece }),
         None => Err(Status::unavailable("the stream of keys ended early")),
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Method;
 use kv_proto::{
     etcdserverpb::{RangeRequest, RangeResponse},
-    rewrite::{Data, Dump, Entry, Report},
+    rewrite::{Data as KeyOrValue, Dump, Entry, Report},
 };
 use tonic::Status;
 
@@ -20,23 +20,25 @@ use crate::{
 };
 
 /// The most keys in a page of an export.
-const EXPORT_PAGE_KEYS: usize = 1_000;
+const PAGE_KEYS_MAX: usize = 1_000;
 /// The number of keys in the first page, when the size of the values is not known yet. Timeouts do
 /// not shrink a page below it.
 const FIRST_PAGE_KEYS: i64 = 8;
 /// The target size of a page, which is estimated from the previous one.
-const EXPORT_PAGE_BYTES: usize = 2 << 20;
+const PAGE_BYTES_TARGET: usize = 2 << 20;
 /// After a timeout, the number of keys in a page is divided by this.
 const PAGE_SHRINK_FACTOR: i64 = 8;
 /// A page has at most this many times the keys of the previous one.
 const PAGE_GROWTH_MAX: usize = 4;
 
+const NO_LEASE: i64 = 0;
+const CURRENT_REVISION: i64 = 0;
+
 /// A write that changes any number of keys in one revision. Keys whose lease has ended are not
 /// restored.
 #[derive(Clone, Debug)]
 pub struct Rewrite {
-    /// Path and query.
-    target: String,
+    path_and_query: String,
     body: Bytes,
 }
 
@@ -46,16 +48,19 @@ impl Rewrite {
         Rewrite::without_body(format!("v1/undo?revision={revision}&force={force}"))
     }
 
-    /// Makes a key what it was at a revision.
-    pub fn revert(key: &[u8], to: i64) -> Rewrite {
-        Rewrite::without_body(format!("v1/revert?key={}&to={to}", percent_encode(key)))
+    /// Restores a key to its state at a revision.
+    pub fn revert(key: &[u8], to_revision: i64) -> Rewrite {
+        Rewrite::without_body(format!(
+            "v1/revert?key={}&to={to_revision}",
+            percent_encode(key)
+        ))
     }
 
-    /// Makes all keys with a prefix what they were at a revision. Those that did not exist then are
-    /// deleted.
-    pub fn revert_prefix(prefix: &[u8], to: i64) -> Rewrite {
+    /// Restores all keys with a prefix to their state at a revision. Those that did not exist then
+    /// are deleted.
+    pub fn revert_prefix(prefix: &[u8], to_revision: i64) -> Rewrite {
         Rewrite::without_body(format!(
-            "v1/revert?prefix={}&to={to}",
+            "v1/revert?prefix={}&to={to_revision}",
             percent_encode(prefix)
         ))
     }
@@ -64,7 +69,7 @@ impl Rewrite {
     /// deletes the other keys with its prefix, unless they have a lease.
     pub fn import(dump: &Dump, prune: bool) -> Rewrite {
         Rewrite {
-            target: format!("v1/import?prune={prune}"),
+            path_and_query: format!("v1/import?prune={prune}"),
             body: serde_json::to_vec(dump)
                 .expect("a dump has only texts and numbers")
                 .into(),
@@ -75,10 +80,10 @@ impl Rewrite {
     /// deleted if it has one.
     pub fn import_key(key: Bytes, value: Option<Bytes>) -> Rewrite {
         let mut dump = Dump::default();
-        dump.prefix = Some(Data(key.clone()));
+        dump.prefix = Some(KeyOrValue(key.clone()));
         dump.keys.extend(value.map(|value| Entry {
-            key: Data(key),
-            value: Data(value),
+            key: KeyOrValue(key),
+            value: KeyOrValue(value),
         }));
 
         // Pruning deletes the key if the dump is empty. With `exact`, the dump's prefix stands for
@@ -86,7 +91,7 @@ impl Rewrite {
         let prune = true;
         let import = Rewrite::import(&dump, prune);
         Rewrite {
-            target: format!("{}&exact", import.target),
+            path_and_query: format!("{}&exact", import.path_and_query),
             ..import
         }
     }
@@ -95,7 +100,7 @@ impl Rewrite {
     #[doc(hidden)]
     #[must_use]
     pub fn with_parameter(mut self, name: &str, value: impl AsRef<[u8]>) -> Rewrite {
-        self.target += &format!("&{name}={}", percent_encode(value.as_ref()));
+        self.path_and_query += &format!("&{name}={}", percent_encode(value.as_ref()));
         self
     }
 
@@ -105,16 +110,16 @@ impl Rewrite {
         self.body.len()
     }
 
-    fn without_body(target: String) -> Rewrite {
+    fn without_body(path_and_query: String) -> Rewrite {
         Rewrite {
-            target,
+            path_and_query,
             body: Bytes::new(),
         }
     }
 
-    async fn send(&self, channel: Channel, options: &str) -> Result<Report, Status> {
-        let target = format!("{}{options}", self.target);
-        let json = request_text(channel, Method::POST, &target, self.body.clone())
+    async fn send(&self, channel: Channel, extra_query: &str) -> Result<Report, Status> {
+        let path_and_query = format!("{}{extra_query}", self.path_and_query);
+        let json = request_text(channel, Method::POST, &path_and_query, self.body.clone())
             .await
             .map_err(make_retryable_if_not_executed)?;
         // If the response cannot be decoded, the request may still have been executed. The code
@@ -137,7 +142,8 @@ pub(crate) fn percent_encode(bytes: &[u8]) -> String {
 pub struct Export {
     /// The keys without a lease.
     pub dump: Dump,
-    /// Number of keys that are left out because they have one: an import would make them permanent.
+    /// The number of keys with a lease. They are left out, because an import would make them
+    /// permanent.
     pub leased: usize,
 }
 
@@ -145,7 +151,8 @@ impl Client {
     /// Reports what a rewrite would change. Retried like [`Client::range`].
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the rewrite would be, [`Error::NoQuorum`], [`Error::Timeout`].
+    /// [`Error::Rejected`] if the rewrite would be rejected, [`Error::NoQuorum`],
+    /// [`Error::Timeout`].
     pub async fn preview(&self, rewrite: &Rewrite) -> Result<Report, Error> {
         let call = |channel| rewrite.send(channel, "&dry_run");
         failover::read(self.pool(), self.timeouts(), call).await
@@ -160,11 +167,12 @@ impl Client {
     pub async fn rewrite(
         &self,
         rewrite: &Rewrite,
-        previewed: Option<i64>,
+        preview_revision: Option<i64>,
     ) -> Result<Report, Error> {
-        let options = &previewed.map_or(String::new(), |revision| format!("&previewed={revision}"));
+        let extra_query =
+            &preview_revision.map_or(String::new(), |revision| format!("&previewed={revision}"));
         failover::write(self.pool(), self.timeouts(), |channel| {
-            rewrite.send(channel, options)
+            rewrite.send(channel, extra_query)
         })
         .await
     }
@@ -175,24 +183,27 @@ impl Client {
     /// Those of [`Client::range`].
     pub async fn export(&self, prefix: &[u8], revision: i64) -> Result<Export, Error> {
         let mut dump = Dump::default();
-        let mut leased = 0;
+        let mut leased_count = 0;
 
         let mut pages = RangePages::new(self, prefix, revision);
         while let Some(page) = pages.next().await? {
             dump.revision = page.header.map(|header| header.revision);
             for kv in page.kvs {
                 match kv.lease {
-                    0 => dump.keys.push(Entry {
-                        key: Data(kv.key),
-                        value: Data(kv.value),
+                    NO_LEASE => dump.keys.push(Entry {
+                        key: KeyOrValue(kv.key),
+                        value: KeyOrValue(kv.value),
                     }),
-                    _ => leased += 1,
+                    _ => leased_count += 1,
                 }
             }
         }
 
-        dump.prefix = Some(Data(Bytes::copy_from_slice(prefix)));
-        Ok(Export { dump, leased })
+        dump.prefix = Some(KeyOrValue(Bytes::copy_from_slice(prefix)));
+        Ok(Export {
+            dump,
+            leased: leased_count,
+        })
     }
 }
 
@@ -218,7 +229,7 @@ impl<'a> RangePages<'a> {
         RangePages {
             client,
             next_request: Some(first),
-            keys_max: EXPORT_PAGE_KEYS,
+            keys_max: PAGE_KEYS_MAX,
         }
     }
 
@@ -246,7 +257,7 @@ impl<'a> RangePages<'a> {
         // All pages are read at the revision of the first one.
         let header = page.header.get_or_insert_default();
         match request.revision {
-            0 => request.revision = header.revision,
+            CURRENT_REVISION => request.revision = header.revision,
             revision => header.revision = revision,
         }
 
@@ -254,13 +265,14 @@ impl<'a> RangePages<'a> {
         if page.more
             && let Some(last) = page.kvs.last()
         {
-            let bytes: usize = page
+            let page_bytes: usize = page
                 .kvs
                 .iter()
                 .map(|kv| kv.key.len() + kv.value.len())
                 .sum();
-            let keys_that_fit = EXPORT_PAGE_BYTES * page.kvs.len() / bytes.max(1);
+            let keys_that_fit = PAGE_BYTES_TARGET * page.kvs.len() / page_bytes.max(1);
             let keys_max = self.keys_max.min(PAGE_GROWTH_MAX * page.kvs.len());
+            // Appending a zero byte gives the smallest key after this one.
             request.key = [&last.key, ZERO_KEY].concat().into();
             request.limit = keys_that_fit.clamp(1, keys_max) as i64;
             self.next_request = Some(request);

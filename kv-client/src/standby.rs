@@ -1,8 +1,7 @@
 //! Calls for standbys, which copy another cluster until they are promoted. `quorate migrate` and
 //! nodes use them.
 //!
-//! The history of a cluster here means the ID and ancestry of its sequence of revisions. A fence is
-//! a change that stops the writes of a primary, so that its standby can take over.
+//! The history of a cluster here means the ID and ancestry of its sequence of revisions.
 
 use bytes::Bytes;
 use http::Method;
@@ -53,23 +52,23 @@ impl Client {
     pub async fn standby_and_history(&self) -> Result<(Option<Vec<u8>>, Standby), Error> {
         let call = async |channel: Channel| {
             let response = send_request(channel, Method::GET, STANDBY_PATH, Bytes::new()).await?;
-            let history = history_header(&response);
+            let history_json = history_json_from_header(&response);
             let body = read_body(response.into_body()).await?;
             let standby = decode_json(&String::from_utf8_lossy(&body))?;
-            Ok((history, standby))
+            Ok((history_json, standby))
         };
         failover::read(self.pool(), self.timeouts(), call).await
     }
 
     /// Like [`Client::changes`], but also returns the JSON of the cluster's history. One revision
-    /// can have any size, so the timeout applies to each part of the response. `progress` is called
-    /// with the size of each part.
+    /// can have any size, so the timeout applies to each part of the response. `on_progress` is
+    /// called with the size of each part.
     #[doc(hidden)]
     pub async fn changes_and_history(
         &self,
         revision: i64,
         index: u64,
-        progress: &(dyn Fn(usize) + Sync),
+        on_progress: &(dyn Fn(usize) + Sync),
     ) -> Result<(Option<Vec<u8>>, Vec<u8>), Error> {
         let path = &format!("v1/cluster/changes?revision={revision}&index={index}");
         let call = |channel: Channel| async move {
@@ -78,16 +77,16 @@ impl Client {
                 .map_err(make_retryable_if_not_executed)
         };
         let response = failover::read(self.pool(), self.timeouts(), call).await?;
-        let history = history_header(&response);
+        let history_json = history_json_from_header(&response);
 
         let mut body = response.into_body();
         let mut bytes = Vec::new();
         loop {
             match tokio::time::timeout(self.timeouts().request, body.frame()).await {
-                Ok(None) => return Ok((history, bytes)),
+                Ok(None) => return Ok((history_json, bytes)),
                 Ok(Some(Ok(frame))) => {
                     let data = frame.into_data().unwrap_or_default();
-                    progress(data.len());
+                    on_progress(data.len());
                     bytes.extend_from_slice(&data);
                 }
                 Ok(Some(Err(_))) | Err(_) => {
@@ -101,7 +100,8 @@ impl Client {
         }
     }
 
-    /// Sends an encoded change to a standby. It can be sent again if the outcome is unknown.
+    /// Sends an encoded command to a standby, such as copied data or its promotion. It can be sent
+    /// again if the outcome is unknown.
     ///
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
@@ -110,7 +110,8 @@ impl Client {
     }
 
     /// Like [`Client::change_standby`]. `primary_epoch` is a history ID and a number of promotions.
-    /// If it is given, a fence applies only if both match those of the cluster.
+    /// If it is given, a change that fences a primary (stops its writes before a failover) applies
+    /// only if both match those of the cluster.
     #[doc(hidden)]
     pub async fn change_standby_in_epoch(
         &self,
@@ -118,8 +119,8 @@ impl Client {
         primary_epoch: Option<(u64, u64)>,
     ) -> Result<Standby, Error> {
         let path = &match primary_epoch {
-            Some((history, promotions)) => {
-                format!("{STANDBY_PATH}?history={history}&promotions={promotions}")
+            Some((history_id, promotions)) => {
+                format!("{STANDBY_PATH}?history={history_id}&promotions={promotions}")
             }
             None => STANDBY_PATH.to_owned(),
         };
@@ -137,7 +138,7 @@ impl Client {
     }
 }
 
-fn history_header<B>(response: &http::Response<B>) -> Option<Vec<u8>> {
+fn history_json_from_header<B>(response: &http::Response<B>) -> Option<Vec<u8>> {
     response
         .headers()
         .get(HISTORY_HEADER)

@@ -57,7 +57,7 @@ pub enum WatchItem {
     },
     /// The server was lost. The watch resumes as soon as an endpoint accepts it.
     Interrupted {
-        /// Why.
+        /// The endpoint and its error.
         reason: String,
     },
     /// The watch has resumed, without missing an event.
@@ -76,16 +76,18 @@ pub struct Watch {
     /// Tracks the revision to resume from, and joins the fragments of a response.
     cursor: Cursor,
     created_revision: i64,
-    /// Whether progress that was not requested is an item.
-    reports_progress: bool,
+    /// Whether the server's periodic progress notifications are returned to the application.
+    wants_periodic_progress: bool,
     header: ResponseHeader,
     state: WatchState,
 }
 
 enum WatchState {
     Connected(Box<WatchStream>),
-    /// The connection was lost. The next attempt follows at this time.
-    Disconnected(Instant),
+    /// The connection was lost.
+    Disconnected {
+        retry_at: Instant,
+    },
     Ended,
 }
 
@@ -106,7 +108,7 @@ impl Client {
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`]. If the history has been
     /// compacted, the first item reports it.
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<Watch, Error> {
-        let reports_progress = request.progress_notify;
+        let wants_periodic_progress = request.progress_notify;
         let create_request = WatchCreateRequest {
             watch_id: 0,
             // Progress moves the place to resume from. Otherwise, a watch on keys that rarely
@@ -125,7 +127,7 @@ impl Client {
             create_request,
             cursor,
             created_revision: header.revision,
-            reports_progress,
+            wants_periodic_progress,
             header,
             state: WatchState::Connected(Box::new(stream)),
         })
@@ -158,13 +160,13 @@ impl Watch {
         loop {
             let result = match &mut self.state {
                 WatchState::Ended => return None,
-                WatchState::Disconnected(retry_at) => {
+                WatchState::Disconnected { retry_at } => {
                     tokio::time::sleep_until(*retry_at).await;
                     self.resume().await
                 }
                 WatchState::Connected(stream) => {
                     let response = stream.responses.message().await;
-                    self.handle_message(response)
+                    self.handle_stream_result(response)
                 }
             };
 
@@ -202,7 +204,7 @@ impl Watch {
 
     /// Handles a response, or the end of the stream. Returns `None` if there is nothing to report
     /// to the application yet.
-    fn handle_message(
+    fn handle_stream_result(
         &mut self,
         response: Result<Option<WatchResponse>, Status>,
     ) -> Result<Option<WatchItem>, Error> {
@@ -216,8 +218,8 @@ impl Watch {
             Ok(None) => self.handle_failure(Failure::from(Status::unavailable(
                 "the server ended the watch",
             ))),
-            // The details of a broken connection are of no use to the caller, so they are only
-            // logged.
+            // Only a local error, such as a broken connection, has a source. Its details are of no
+            // use to the caller, so they are only logged.
             Err(status) if std::error::Error::source(&status).is_some() => {
                 tracing::debug!(%status, "connection lost");
                 self.handle_failure(Failure::from(Status::unavailable("connection lost")))
@@ -232,13 +234,15 @@ impl Watch {
             return Ok(None);
         }
 
-        if response.events.is_empty() && !response.fragment {
+        let is_progress = response.events.is_empty() && !response.fragment;
+        if is_progress {
             // Some versions of etcd respond to a progress request (with watch ID -1) before they
-            // have sent all older events. Only progress that they send unasked therefore advances
+            // have sent all older events. Only periodic progress notifications therefore advance
             // the cursor.
-            if response.watch_id >= 0 {
+            let is_periodic = response.watch_id >= 0;
+            if is_periodic {
                 self.cursor.on_progress(revision);
-                if !self.reports_progress {
+                if !self.wants_periodic_progress {
                     return Ok(None);
                 }
             }
@@ -292,7 +296,7 @@ impl Watch {
             }
         }
 
-        self.state = WatchState::Disconnected(retry_at);
+        self.state = WatchState::Disconnected { retry_at };
         Ok(Some(WatchItem::Interrupted { reason }))
     }
 
@@ -317,7 +321,9 @@ impl Watch {
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot resume the watch; retrying");
-                self.state = WatchState::Disconnected(Instant::now() + RETRY_DELAY);
+                self.state = WatchState::Disconnected {
+                    retry_at: Instant::now() + RETRY_DELAY,
+                };
                 Ok(None)
             }
         }
@@ -411,12 +417,12 @@ async fn open_stream_on_channel(
 
 /// Parses the reason for a cancellation. etcd puts the code and the text into one string.
 fn parse_cancel_reason(reason: &str) -> Status {
-    let (name, text) = reason
+    let (code_name, text) = reason
         .strip_prefix("rpc error: code = ")
         .and_then(|rest| rest.split_once(" desc = "))
         .unwrap_or(("", reason));
 
-    let code = match name {
+    let code = match code_name {
         "PermissionDenied" => Code::PermissionDenied,
         "Unauthenticated" => Code::Unauthenticated,
         "Unavailable" => Code::Unavailable,

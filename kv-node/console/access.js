@@ -2,10 +2,14 @@
 // forbidden key, but users may look up their own roles, and then ask for each permitted range.
 //
 // Keys here are strings with one character for each byte, which sort as the store does.
-//
-// `etcd(method, request)` calls the JSON gateway, and `encode` converts a text to base64.
 
-import { decodeBytes, encode, etcd, prefixEnd, userName } from "./api.js";
+import {
+  decodeBytes as base64ToBytes,
+  encode as textToBase64,
+  etcd as callEtcd,
+  prefixEnd,
+  userName,
+} from "./api.js";
 
 /** @typedef {{ start: string, end: string }} Range */
 
@@ -16,8 +20,11 @@ const PAGE_SIZE = 200;
 /** Number of keys that are searched for leases. */
 export const LEASED_KEYS_MAX = 5000;
 
-/** @type {(range: { key?: string, range_end?: string }) => Range} */
-function fromJson({ key = "", range_end }) {
+/**
+ * Decodes a range of etcd's JSON API, where a missing end means a single key, and `\0` no end.
+ * @type {(range: { key?: string, range_end?: string }) => Range}
+ */
+function rangeFromJson({ key = "", range_end }) {
   const start = atob(key) || "\0";
   if (!range_end) return { start, end: `${start}\0` };
   return { start, end: atob(range_end) === "\0" ? NO_END : atob(range_end) };
@@ -27,7 +34,7 @@ function fromJson({ key = "", range_end }) {
 export const toJson = ({ start, end }) => ({ key: btoa(start), range_end: btoa(end === NO_END ? "\0" : end) });
 
 /** @type {(base64: string) => Range} */
-const prefixRange = (key) => fromJson({ key, range_end: prefixEnd(decodeBytes(key)) });
+const prefixRange = (key) => rangeFromJson({ key, range_end: prefixEnd(base64ToBytes(key)) });
 
 /**
  * The user's roles. The list is empty for a user who is identified by a client certificate, because
@@ -36,7 +43,7 @@ const prefixRange = (key) => fromJson({ key, range_end: prefixEnd(decodeBytes(ke
  */
 export async function ownRoles() {
   if (!userName()) return [];
-  return (await etcd("auth/user/get", { name: userName() })).roles ?? [];
+  return (await callEtcd("auth/user/get", { name: userName() })).roles ?? [];
 }
 
 /**
@@ -44,16 +51,17 @@ export async function ownRoles() {
  * @type {(prefix: string) => Promise<Range[]>}
  */
 export async function readableRanges(prefix) {
-  const roles = await Promise.all((await ownRoles()).map((role) => etcd("auth/role/get", { role })));
-  const granted = roles.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE").map(fromJson);
-  granted.sort((a, b) => (a.start < b.start ? -1 : 1));
+  const roles = await Promise.all((await ownRoles()).map((role) => callEtcd("auth/role/get", { role })));
+  const grantedRanges = roles.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE").map(rangeFromJson);
+  grantedRanges.sort((a, b) => (a.start < b.start ? -1 : 1));
 
-  const wanted = prefixRange(encode(prefix));
+  const requestedRange = prefixRange(textToBase64(prefix));
   const ranges = [];
-  for (const range of granted) {
-    const reached = ranges.at(-1)?.end ?? wanted.start;
-    const start = range.start > reached ? range.start : reached;
-    const end = range.end < wanted.end ? range.end : wanted.end;
+  // Clip each granted range to the prefix, and to the part that no earlier range covers.
+  for (const range of grantedRanges) {
+    const coveredUpTo = ranges.at(-1)?.end ?? requestedRange.start;
+    const start = range.start > coveredUpTo ? range.start : coveredUpTo;
+    const end = range.end < requestedRange.end ? range.end : requestedRange.end;
     if (start < end) ranges.push({ start, end });
   }
   return ranges;
@@ -64,16 +72,16 @@ export async function readableRanges(prefix) {
  * @type {(ranges: Range[], prefix: string, cursor: string) => AsyncGenerator<{ key: string, isFolder: boolean }>}
  */
 async function* listChildren(ranges, prefix, cursor) {
-  // The length of the prefix in bytes. `folderOf` is empty for a key directly below the prefix.
-  const { length } = atob(encode(prefix));
-  const folderOf = (key) => key.slice(0, key.indexOf("/", length) + 1);
+  const prefixByteCount = atob(textToBase64(prefix)).length;
+  // Returns an empty string for a key directly below the prefix.
+  const folderOf = (key) => key.slice(0, key.indexOf("/", prefixByteCount) + 1);
 
   for (const { start, end } of ranges) {
     if (cursor < start) cursor = start;
     while (cursor < end) {
       // If the rest of the range lies within one folder, that folder is listed without a request.
       const isInOneFolder = folderOf(cursor) && end <= prefixRange(btoa(folderOf(cursor))).end;
-      const { keys, more } = isInOneFolder ? { keys: [cursor] } : await firstKeys({ start: cursor, end });
+      const { keys, more } = isInOneFolder ? { keys: [cursor] } : await readFirstPage({ start: cursor, end });
 
       for (const key of keys) {
         // Skip the other keys of a folder that has just been listed.
@@ -88,8 +96,8 @@ async function* listChildren(ranges, prefix, cursor) {
 }
 
 /** @type {(range: Range) => Promise<{ keys: string[], more?: boolean }>} */
-async function firstKeys(range) {
-  const { kvs = [], more } = await etcd("kv/range", { ...toJson(range), keys_only: true, limit: PAGE_SIZE });
+async function readFirstPage(range) {
+  const { kvs = [], more } = await callEtcd("kv/range", { ...toJson(range), keys_only: true, limit: PAGE_SIZE });
   return { keys: kvs.map(({ key }) => atob(key)), more };
 }
 
@@ -115,7 +123,7 @@ export async function readableLeases() {
   const keys = new Map();
   let limit = LEASED_KEYS_MAX;
   for (const range of await readableRanges("")) {
-    const { kvs = [] } = await etcd("kv/range", { ...toJson(range), keys_only: true, limit });
+    const { kvs = [] } = await callEtcd("kv/range", { ...toJson(range), keys_only: true, limit });
     for (const { key, lease } of kvs.filter((kv) => kv.lease)) {
       if (!keys.has(lease)) keys.set(lease, []);
       keys.get(lease).push(key);

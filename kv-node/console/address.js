@@ -1,4 +1,4 @@
-// The addresses of the Keys page: `#/keys/app/` is a folder, and `#/keys/app/color` a key or a
+// The URLs of the console's Keys page: `#/keys/app/` is a folder, and `#/keys/app/color` a key or a
 // search. Where that is not enough, as for a key that ends with a slash, `?key=` names the selected
 // key.
 
@@ -11,11 +11,15 @@ const KEY_PARAMETER = "?key=";
 const encodePath = (path) => percentEncoded(toBytes(path)).replaceAll("%2f", "/");
 
 /**
- * Unlike `decodeURIComponent`, this accepts any bytes, and a `%` that somebody has typed as it is.
+ * Decodes runs of `%XX` escapes. Unlike `decodeURIComponent`, this accepts bytes that are not
+ * UTF-8, and keeps a `%` that does not start an escape.
  * @type {(part: string) => string}
  */
 const decodePath = (part) =>
-  part.replace(/(%[\da-f]{2})+/gi, (run) => fromBytes(Uint8Array.from(run.slice(1).split("%"), (digits) => parseInt(digits, 16))));
+  part.replace(/(%[\da-f]{2})+/gi, (escapes) => {
+    const hexPairs = escapes.slice(1).split("%");
+    return fromBytes(Uint8Array.from(hexPairs, (digits) => parseInt(digits, 16)));
+  });
 
 /** @type {(path: string, key?: string) => string} */
 export const link = (path, key) => `#/keys/${encodePath(path)}${key ? KEY_PARAMETER + encodePath(key) : ""}`;

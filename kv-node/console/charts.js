@@ -1,12 +1,17 @@
 // Charts of the request rates. The time axis is linear, and grows with the available data up to the
-// hour that the members keep.
-//
-// `h` creates an HTML element and `s` an SVG element, `say` sets its text, and `put` sets an
-// attribute.
+// hour that the members keep. Recent points come from the status reports that the page receives,
+// and older ones from the members' averages.
 
 import { request } from "./api.js";
 import { clusterTime } from "./clock.js";
-import { duration, h, number, put, s, say } from "./dom.js";
+import {
+  duration as formatMicroseconds,
+  h as htmlElement,
+  number as formatNumber,
+  put as setAttribute,
+  s as svgElement,
+  say as setText,
+} from "./dom.js";
 
 /**
  * How long the page keeps the samples from reports. For earlier times, it uses the members'
@@ -28,87 +33,92 @@ const HEIGHT = 70;
 
 /** Two charts. Returns the function that updates them from the figures of the reports. */
 export function charts(root) {
-  const updates = [addChart(root, "Writes", "writes", "write_us"), addChart(root, "Reads", "reads", "read_us")];
+  const chartUpdaters = [addChart(root, "Writes", "writes", "write_us"), addChart(root, "Reads", "reads", "read_us")];
   let periods = [];
   let loadedAt = -Infinity;
 
   async function loadPeriods() {
     loadedAt = clusterTime();
     // Errors are ignored: earlier releases lack this route, and the reports show if a node is down.
-    const found = await request("GET", "/v1/cluster/load").then((response) => response.json()).catch(() => null);
-    periods = found?.map((one) => ({ end: clusterTime() - one.age_ms, writes: one.writes_per_s, reads: one.reads_per_s })) ?? periods;
+    const averages = await request("GET", "/v1/cluster/load").then((response) => response.json()).catch(() => null);
+    periods = averages?.map((average) => ({ end: clusterTime() - average.age_ms, writes: average.writes_per_s, reads: average.reads_per_s })) ?? periods;
   }
 
-  return (history) => {
+  return (recentPoints) => {
     const now = clusterTime();
     // The time can go back when another node starts to serve the page.
     if (!document.hidden && Math.abs(now - loadedAt) >= PERIOD_MS) loadPeriods();
 
-    const all = [...pointsOf(periods, history[0]?.at ?? now), ...history];
-    const points = all.filter(({ at }) => now - at <= WINDOW_MINUTES.at(-1) * MINUTE_MS);
-    for (const update of updates) update(points, history.at(-1), now);
+    const allPoints = [...periodEndpoints(periods, recentPoints[0]?.at ?? now), ...recentPoints];
+    const points = allPoints.filter(({ at }) => now - at <= WINDOW_MINUTES.at(-1) * MINUTE_MS);
+    for (const update of chartUpdaters) update(points, recentPoints.at(-1), now);
   };
 }
 
 /** Adds one chart, and returns the function that updates it. */
 function addChart(root, title, field, latencyField) {
-  const value = h("strong", {});
-  const latency = h("span", { class: "soft", title: "99th percentile latency on the slowest node" });
-  const area = s("path", { class: "area" });
-  const grid = s("path", { class: "grid", d: `M0 0H${WIDTH}M0 ${HEIGHT / 2}H${WIDTH}M0 ${HEIGHT}H${WIDTH}` });
-  const svg = s("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img" }, grid, area);
-  const rates = createAxis("rates", "0");
-  const times = createAxis("times", "now");
-  root.append(h("div", { class: "chart" }, h("p", {}, h("span", {}, title), value, latency), rates, svg, times));
+  const value = htmlElement("strong", {});
+  const latency = htmlElement("span", { class: "soft", title: "99th percentile latency on the slowest node" });
+  const area = svgElement("path", { class: "area" });
+  const grid = svgElement("path", { class: "grid", d: `M0 0H${WIDTH}M0 ${HEIGHT / 2}H${WIDTH}M0 ${HEIGHT}H${WIDTH}` });
+  const svg = svgElement("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img" }, grid, area);
+  const rateAxis = createAxis("rates", "0");
+  const timeAxis = createAxis("times", "now");
+  root.append(htmlElement("div", { class: "chart" }, htmlElement("p", {}, htmlElement("span", {}, title), value, latency), rateAxis, svg, timeAxis));
 
-  return (points, last, now) => {
-    const scale = scaleOf(points, field, now);
-    say(value, last ? `${number(last[field])}/s` : "–");
-    say(latency, last?.[latencyField] ? `p99 ${duration(last[latencyField])}` : "");
-    labelAxis(rates, scale.top, "/s");
-    labelAxis(times, scale.minutes, " min ago");
-    put(svg, "aria-label", `${title} in the last ${scale.minutes} minutes: peak ${number(scale.peak)} per second`);
-    put(area, "d", outline(points, field, scale));
+  return (points, latest, now) => {
+    const scale = chooseScale(points, field, now);
+    setText(value, latest ? `${formatNumber(latest[field])}/s` : "–");
+    setText(latency, latest?.[latencyField] ? `p99 ${formatMicroseconds(latest[latencyField])}` : "");
+    labelAxis(rateAxis, scale.top, "/s");
+    labelAxis(timeAxis, scale.minutes, " min ago");
+    setAttribute(svg, "aria-label", `${title} in the last ${scale.minutes} minutes: peak ${formatNumber(scale.peak)} per second`);
+    setAttribute(area, "d", outline(points, field, scale));
   };
 }
 
-const createAxis = (name, origin) => h("div", { class: `axis ${name}`, "aria-hidden": "true" }, h("span"), h("span"), h("span", {}, origin));
+const createAxis = (name, origin) => htmlElement("div", { class: `axis ${name}`, "aria-hidden": "true" }, htmlElement("span"), htmlElement("span"), htmlElement("span", {}, origin));
 
 /** Labels the far end and the middle of an axis. */
 function labelAxis({ children: [end, middle] }, value, unit) {
-  say(end, number(value) + unit);
-  say(middle, number(value / 2) + unit);
+  setText(end, formatNumber(value) + unit);
+  setText(middle, formatNumber(value / 2) + unit);
 }
 
 /**
  * The beginning and the end of each period, up to the time of the first report. An end is marked
- * with `isJoined`, so that the distance from its beginning is not drawn as a gap.
+ * with `isPeriodEnd`, so that the distance from its beginning is not drawn as a gap.
  */
-const pointsOf = (periods, until) =>
+const periodEndpoints = (periods, until) =>
   periods
     .filter(({ end }) => end - PERIOD_MS < until)
-    .flatMap((one) => [{ ...one, at: one.end - PERIOD_MS }, { ...one, at: Math.min(one.end, until), isJoined: true }]);
+    .flatMap((period) => [{ ...period, at: period.end - PERIOD_MS }, { ...period, at: Math.min(period.end, until), isPeriodEnd: true }]);
 
 /** The shortest axes with round labels that contain all points. */
-function scaleOf(points, field, now) {
-  const peak = Math.max(0, ...points.map((one) => one[field]));
+function chooseScale(points, field, now) {
+  const peak = Math.max(0, ...points.map((point) => point[field]));
   const magnitude = 10 ** Math.floor(Math.log10(Math.max(1, peak)));
-  const top = [2, 4, 6, 8, 10].map((factor) => factor * magnitude).find((round) => round >= peak);
+  const top = [2, 4, 6, 8, 10].map((factor) => factor * magnitude).find((candidate) => candidate >= peak);
   const minutes = WINDOW_MINUTES.find((length) => points.every(({ at }) => now - at <= length * MINUTE_MS));
   return { peak, top, minutes, now };
 }
 
-/** The outline of a chart, with a gap where nothing was measured. */
+/**
+ * The SVG path of a chart's area, with a gap where nothing was measured. `top` is the rate at the
+ * top of the chart, and `minutes` the length of its time axis.
+ */
 export function outline(points, field, { top, minutes, now }) {
-  // By time, so that old figures do not look recent after a pause.
-  const x = (one) => (WIDTH * (1 - (now - one.at) / (minutes * MINUTE_MS))).toFixed(1);
-  const y = (one) => (HEIGHT * (1 - one[field] / top)).toFixed(1);
+  // Points are placed by time, not by index, so old ones do not look recent after a pause.
+  const x = (point) => (WIDTH * (1 - (now - point.at) / (minutes * MINUTE_MS))).toFixed(1);
+  const y = (point) => (HEIGHT * (1 - point[field] / top)).toFixed(1);
 
-  const parts = [];
-  points.forEach((one, index) => {
-    if (index === 0 || (!one.isJoined && one.at - points[index - 1].at > GAP_MS)) parts.push([]);
-    parts.at(-1).push(one);
+  const segments = [];
+  points.forEach((point, index) => {
+    const startsSegment = index === 0 || (!point.isPeriodEnd && point.at - points[index - 1].at > GAP_MS);
+    if (startsSegment) segments.push([]);
+    segments.at(-1).push(point);
   });
 
-  return parts.map((part) => `M${x(part[0])} ${HEIGHT}L${part.map((one) => `${x(one)} ${y(one)}`).join("L")}L${x(part.at(-1))} ${HEIGHT}Z`).join("");
+  // Each segment is a polygon: up from the baseline, along its points, and down again.
+  return segments.map((segment) => `M${x(segment[0])} ${HEIGHT}L${segment.map((point) => `${x(point)} ${y(point)}`).join("L")}L${x(segment.at(-1))} ${HEIGHT}Z`).join("");
 }

@@ -1,16 +1,16 @@
-// The checker of `quorate demo` writes dozens of times a second, which would bury the visitor's own
-// work. In a demo, History and Leases therefore leave out its keys and leases until the visitor
-// asks for them.
+// `quorate demo` runs a consistency checker, which writes dozens of times a second and would hide
+// the user's own changes. The History and Leases pages of a demo therefore leave out its keys and
+// leases until the user asks for them.
 
-import { h } from "./dom.js";
+import { h as htmlElement } from "./dom.js";
 
 /** The prefix of the checker's keys. It must match crates/chaos/src/proof/mod.rs. */
-const PREFIX = "chaos/demo/";
+const CHECKER_KEY_PREFIX = "chaos/demo/";
 /** The upper half of the IDs of its leases. It must match crates/chaos/src/workload/role.rs. */
-const LEASE_TAG = 0x7e57c0den;
+const CHECKER_LEASE_ID_HIGH_BITS = 0x7e57c0den;
 
 const isDemo = "demo" in document.documentElement.dataset;
-let isHidden = isDemo;
+let isCheckerHidden = isDemo;
 
 /**
  * A checkbox that shows the checker's work, or an empty text outside a demo.
@@ -20,25 +20,25 @@ let isHidden = isDemo;
 export function checkerSwitch(onChange) {
   if (!isDemo) return "";
 
-  const box = h("input", {
+  const checkbox = htmlElement("input", {
     type: "checkbox",
-    checked: !isHidden,
+    checked: !isCheckerHidden,
     onchange: () => {
-      isHidden = !isHidden;
+      isCheckerHidden = !isCheckerHidden;
       onChange();
     },
   });
-  return h("label", { class: "checker soft" }, box, "Include the demo's checker");
+  return htmlElement("label", { class: "checker soft" }, checkbox, "Include the demo's checker");
 }
 
 /**
  * The query parameter that leaves the checker's keys out of a history, if they are hidden.
  * @returns {string}
  */
-export const checkerExclusion = () => (isHidden ? `&exclude=${PREFIX}` : "");
+export const checkerExclusion = () => (isCheckerHidden ? `&exclude=${CHECKER_KEY_PREFIX}` : "");
 
 /**
  * @param {string} id The decimal ID of a lease.
  * @returns {boolean}
  */
-export const isLeaseShown = (id) => !isHidden || BigInt(id) >> 32n !== LEASE_TAG;
+export const isLeaseShown = (id) => !isCheckerHidden || BigInt(id) >> 32n !== CHECKER_LEASE_ID_HIGH_BITS;

@@ -1,21 +1,21 @@
-// Keyboard focus on pages that have long lists, and that change while somebody uses them.
+// Keyboard focus on pages that have long lists, and that change while they are in use.
 
-const CONTROLS = "a, button:not([role=menuitem]), summary";
+const CONTROLS_SELECTOR = "a, button:not([role=menuitem]), summary";
 
 /**
- * Makes a list a single Tab stop, so that what follows it is within reach. The arrow keys, Home and
- * End move inside it.
+ * Makes a list a single Tab stop, so that Tab need not step through all its items. The arrow keys,
+ * Home and End move inside it.
  * @param {HTMLElement} list
  * @returns {HTMLElement} the list
  */
 export function oneTabStop(list) {
-  let current = null;
+  let lastFocused = null;
 
   function updateTabStop() {
-    const controls = [...list.querySelectorAll(CONTROLS)];
-    if (controls.includes(document.activeElement)) current = document.activeElement;
-    const stop = controls.includes(current) ? current : controls[0];
-    for (const control of controls) control.tabIndex = control === stop ? 0 : -1;
+    const controls = [...list.querySelectorAll(CONTROLS_SELECTOR)];
+    if (controls.includes(document.activeElement)) lastFocused = document.activeElement;
+    const tabStop = controls.includes(lastFocused) ? lastFocused : controls[0];
+    for (const control of controls) control.tabIndex = control === tabStop ? 0 : -1;
   }
 
   new MutationObserver(updateTabStop).observe(list, { childList: true, subtree: true });
@@ -31,13 +31,13 @@ function moveFocus(event) {
   // An open menu in the list uses the same keys.
   if (event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey) return;
 
-  const controls = [...event.currentTarget.querySelectorAll(CONTROLS)].filter((control) => control.checkVisibility());
-  const at = controls.indexOf(event.target);
-  const next = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: controls.length - 1 }[event.key];
-  if (next === undefined) return;
+  const controls = [...event.currentTarget.querySelectorAll(CONTROLS_SELECTOR)].filter((control) => control.checkVisibility());
+  const index = controls.indexOf(event.target);
+  const nextIndex = { ArrowDown: index + 1, ArrowUp: index - 1, Home: 0, End: controls.length - 1 }[event.key];
+  if (nextIndex === undefined) return;
 
   event.preventDefault();
-  controls[next]?.focus();
+  controls[nextIndex]?.focus();
 }
 
 /**
@@ -58,32 +58,35 @@ export function focusOn(element) {
  */
 export function guardFocus(root, dialog) {
   /** The element that last had the focus, and its ancestors at that time. */
-  let path = [];
+  let focusPath = [];
 
   function restoreFocus() {
     const active = document.activeElement;
-    if (path.length && !dialog.open && (active === document.body || !active.checkVisibility())) focusOn(nextFocusTarget(path));
+    if (!focusPath.length || dialog.open) return;
+    const isFocusLost = active === document.body || !active.checkVisibility();
+    if (isFocusLost) focusOn(nextFocusTarget(focusPath));
   }
 
-  const affectsFocus = ({ target, removedNodes }) => (target.hidden ? [target] : [...removedNodes]).some((node) => path.includes(node));
+  // Whether a mutation has hidden or removed the focused element or one of its ancestors.
+  const affectsFocus = ({ target, removedNodes }) => (target.hidden ? [target] : [...removedNodes]).some((node) => focusPath.includes(node));
   new MutationObserver((changes) => changes.some(affectsFocus) && restoreFocus()).observe(root, { childList: true, subtree: true, attributeFilter: ["hidden"] });
   dialog.addEventListener("close", restoreFocus);
   root.addEventListener("focusin", (event) => {
-    path = event.composedPath().filter((node) => node instanceof Element);
+    focusPath = event.composedPath().filter((node) => node instanceof Element);
   });
 }
 
 const labelOf = (element) => element.getAttribute("aria-label") ?? element.textContent;
 
 /**
- * The element itself if it is still shown, else its replacement, else the nearest ancestor that is
- * left.
+ * The element itself if it is still shown, else its replacement, else its nearest visible
+ * ancestor. A replacement has the same tag and label.
  */
-function nextFocusTarget(path) {
-  const [lost] = path;
-  const nearest = path.find((element) => element.checkVisibility());
-  if (nearest === lost) return lost;
+function nextFocusTarget(focusPath) {
+  const [previouslyFocused] = focusPath;
+  const nearestVisible = focusPath.find((element) => element.checkVisibility());
+  if (nearestVisible === previouslyFocused) return previouslyFocused;
 
-  const candidates = [...nearest.querySelectorAll(lost.localName)];
-  return candidates.find((element) => labelOf(element) === labelOf(lost) && element.checkVisibility()) ?? nearest;
+  const candidates = [...nearestVisible.querySelectorAll(previouslyFocused.localName)];
+  return candidates.find((element) => labelOf(element) === labelOf(previouslyFocused) && element.checkVisibility()) ?? nearestVisible;
 }

@@ -1,27 +1,28 @@
-// The members in a ring, with the heartbeats of the leader, and the links and disks that are
-// faulty.
-//
-// `s` creates an SVG element, `say` sets its text, and `put` sets an attribute. `keep` maintains
-// one child element for each item of a list.
+// Draws the members in a ring, with the heartbeats of the leader and any faulty links and disks.
+// The data comes from the cluster status report, which the page receives once a second.
 
-import { duration, keep, put, s, say } from "./dom.js";
+import {
+  duration as formatMicroseconds,
+  keep as syncChildren,
+  put as setAttribute,
+  s as svgElement,
+  say as setText,
+} from "./dom.js";
 
 /** Interval between reports. */
-const REPORTS_MS = 1000;
+const REPORT_INTERVAL_MS = 1000;
 /** Centre and vertical radius of the ring, and the ratio of its width to its height. */
 const RING = { x: 200, y: 150, radius: 102, aspectRatio: 1.35 };
+const MEMBER_RADIUS = 40;
 /** A dashed line looks the same after this many steps: its pattern is 12px long, and moves 4px. */
 const DASH_STEPS = 3;
 /** Size of a label, which is as wide as its characters. */
-const LABEL = { character: 6.2, margin: 12, height: 17 };
+const LABEL_SIZE = { widthPerChar: 6.2, margin: 12, height: 17 };
 
-/**
- * The most characters of a name that fit into a circle, its largest font size, and the limit on
- * font size times characters.
- */
-const NAME = { charsMax: 12, sizeMax: 15, room: 106 };
+/** The limits within which a member's name fits into its circle. */
+const NAME_LIMITS = { charsMax: 12, fontSizeMax: 15, fontSizeTimesCharsMax: 106 };
 
-const ROLES = { leader: "leader", voter: "follower", learner: "learner" };
+const ROLE_LABELS = { leader: "leader", voter: "follower", learner: "learner" };
 export const HEALTH = {
   healthy: "",
   impaired: "impaired",
@@ -33,8 +34,8 @@ export const HEALTH = {
 };
 
 /**
- * What a link is labelled with for each finding. A member that is down is drawn as that, without
- * its links.
+ * What a link is labelled with for each finding. A member that is down is marked itself, so its
+ * links get no labels.
  */
 const LINK_LABELS = {
   "link-broken": "cut",
@@ -54,7 +55,7 @@ const LINK_LABELS = {
 const DISK_LABELS = { "disk-stalled": "disk stalled", "disk-full": "disk full", "store-damaged": "data damaged", "disk-slow": "disk slow" };
 
 /** The label of a member: its health, or its role if it is healthy. */
-export const word = (member) => HEALTH[member.health] || ROLES[member.role];
+export const word = (member) => HEALTH[member.health] || ROLE_LABELS[member.role];
 
 function ringPositions(count) {
   if (count === 1) return [{ x: RING.x, y: RING.y }];
@@ -64,54 +65,63 @@ function ringPositions(count) {
   });
 
   // An odd number of members leaves more space below than above.
-  const lowest = Math.max(...ring.map((place) => place.y));
-  const down = (RING.y + RING.radius - lowest) / 2;
-  return ring.map((place) => ({ ...place, y: place.y + down }));
+  const lowest = Math.max(...ring.map((position) => position.y));
+  const shiftDown = (RING.y + RING.radius - lowest) / 2;
+  return ring.map((position) => ({ ...position, y: position.y + shiftDown }));
 }
 
 const isDown = (member) => member.health === "silent" || member.health === "unstarted";
 
+/** The CSS class for a member's health with a leading space, or an empty string. */
+function healthClassSuffix(member) {
+  if (isDown(member)) return " out";
+  if (member.health === "no_leader") return " lost";
+  return ["stalled", "impaired"].includes(member.health) ? ` ${member.health}` : "";
+}
+
 /** Draws a report into `svg`, and reuses the elements of the previous one. */
 export function picture(svg, app, report) {
   const { members } = report;
-  const positions = new Map(ringPositions(members.length).map((place, index) => [members[index].id, place]));
+  const positions = new Map(ringPositions(members.length).map((position, index) => [members[index].id, position]));
   const faults = faultsOf(report, positions);
 
   const nameOf = (id) => members.find((member) => member.id === id).name;
-  const states = [...members.map((member) => `${member.name}: ${word(member)}`), ...faults.map(({ ids, text }) => `${ids.map(nameOf).join(" to ")}: ${text}`)];
-  put(svg, "aria-label", `${report.summary}. ${states.join(", ")}`);
+  const stateTexts = [...members.map((member) => `${member.name}: ${word(member)}`), ...faults.map(({ ids, text }) => `${ids.map(nameOf).join(" to ")}: ${text}`)];
+  setAttribute(svg, "aria-label", `${report.summary}. ${stateTexts.join(", ")}`);
 
-  if (!svg.firstChild) svg.append(s("g"), s("g"), s("g"), s("g"), s("g"));
-  // The lines move with each report. An animation would keep a processor busy.
-  svg.style.setProperty("--beat", Math.round(app.at / REPORTS_MS) % DASH_STEPS);
-  const [lines, broken, dots, times, labels] = svg.children;
-  drawFaults(broken, labels, faults, positions);
+  if (!svg.firstChild) svg.append(svgElement("g"), svgElement("g"), svgElement("g"), svgElement("g"), svgElement("g"));
+  // The dashes of the heartbeat lines advance one step with each report, which arrived at `app.at`.
+  // A CSS animation would keep a processor busy.
+  svg.style.setProperty("--beat", Math.round(app.at / REPORT_INTERVAL_MS) % DASH_STEPS);
+  const [heartbeatLayer, faultLineLayer, memberLayer, roundTripLayer, faultLabelLayer] = svg.children;
+  drawFaults(faultLineLayer, faultLabelLayer, faults, positions);
 
   // A leader that was removed is no longer a member.
   const followers = positions.has(report.leader) ? members.filter((member) => member.id !== report.leader) : [];
-  keep(lines, followers, (member) => `${report.leader}-${member.id}`, createLine, (element, member) => {
+  syncChildren(heartbeatLayer, followers, (member) => `${report.leader}-${member.id}`, createLine, (element, member) => {
     const [from, to] = [positions.get(report.leader), positions.get(member.id)];
-    put(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
+    setAttribute(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
     const isFaulty = faults.some(({ ids }) => ids.includes(report.leader) && ids.includes(member.id));
-    put(element, "class", isDown(member) ? "link out" : "link");
-    put(element, "visibility", isFaulty ? "hidden" : null);
+    setAttribute(element, "class", isDown(member) ? "link out" : "link");
+    setAttribute(element, "visibility", isFaulty ? "hidden" : null);
   });
 
   // Round-trip times are drawn inside the followers' circles, where no line crosses them.
-  keep(times, followers, (member) => member.id, () => s("text", { class: "took" }), (element, member) => {
+  syncChildren(roundTripLayer, followers, (member) => member.id, () => svgElement("text", { class: "took" }), (element, member) => {
     const { x, y } = positions.get(member.id);
-    put(element, "x", x);
-    put(element, "y", y + 22);
-    say(element, isDown(member) || !member.round_trip_us ? "" : duration(member.round_trip_us));
+    setAttribute(element, "x", x);
+    setAttribute(element, "y", y + 22);
+    setText(element, isDown(member) || !member.round_trip_us ? "" : formatMicroseconds(member.round_trip_us));
   });
 
-  keep(dots, members, (member) => member.id, createMemberDot, (element, member) => {
+  syncChildren(memberLayer, members, (member) => member.id, createMemberCircle, (element, member) => {
     const { x, y } = positions.get(member.id);
-    put(element, "transform", `translate(${x} ${y})`);
-    put(element, "class", `dot ${member.role}${isDown(member) ? " out" : ""}${member.health === "no_leader" ? " lost" : ""}${["stalled", "impaired"].includes(member.health) ? ` ${member.health}` : ""}`);
-    drawName(element.children[1], member.name || "new");
-    say(element.lastChild, `${member.name || "new"}: ${word(member)}`);
-    say(element.children[2], word(member));
+    setAttribute(element, "transform", `translate(${x} ${y})`);
+    setAttribute(element, "class", `dot ${member.role}${healthClassSuffix(member)}`);
+    const [_circle, nameText, stateText, tooltip] = element.children;
+    drawName(nameText, member.name || "new");
+    setText(tooltip, `${member.name || "new"}: ${word(member)}`);
+    setText(stateText, word(member));
   });
 }
 
@@ -121,9 +131,9 @@ export function picture(svg, app, report) {
  */
 function drawName(element, name) {
   const chars = [...name];
-  const shown = chars.length > NAME.charsMax ? ["…", ...chars.slice(1 - NAME.charsMax)] : chars;
-  say(element, shown.join(""));
-  element.style.fontSize = `${Math.min(NAME.sizeMax, NAME.room / shown.length)}px`;
+  const shownChars = chars.length > NAME_LIMITS.charsMax ? ["…", ...chars.slice(1 - NAME_LIMITS.charsMax)] : chars;
+  setText(element, shownChars.join(""));
+  element.style.fontSize = `${Math.min(NAME_LIMITS.fontSizeMax, NAME_LIMITS.fontSizeTimesCharsMax / shownChars.length)}px`;
 }
 
 /**
@@ -131,40 +141,43 @@ function drawName(element, name) {
  * one member or two.
  */
 function faultsOf({ problems }, positions) {
-  const found = new Map();
+  const faultsByKey = new Map();
   for (const { code, links = [], culprits = [] } of problems) {
     const text = LINK_LABELS[code] ?? DISK_LABELS[code];
+    if (!text) continue;
+
     // A finding about links has pairs of members. One about disks has single members, its culprits.
-    for (const ids of !text ? [] : LINK_LABELS[code] ? links : culprits.map((id) => [id])) {
+    const affectedIdGroups = LINK_LABELS[code] ? links : culprits.map((id) => [id]);
+    for (const ids of affectedIdGroups) {
       const key = [...ids].sort().join();
-      if (!found.has(key) && ids.every((id) => positions.has(id))) found.set(key, { key, ids, text });
+      if (!faultsByKey.has(key) && ids.every((id) => positions.has(id))) faultsByKey.set(key, { key, ids, text });
     }
   }
-  return [...found.values()];
+  return [...faultsByKey.values()];
 }
 
-function drawFaults(lines, labels, faults, positions) {
+function drawFaults(faultLineLayer, faultLabelLayer, faults, positions) {
   const links = faults.filter(({ ids }) => ids.length === 2);
-  keep(lines, links, ({ key }) => key, () => s("g", { class: "fault" }, s("path")), (element, { ids }) => {
+  syncChildren(faultLineLayer, links, ({ key }) => key, () => svgElement("g", { class: "fault" }, svgElement("path")), (element, { ids }) => {
     const [from, to] = ids.map((id) => positions.get(id));
-    put(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
+    setAttribute(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
   });
 
-  keep(labels, faults, ({ key }) => key, () => s("g", { class: "fault" }, s("rect", { rx: 5, y: -12, height: LABEL.height }), s("text")), (element, { ids, text }) => {
+  syncChildren(faultLabelLayer, faults, ({ key }) => key, () => svgElement("g", { class: "fault" }, svgElement("rect", { rx: 5, y: -12, height: LABEL_SIZE.height }), svgElement("text")), (element, { ids, text }) => {
     // In the middle of a link, or on the lower edge of a member.
-    const [from, to = { x: from.x, y: from.y + 80 }] = ids.map((id) => positions.get(id));
-    const width = text.length * LABEL.character + LABEL.margin;
-    put(element, "transform", `translate(${(from.x + to.x) / 2} ${(from.y + to.y) / 2 + 3})`);
-    put(element.firstChild, "x", -width / 2);
-    put(element.firstChild, "width", width);
-    say(element.lastChild, text);
+    const [from, to = { x: from.x, y: from.y + 2 * MEMBER_RADIUS }] = ids.map((id) => positions.get(id));
+    const width = text.length * LABEL_SIZE.widthPerChar + LABEL_SIZE.margin;
+    setAttribute(element, "transform", `translate(${(from.x + to.x) / 2} ${(from.y + to.y) / 2 + 3})`);
+    setAttribute(element.firstChild, "x", -width / 2);
+    setAttribute(element.firstChild, "width", width);
+    setText(element.lastChild, text);
   });
 }
 
-const createLine = () => s("g", {}, s("path"));
+const createLine = () => svgElement("g", {}, svgElement("path"));
 
 /** A member's circle. A click scrolls to its card, and keeps the URL, which names the page. */
-const createMemberDot = (member) => s("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, s("circle", { r: 40 }), s("text", { y: -4 }), s("text", { y: 10, class: "small" }), s("title"));
+const createMemberCircle = (member) => svgElement("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, svgElement("circle", { r: MEMBER_RADIUS }), svgElement("text", { y: -4 }), svgElement("text", { y: 10, class: "small" }), svgElement("title"));
 
 function showCard({ id }) {
   const card = document.getElementById(`member-${id}`);

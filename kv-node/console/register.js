@@ -1,40 +1,38 @@
-// The form with which the tour registers a name in the sample web app.
-//
-// `h` creates an HTML element, and `say` sets its text.
+// The form with which the console's guided tour registers a name in the sample web app.
 
-import { h, say, sentence, setBusy } from "./dom.js";
+import { h as htmlElement, say as setText, sentence as asSentence, setBusy } from "./dom.js";
 
-const UNKNOWN_OUTCOME = "No web app has answered. Send the name again: it is never registered twice.";
+const UNKNOWN_OUTCOME_TEXT = "No web app has answered. Send the name again: it is never registered twice.";
 /** Far more than the web app accepts, so that it can explain its own limit. */
-const LENGTH_MAX = 1000;
+const NAME_LENGTH_MAX = 1000;
 
 /**
- * @param {(json: string) => Promise<Response>} send passes a request on to a web app
+ * @param {(json: string) => Promise<Response>} sendToWebApp passes a request on to a web app
  * @param {(entry: { name: string, host: string }) => void} onRegistered
  * @returns {HTMLFormElement}
  */
-export function nameForm(send, onRegistered) {
-  const input = h("input", { name: "name", required: true, maxLength: LENGTH_MAX, autocomplete: "off", placeholder: "Ada Lovelace" });
-  const button = h("button", {}, "Register");
-  const problem = h("p", { class: "bad", role: "alert" });
+export function nameForm(sendToWebApp, onRegistered) {
+  const input = htmlElement("input", { name: "name", required: true, maxLength: NAME_LENGTH_MAX, autocomplete: "off", placeholder: "Ada Lovelace" });
+  const button = htmlElement("button", {}, "Register");
+  const errorLine = htmlElement("p", { class: "bad", role: "alert" });
 
   async function submit(event) {
     event.preventDefault();
     setBusy(button, true);
-    say(problem, "");
+    setText(errorLine, "");
 
     try {
-      const response = await send(JSON.stringify({ name: input.value }));
+      const response = await sendToWebApp(JSON.stringify({ name: input.value }));
       const answer = await response.json();
-      if (!response.ok) return say(problem, answer.message ? sentence(answer.message) : UNKNOWN_OUTCOME);
+      if (!response.ok) return setText(errorLine, answer.message ? asSentence(answer.message) : UNKNOWN_OUTCOME_TEXT);
       input.value = "";
       onRegistered(answer);
     } catch {
-      say(problem, UNKNOWN_OUTCOME);
+      setText(errorLine, UNKNOWN_OUTCOME_TEXT);
     } finally {
       setBusy(button, false);
     }
   }
 
-  return h("form", { class: "register", onsubmit: submit }, h("label", {}, "Name", input), button, problem);
+  return htmlElement("form", { class: "register", onsubmit: submit }, htmlElement("label", {}, "Name", input), button, errorLine);
 }

@@ -1,17 +1,29 @@
-// Undoes a revision, or makes a key or a folder what it was at an earlier one, after a preview.
+// Undoes a revision, or restores a key or a folder to an earlier revision, after a preview.
 //
-// `h` creates an HTML element. `app.unlock` asks once whether changes are allowed, `app.ask` shows
-// a dialog, and `app.attempt` makes a change and shows its error. `quorate` and `curl` build the
-// equivalent command lines.
+// `app.unlock` asks once whether changes are allowed, `app.ask` shows a dialog, and `app.attempt`
+// makes a change and shows its error.
 
-import { bytesOf, isTemporary, isUnknown, percentEncoded, reason, request } from "./api.js";
+import {
+  bytesOf as jsonDataToBytes,
+  isTemporary,
+  isUnknown as isOutcomeUnknown,
+  percentEncoded,
+  reason as describeError,
+  request,
+} from "./api.js";
 import { clusterTime } from "./clock.js";
-import { computed, difference } from "./diff.js";
-import { command, h, keyCount, number, sentence } from "./dom.js";
+import { computed as renderNodeDiff, difference as renderDiff } from "./diff.js";
+import {
+  command as copyableCommand,
+  h as htmlElement,
+  keyCount as formatKeyCount,
+  number as formatNumber,
+  sentence as asSentence,
+} from "./dom.js";
 import { curl, quorate } from "./shell.js";
 import { fromBytes, visible } from "./text.js";
 
-const ACTIONS = { create: "restore", update: "change", delete: "delete", leave_out: "skip", keep: "keep" };
+const ACTION_LABELS = { create: "restore", update: "change", delete: "delete", leave_out: "skip", keep: "keep" };
 const ACTION_CLASSES = { create: "good", update: "warn", delete: "bad", leave_out: "soft", keep: "soft" };
 /**
  * How often a confirmed change is sent while the cluster does not answer, and the pause in between.
@@ -31,30 +43,31 @@ const DST_SHIFT_MS = 3_600_000;
  */
 export function moment(typed) {
   const text = typed.trim();
+  // An optional date, followed by an optional time of day with optional seconds and am or pm.
   const parts = text.match(/^(?:(\d{4})[-/](\d\d)[-/](\d\d))?[ T]?(?:(\d\d?):(\d\d)(?::(\d\d(?:[.,]\d+)?))?\s*([ap]m)?)?$/i);
-  return encodeURIComponent((text && parts && localTime(parts)) || text);
+  return encodeURIComponent((text && parts && localTimeToUtc(parts)) || text);
 }
 
 /**
  * Converts the parts of a time in the browser's zone to UTC. Returns null if that time does not
  * exist in the zone, or occurs twice.
  */
-function localTime([, year, month, day, hour = "0", minute = "0", second = "0", amOrPm]) {
+function localTimeToUtc([, year, month, day, hour = "0", minute = "0", second = "0", amOrPm]) {
   const today = new Date(clusterTime());
-  const date = year ? [Number(year), month - 1, Number(day)] : [today.getFullYear(), today.getMonth(), today.getDate()];
+  const [fullYear, monthIndex, dayOfMonth] = year ? [Number(year), month - 1, Number(day)] : [today.getFullYear(), today.getMonth(), today.getDate()];
   const hours = amOrPm ? (hour % 12) + (amOrPm.toLowerCase() === "pm" ? 12 : 0) : Number(hour);
-  const time = new Date(...date, hours, Number(minute), 0, Math.round(second.replace(",", ".") * 1000));
+  const time = new Date(fullYear, monthIndex, dayOfMonth, hours, Number(minute), 0, Math.round(second.replace(",", ".") * 1000));
 
   // `Date` silently turns February 30 into a day in March, and picks the first of a repeated hour.
-  const matchesInput = (one) => one.getMonth() === date[1] && one.getDate() === date[2] && one.getHours() === hours;
+  const matchesInput = (candidate) => candidate.getMonth() === monthIndex && candidate.getDate() === dayOfMonth && candidate.getHours() === hours;
   return matchesInput(time) && !matchesInput(new Date(time.getTime() + DST_SHIFT_MS)) ? time.toISOString() : null;
 }
 
 /** Why the node has not understood a typed revision or time. */
 export function unreadMoment({ message }) {
-  const why = message.replace(/^\w+: /, "");
-  if (/has no zone/.test(why)) return "This time needs an offset such as +01:00. When summer time ends, an hour occurs twice.";
-  return /expected|must be/.test(why) ? `Type a revision or a time, such as ${MOMENTS}.` : sentence(why);
+  const detail = message.replace(/^\w+: /, "");
+  if (/has no zone/.test(detail)) return "This time needs an offset such as +01:00. When summer time ends, an hour occurs twice.";
+  return /expected|must be/.test(detail) ? `Type a revision or a time, such as ${MOMENTS}.` : asSentence(detail);
 }
 
 /** The part of a query that names a key, or with `isPrefix` all keys that begin with it. */
@@ -64,14 +77,14 @@ export const scope = (key, isPrefix) => `${isPrefix ? "prefix" : "key"}=${percen
 export const titleOf = (key) => visible(fromBytes(key)) || "all keys";
 
 /**
- * Makes `key`, or with `isPrefix` all keys that begin with it, what they were just before the
- * revision `last`. The keys of a folder may have been deleted in several revisions, from `first`
- * on. Resolves to whether it was tried.
+ * Restores `key`, or with `isPrefix` all keys that begin with it, to the state before their
+ * deletion. The keys of a folder may have been deleted in several revisions, from `first` to
+ * `last`. Resolves to whether the change was attempted.
  */
 export async function restore(app, { key, isPrefix = false, last, first = last }) {
   if (!(await app.unlock())) return false;
-  const undone = first === last ? last : await askWhichDeletion(app, titleOf(key), first, last);
-  return undone !== null && revert(app, key, isPrefix, undone - 1);
+  const firstUndoneRevision = first === last ? last : await askWhichDeletion(app, titleOf(key), first, last);
+  return firstUndoneRevision !== null && revert(app, key, isPrefix, firstUndoneRevision - 1);
 }
 
 /**
@@ -91,91 +104,89 @@ export async function restoreToMoment(app, prefix) {
     try {
       // Resolve the time only once, because "10m" would be another revision after the preview.
       const { revision } = await (await request("GET", `/v1/revision?at=${moment(typed)}`)).json();
-      return revert(app, prefix, true, revision);
+      const isPrefix = true;
+      return revert(app, prefix, isPrefix, revision);
     } catch (error) {
-      problem = h("p", { class: "bad" }, error.name === "bad_query" ? unreadMoment(error) : reason(error));
+      problem = htmlElement("p", { class: "bad" }, error.name === "bad_query" ? unreadMoment(error) : describeError(error));
     }
   }
 }
 
-async function revert(app, key, isPrefix, to) {
-  const path = `/v1/revert?${scope(key, isPrefix)}&to=${to}`;
-  const becomes = isPrefix ? "All keys with this prefix are restored to their values" : "The key is restored to its value";
-  const line = quorate("revert", [key], `${isPrefix ? "--prefix " : ""}--to ${to}`) ?? curl(path, "-X POST");
+async function revert(app, key, isPrefix, toRevision) {
+  const path = `/v1/revert?${scope(key, isPrefix)}&to=${toRevision}`;
+  const effectText = isPrefix ? "All keys with this prefix are restored to their values" : "The key is restored to its value";
+  const commandLine = quorate("revert", [key], `${isPrefix ? "--prefix " : ""}--to ${toRevision}`) ?? curl(path, "-X POST");
   try {
     return await previewAndApply(app, path, {
       verb: "Restore",
       name: titleOf(key),
-      explained: `${becomes} at revision ${number(to)}, in one new revision.`,
-      unchanged: `Nothing differs from revision ${number(to)}.`,
-      line,
+      explanation: `${effectText} at revision ${formatNumber(toRevision)}, in one new revision.`,
+      noChangeText: `Nothing differs from revision ${formatNumber(toRevision)}.`,
+      commandLine,
     });
   } catch (error) {
-    await app.ask(`Cannot restore ${titleOf(key)}`, describePreviewError(error, line), [], "Close");
+    await app.ask(`Cannot restore ${titleOf(key)}`, describePreviewError(error, commandLine), [], "Close");
     return false;
   }
 }
 
-/**
- * What an undo can do with keys that have changed since: the parameter, the flag, and its words.
- */
+/** What an undo can do with keys that have changed since the revision. */
 const CONFLICT_OPTIONS = [
-  ["keep_later", "--keep-later", "Keep those changes, and undo the rest"],
-  ["force", "--force", "Overwrite those changes"],
+  { parameter: "keep_later", flag: "--keep-later", label: "Keep those changes, and undo the rest" },
+  { parameter: "force", flag: "--force", label: "Overwrite those changes" },
 ];
 
 /**
- * Reverses one revision, and leaves other keys as they are. `written` says when and by whom.
- * `later` is the parameter from `CONFLICT_OPTIONS` that the user has chosen. With null, the user is
- * asked if keys have changed since. Resolves to whether it was tried.
+ * Reverses one revision, and leaves other keys as they are. `conflictChoice` is the parameter from
+ * `CONFLICT_OPTIONS` that the user has chosen. With null, the user is asked if keys have changed
+ * since. Resolves to whether the change was attempted.
  */
-export async function undo(app, revision, written, later = null) {
+export async function undo(app, revision, timeAndAuthorText, conflictChoice = null) {
   if (!(await app.unlock())) return false;
 
-  const name = `revision ${number(revision)}`;
-  const line = quorate("undo", [String(revision)], CONFLICT_OPTIONS.find(([parameter]) => parameter === later)?.[1]);
+  const name = `revision ${formatNumber(revision)}`;
+  const commandLine = quorate("undo", [String(revision)], CONFLICT_OPTIONS.find(({ parameter }) => parameter === conflictChoice)?.flag);
   try {
-    return await previewAndApply(app, `/v1/undo?revision=${revision}${later ? `&${later}` : ""}`, {
+    return await previewAndApply(app, `/v1/undo?revision=${revision}${conflictChoice ? `&${conflictChoice}` : ""}`, {
       verb: "Undo",
       // Without `force`, a dry run after a successful undo would be refused as a conflict.
-      comparison: `/v1/undo?revision=${revision}&${later ?? "force"}`,
+      verificationPath: `/v1/undo?revision=${revision}&${conflictChoice ?? "force"}`,
       name,
-      explained: [h("p", { class: "soft" }, written), `${later === "keep_later" ? "The other" : "All"} keys that it wrote, in any folder, are restored to their previous values, in one new revision.`],
-      unchanged: "The keys already have their previous values.",
-      line,
+      explanation: [htmlElement("p", { class: "soft" }, timeAndAuthorText), `${conflictChoice === "keep_later" ? "The other" : "All"} keys that it wrote, in any folder, are restored to their previous values, in one new revision.`],
+      noChangeText: "The keys already have their previous values.",
+      commandLine,
     });
   } catch (error) {
-    if (error.name === "changed" && !later) {
-      const field = ["later", "Keys that have changed since", { options: CONFLICT_OPTIONS.map(([parameter, , words]) => [parameter, words]) }];
-      const answer = await app.ask(`Keys have changed since ${name}`, sentence(reason(error)), [field], "Preview");
-      return answer !== null && undo(app, revision, written, answer.later);
+    if (error.name === "changed" && !conflictChoice) {
+      const field = ["later", "Keys that have changed since", { options: CONFLICT_OPTIONS.map(({ parameter, label }) => [parameter, label]) }];
+      const answer = await app.ask(`Keys have changed since ${name}`, asSentence(describeError(error)), [field], "Preview");
+      return answer !== null && undo(app, revision, timeAndAuthorText, answer.later);
     }
-    await app.ask(`Cannot undo ${name}`, describePreviewError(error, line), [], "Close");
+    await app.ask(`Cannot undo ${name}`, describePreviewError(error, commandLine), [], "Close");
     return false;
   }
 }
 
 /**
- * Why there is no preview. What takes several revisions is left to the command line, which does not
- * depend on an open page.
+ * Explains why there is no preview. A change that needs several transactions must be made with the
+ * command line, because closing the page would interrupt it.
  */
-const describePreviewError = (error, line) =>
-  error.name === "too_many_changes" ? ["This change is too large for one transaction. Run this command to apply it in batches:", command(line)] : reason(error);
+const describePreviewError = (error, commandLine) =>
+  error.name === "too_many_changes" ? ["This change is too large for one transaction. Run this command to apply it in batches:", copyableCommand(commandLine)] : describeError(error);
 
 /**
  * Shows what a request would change, and sends it once that is confirmed. Throws if the preview
- * fails. `line` is the equivalent command, and `comparison` the request whose dry run tells whether
- * the change has taken effect.
+ * fails. A dry run of `verificationPath` tells whether the change has taken effect.
  */
-async function previewAndApply(app, path, { verb, name, explained, unchanged, line, comparison = path }) {
+async function previewAndApply(app, path, { verb, name, explanation, noChangeText, commandLine, verificationPath = path }) {
   const report = await showWhilePending("Preparing the preview …", dryRun(path));
   if (changesNothing(report)) {
-    await app.ask(`Nothing to ${verb.toLowerCase()}`, report.changes.length ? renderPreview(report) : unchanged, [], "Close");
+    await app.ask(`Nothing to ${verb.toLowerCase()}`, report.changes.length ? renderPreview(report) : noChangeText, [], "Close");
     return false;
   }
 
-  if (!(await app.ask(`${verb} ${name}?`, [explained, renderPreview(report), command(line)].flat(), [], verb))) return false;
-  await app.attempt(() => showWhilePending("Writing …", writeWithRetries(`${path}&previewed=${report.revision}`, comparison)));
+  if (!(await app.ask(`${verb} ${name}?`, [explanation, renderPreview(report), copyableCommand(commandLine)].flat(), [], verb))) return false;
+  await app.attempt(() => showWhilePending("Writing …", writeWithRetries(`${path}&previewed=${report.revision}`, verificationPath)));
   return true;
 }
 
@@ -183,40 +194,40 @@ const dryRun = async (path) => (await request("POST", `${path}&dry_run`)).json()
 const changesNothing = ({ created, updated, deleted }) => created + updated + deleted === 0;
 
 /**
- * Sends a confirmed change until its outcome is known: on a busy cluster, many keys can take longer
- * than a request may. It cannot take effect twice, because `path` is refused once a key has changed
- * since the preview. A dry run of `comparison` then tells whether the keys are what they should be.
+ * Sends a confirmed change until its outcome is known, because a large one can time out on a busy
+ * cluster. It cannot take effect twice: `path` is refused once a key has changed since the preview.
+ * A dry run of `verificationPath` then tells whether an earlier attempt has succeeded.
  */
-async function writeWithRetries(path, comparison) {
+async function writeWithRetries(path, verificationPath) {
   /** The first error after which the change may have been made. */
-  let unknown = null;
-  let isRefused = false;
+  let unknownOutcomeError = null;
+  let needsVerification = false;
   for (let attempt = 1; ; attempt++) {
     try {
-      if (!isRefused) return await request("POST", path);
-      if (changesNothing(await dryRun(comparison))) return;
+      if (!needsVerification) return await request("POST", path);
+      if (changesNothing(await dryRun(verificationPath))) return;
       break;
     } catch (error) {
-      if (isUnknown(error)) unknown ??= error;
+      if (isOutcomeUnknown(error)) unknownOutcomeError ??= error;
       // The refusal of a later attempt does not mean that an earlier one has failed.
-      if (unknown && !isRefused && error.name === "changed") isRefused = true;
-      else if (!isTemporary(error) || attempt >= ATTEMPTS_MAX) throw unknown ?? error;
+      if (unknownOutcomeError && !needsVerification && error.name === "changed") needsVerification = true;
+      else if (!isTemporary(error) || attempt >= ATTEMPTS_MAX) throw unknownOutcomeError ?? error;
       else await new Promise((done) => setTimeout(done, RETRY_MS));
     }
   }
-  throw unknown;
+  throw unknownOutcomeError;
 }
 
 /** Shows a text until a promise is settled. Many keys take seconds. */
 function showWhilePending(text, promise) {
-  const note = h("p", { class: "meanwhile", role: "status" }, text);
+  const note = htmlElement("p", { class: "meanwhile", role: "status" }, text);
   document.body.append(note);
   return promise.finally(() => note.remove());
 }
 
-/** Asks how far to go back. Only people know whether several deletions were one mistake. */
+/** Asks how far to go back. Only the user knows whether several deletions were one mistake. */
 async function askWhichDeletion(app, name, first, last) {
-  const options = [[last, `the last deletion, at revision ${number(last)}`], [first, `the first deletion, at revision ${number(first)}`]];
+  const options = [[last, `the last deletion, at revision ${formatNumber(last)}`], [first, `the first deletion, at revision ${formatNumber(first)}`]];
   const answer = await app.ask(`Restore ${name}?`, "Its keys were not deleted all at once.", [["revision", "Restore to before", { options }]], "Preview");
   return answer && Number(answer.revision);
 }
@@ -224,40 +235,40 @@ async function askWhichDeletion(app, name, first, last) {
 /** What would change, as parts of a dialog. */
 function renderPreview({ created, updated, deleted, left_out, kept = 0, overwritten = 0, changes }) {
   const counts = [["restores", created], ["changes", updated], ["deletes", deleted]].filter(([, count]) => count);
-  const summary = new Intl.ListFormat("en-GB").format(counts.map(([verb, count]) => `${verb} ${keyCount(count)}`));
-  const more = created + updated + deleted + left_out + kept - changes.length;
+  const summary = new Intl.ListFormat("en-GB").format(counts.map(([verb, count]) => `${verb} ${formatKeyCount(count)}`));
+  const unlistedCount = created + updated + deleted + left_out + kept - changes.length;
   return [
-    summary && h("p", {}, h("strong", { class: deleted ? "bad" : "" }, `This ${summary}.`)),
-    overwritten > 0 && h("p", { class: "bad" }, `It overwrites later changes to ${keyCount(overwritten)}, listed first.`),
-    kept > 0 && `It keeps later changes to ${keyCount(kept)}, listed first.`,
-    left_out > 0 && `${keyCount(left_out)} ${left_out === 1 ? "is skipped, because its lease has" : "are skipped, because their leases have"} ended.`,
-    h("ul", { class: "preview", tabIndex: 0, "aria-label": "Changes" }, changes.map((one) => changeItem(one, changes.length === 1))),
-    more > 0 && `${number(more)} more ${more === 1 ? "is" : "are"} not shown.`,
+    summary && htmlElement("p", {}, htmlElement("strong", { class: deleted ? "bad" : "" }, `This ${summary}.`)),
+    overwritten > 0 && htmlElement("p", { class: "bad" }, `It overwrites later changes to ${formatKeyCount(overwritten)}, listed first.`),
+    kept > 0 && `It keeps later changes to ${formatKeyCount(kept)}, listed first.`,
+    left_out > 0 && `${formatKeyCount(left_out)} ${left_out === 1 ? "is skipped, because its lease has" : "are skipped, because their leases have"} ended.`,
+    htmlElement("ul", { class: "preview", tabIndex: 0, "aria-label": "Changes" }, changes.map((change) => changeItem(change, { open: changes.length === 1 }))),
+    unlistedCount > 0 && `${formatNumber(unlistedCount)} more ${unlistedCount === 1 ? "is" : "are"} not shown.`,
   ].filter(Boolean);
 }
 
 /**
- * The values before and after a change, compared. `cut` says that the node has shortened them.
- * `diff` is the node's comparison of the whole values, and `object` names a Kubernetes object.
+ * Renders the difference between the values before and after a change. `diff` is the node's own
+ * comparison of the whole values, if it has sent one.
  */
-export function compared({ before, after, cut, diff, object }) {
-  if (diff) return [object && h("p", { class: "soft" }, object), computed(diff)].filter(Boolean);
-  if (typeof before === "string" && before === after && !cut) return [h("p", { class: "soft" }, "The value is the same.")];
-  const values = [before, after].map((data) => (data === undefined ? null : fromBytes(bytesOf(data))));
-  if (cut && values[0] === values[1]) return [h("p", { class: "soft" }, "The values begin alike, and are too long to compare here.")];
-  return [values.some((value) => value !== null) && difference(...values), cut && h("p", { class: "soft" }, "Only the beginning is shown.")].filter(Boolean);
+export function compared({ before, after, cut: isTruncated, diff, object: kubernetesObject }) {
+  if (diff) return [kubernetesObject && htmlElement("p", { class: "soft" }, kubernetesObject), renderNodeDiff(diff)].filter(Boolean);
+  if (typeof before === "string" && before === after && !isTruncated) return [htmlElement("p", { class: "soft" }, "The value is the same.")];
+  const values = [before, after].map((data) => (data === undefined ? null : fromBytes(jsonDataToBytes(data))));
+  if (isTruncated && values[0] === values[1]) return [htmlElement("p", { class: "soft" }, "The values begin alike, and are too long to compare here.")];
+  return [values.some((value) => value !== null) && renderDiff(...values), isTruncated && htmlElement("p", { class: "soft" }, "Only the beginning is shown.")].filter(Boolean);
 }
 
 /** One change. Its values are compared once it is opened. */
-function changeItem(change, open) {
-  const { action, key, later } = change;
-  const title = h("summary", {}, h("span", { class: ACTION_CLASSES[action] }, ACTIONS[action]), " ", visible(fromBytes(bytesOf(key))), later && h("span", { class: "soft" }, ` changed at revision ${number(later)}`));
-  const details = h("details", { open, ontoggle: fillDetails }, title);
+function changeItem(change, { open }) {
+  const { action, key, later: laterRevision } = change;
+  const title = htmlElement("summary", {}, htmlElement("span", { class: ACTION_CLASSES[action] }, ACTION_LABELS[action]), " ", visible(fromBytes(jsonDataToBytes(key))), laterRevision && htmlElement("span", { class: "soft" }, ` changed at revision ${formatNumber(laterRevision)}`));
+  const details = htmlElement("details", { open, ontoggle: fillDetails }, title);
 
   function fillDetails() {
     if (details.children.length > 1) return;
-    details.append(...(action === "keep" ? [h("p", { class: "soft" }, "It stays as it is.")] : compared(change)));
+    details.append(...(action === "keep" ? [htmlElement("p", { class: "soft" }, "It stays as it is.")] : compared(change)));
   }
 
-  return h("li", {}, details);
+  return htmlElement("li", {}, details);
 }

@@ -1,33 +1,37 @@
-// Tables of things that can be changed: the search, a menu for each row, and the dialogs behind it.
+// Tables of editable items: the search, a menu for each row, and the dialogs that the menus open.
 //
-// `h` creates an HTML element, and `put` sets an attribute. `app.unlock` asks once whether changes
-// are allowed, `app.ask` shows a dialog, and `app.attempt` makes a change and shows its error.
+// `app.unlock` asks once whether changes are allowed, `app.ask` shows a dialog, and `app.attempt`
+// makes a change and shows its error.
 
-import { command, h, number, put } from "./dom.js";
+import {
+  command as copyableCommand,
+  h as htmlElement,
+  number as formatNumber,
+  put as setAttribute,
+} from "./dom.js";
 
 /** A table whose last column has the menus. */
 export const table = (columns, rows) =>
-  h("table", { class: "rows" }, h("thead", {}, h("tr", {}, columns.map((title) => h("th", {}, title)), h("th", { "aria-label": "Actions" }))), rows);
+  htmlElement("table", { class: "rows" }, htmlElement("thead", {}, htmlElement("tr", {}, columns.map((title) => htmlElement("th", {}, title)), htmlElement("th", { "aria-label": "Actions" }))), rows);
 
 /** An empty row. On a phone, the name of its column stands before each value. */
-export const row = (columns, actions) => h("tr", {}, columns.map((title) => h("td", { "data-title": title })), h("td", { class: "actions" }, actions));
+export const row = (columns, actions) => htmlElement("tr", {}, columns.map((title) => htmlElement("td", { "data-title": title })), htmlElement("td", { class: "actions" }, actions));
 
 /** The field for a search. */
-export const searchField = (label, oninput) => h("input", { type: "search", placeholder: label, "aria-label": label, oninput });
+export const searchField = (label, oninput) => htmlElement("input", { type: "search", placeholder: label, "aria-label": label, oninput });
 
 /** Whether one of the texts contains what was typed into a search field, in any case. */
 export function matches(field, texts) {
-  const wanted = field.value.trim().toLowerCase();
-  return texts.some((text) => text.toLowerCase().includes(wanted));
+  const searchText = field.value.trim().toLowerCase();
+  return texts.some((text) => text.toLowerCase().includes(searchText));
 }
 
-/**
- * What a table leaves out: of `all` things, the search has found `found`, and `shown` have a row.
- */
-export function omitted(things, all, found, shown) {
-  if (!all) return `There are no ${things}.`;
-  const searched = found < all ? `Found ${number(found)} of ${number(all)} ${things}. ` : "";
-  return searched + (shown < found ? `${number(found - shown)} more ${found - shown === 1 ? "is" : "are"} not shown: search for them.` : "");
+/** Describes the items that a table does not show, because of the search or the row limit. */
+export function omitted(pluralNoun, totalCount, matchCount, shownCount) {
+  if (!totalCount) return `There are no ${pluralNoun}.`;
+  const searchSummary = matchCount < totalCount ? `Found ${formatNumber(matchCount)} of ${formatNumber(totalCount)} ${pluralNoun}. ` : "";
+  const hiddenCount = matchCount - shownCount;
+  return searchSummary + (hiddenCount > 0 ? `${formatNumber(hiddenCount)} more ${hiddenCount === 1 ? "is" : "are"} not shown: search for them.` : "");
 }
 
 /**
@@ -36,12 +40,12 @@ export function omitted(things, all, found, shown) {
  * pointer.
  */
 export function menu(name, entries) {
-  const list = h("div", { class: "menu", role: "menu", popover: "auto", onbeforetoggle: onBeforeToggle, ontoggle: clearIfClosed, onkeydown: moveFocus });
-  const button = h("button", { type: "button", class: "quiet", "aria-label": `Actions for ${name}`, "aria-haspopup": "menu", "aria-expanded": "false", popoverTargetElement: list }, "⋯");
+  const list = htmlElement("div", { class: "menu", role: "menu", popover: "auto", onbeforetoggle: onBeforeToggle, ontoggle: clearIfClosed, onkeydown: moveFocus });
+  const button = htmlElement("button", { type: "button", class: "quiet", "aria-label": `Actions for ${name}`, "aria-haspopup": "menu", "aria-expanded": "false", popoverTargetElement: list }, "⋯");
 
   function onBeforeToggle({ newState }) {
     const isOpen = newState === "open";
-    put(button, "aria-expanded", String(isOpen));
+    setAttribute(button, "aria-expanded", String(isOpen));
     if (!isOpen) return;
 
     list.replaceChildren(...entries().filter(Boolean).map(menuItem));
@@ -58,8 +62,8 @@ export function menu(name, entries) {
     if (!list.matches(":popover-open")) list.replaceChildren();
   }
 
-  const menuItem = ([title, run, style = ""], at) =>
-    h("button", { type: "button", role: "menuitem", class: style, tabIndex: -1, autofocus: at === 0, onclick: () => (close(), run()) }, title);
+  const menuItem = ([title, run, style = ""], index) =>
+    htmlElement("button", { type: "button", role: "menuitem", class: style, tabIndex: -1, autofocus: index === 0, onclick: () => (close(), run()) }, title);
 
   function close() {
     list.hidePopover();
@@ -70,16 +74,16 @@ export function menu(name, entries) {
   function moveFocus(event) {
     if (event.key === "Tab") return close();
 
-    const all = [...list.children];
-    const at = all.indexOf(document.activeElement);
-    const next = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: -1 }[event.key];
-    if (next === undefined) return;
+    const items = [...list.children];
+    const index = items.indexOf(document.activeElement);
+    const nextIndex = { ArrowDown: index + 1, ArrowUp: index - 1, Home: 0, End: -1 }[event.key];
+    if (nextIndex === undefined) return;
 
     event.preventDefault();
-    all.at(next % all.length).focus();
+    items.at(nextIndex % items.length).focus();
   }
 
-  return h("div", {}, button, list);
+  return htmlElement("div", {}, button, list);
 }
 
 /**
@@ -87,20 +91,22 @@ export function menu(name, entries) {
  * equivalent command, null if there is none, or a function that makes it from the answers. Resolves
  * to whether the change was tried.
  */
-export async function change(app, { title, explained, line, fields = [], call, button }) {
+export async function change(app, { title, explained: explanation, line: commandLine, fields = [], call: applyChange, button: buttonLabel }) {
   if (!(await app.unlock())) return false;
 
-  const equivalent = h("div", {});
+  const commandBox = htmlElement("div", {});
   function showCommand(answers) {
-    const text = typeof line === "function" ? line(answers) : line;
-    equivalent.replaceChildren(text ? command(text) : "");
+    const text = typeof commandLine === "function" ? commandLine(answers) : commandLine;
+    commandBox.replaceChildren(text ? copyableCommand(text) : "");
   }
   // At first, a field has its first option, or is empty. An option is a text or `[value, text]`.
-  showCommand(Object.fromEntries(fields.map(([name, , { options = [""] } = {}]) => [name, [options[0]].flat()[0]])));
+  const optionValue = (option) => (Array.isArray(option) ? option[0] : option);
+  const initialAnswers = fields.map(([name, _label, { options = [""] } = {}]) => [name, optionValue(options[0])]);
+  showCommand(Object.fromEntries(initialAnswers));
 
   const onchange = ({ target }) => showCommand(Object.fromEntries(new FormData(target.form)));
   const watchedFields = fields.map(([name, label, properties]) => [name, label, properties?.options ? { ...properties, onchange } : properties]);
-  const answers = await app.ask(title, [explained, equivalent].filter(Boolean), watchedFields, button);
-  if (answers) await app.attempt(() => call(answers));
+  const answers = await app.ask(title, [explanation, commandBox].filter(Boolean), watchedFields, buttonLabel);
+  if (answers) await app.attempt(() => applyChange(answers));
   return answers !== null;
 }

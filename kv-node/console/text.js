@@ -1,8 +1,7 @@
 // Converts between bytes and strings without loss, and writes out what would be invisible.
 //
 // A byte that is not UTF-8 becomes a lone surrogate, which valid text never contains. Different
-// keys and values therefore remain different strings. Pass them through `visible` or `marked` to
-// show them.
+// keys and values therefore remain different strings. Escape them before they are shown.
 
 /** An invalid byte is represented by the code unit `SURROGATE_BASE + byte`. */
 const SURROGATE_BASE = 0xdc00;
@@ -11,7 +10,7 @@ const INVALID_BYTE = /([\udc80-\udcff])/u;
  * In a string with a character for each byte: a valid multi-byte sequence, or else one invalid
  * byte.
  */
-const SEQUENCE = /(?:[\xc2-\xdf]|\xe0[\xa0-\xbf]|\xed[\x80-\x9f]|(?:[\xe1-\xec\xee\xef]|\xf0[\x90-\xbf]|[\xf1-\xf3][\x80-\xbf]|\xf4[\x80-\x8f])[\x80-\xbf])[\x80-\xbf]|[\x80-\xff]/g;
+const MULTI_BYTE_OR_INVALID = /(?:[\xc2-\xdf]|\xe0[\xa0-\xbf]|\xed[\x80-\x9f]|(?:[\xe1-\xec\xee\xef]|\xf0[\x90-\xbf]|[\xf1-\xf3][\x80-\xbf]|\xf4[\x80-\x8f])[\x80-\xbf])[\x80-\xbf]|[\x80-\xff]/g;
 
 /**
  * Characters that look like nothing or a space, or reorder text. The joiners U+200C and U+200D are
@@ -29,9 +28,9 @@ export function fromBytes(bytes) {
   if (!text.includes("\ufffd")) return text;
 
   const binary = Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
-  return binary.replace(SEQUENCE, (found) => {
-    if (found.length === 1) return String.fromCharCode(SURROGATE_BASE + found.charCodeAt(0));
-    return decoder.decode(Uint8Array.from(found, (char) => char.charCodeAt(0)));
+  return binary.replace(MULTI_BYTE_OR_INVALID, (match) => {
+    if (match.length === 1) return String.fromCharCode(SURROGATE_BASE + match.charCodeAt(0));
+    return decoder.decode(Uint8Array.from(match, (char) => char.charCodeAt(0)));
   });
 }
 

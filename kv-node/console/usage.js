@@ -1,29 +1,30 @@
 // Converts the figures of /v1/cluster/usage into entries of ranked lists. An entry's `weight` sets
 // the length of its bar relative to the others, and `figure` is the text beside its name.
 
-import { bytes, keyCount, number } from "./dom.js";
+import { bytes as formatBytes, keyCount as formatKeyCount, number as formatNumber } from "./dom.js";
 
 export function sizeEntry(size) {
   // Releases before 0.1.5 report only the current data.
   const weight = size.total_bytes ?? size.bytes;
-  const history = size.history_bytes ? `, of which ${bytes(size.history_bytes)} history` : "";
-  const figure = `${keyCount(size.keys)} · ${bytes(weight)}${history}`;
+  const historyText = size.history_bytes ? `, of which ${formatBytes(size.history_bytes)} history` : "";
+  const figure = `${formatKeyCount(size.keys)} · ${formatBytes(weight)}${historyText}`;
   return { name: size.prefix, weight, figure };
 }
 
+/** An entry for a client, with the number of watches or leases that it holds. */
 export function holderEntry({ kind, name, count }) {
   // An empty name stays empty, so that the list shows the client as unknown.
-  return { name: name && `${kind} ${name}`, weight: count, figure: number(count) };
+  return { name: name && `${kind} ${name}`, weight: count, figure: formatNumber(count) };
 }
 
 /** The bar of a quota shows how full it is, rather than its rank. */
 export function quotaEntry(quota) {
   const parts = [`${quota.percent} %`];
   if ("bytes_max" in quota) {
-    parts.push(`${bytes(quota.bytes)} of ${bytes(quota.bytes_max)}`);
+    parts.push(`${formatBytes(quota.bytes)} of ${formatBytes(quota.bytes_max)}`);
   }
   if ("keys_max" in quota) {
-    parts.push(`${number(quota.keys)} of ${keyCount(quota.keys_max)}`);
+    parts.push(`${formatNumber(quota.keys)} of ${formatKeyCount(quota.keys_max)}`);
   }
 
   const percent = Math.min(quota.percent, 100);
@@ -34,6 +35,6 @@ export function describeLeases(leases) {
   if (!leases?.count) {
     return "";
   }
-  const counts = `${number(leases.count)} in all, ${number(leases.without_keys)} without keys`;
-  return `Leases use ${bytes(leases.bytes)}: ${counts}.`;
+  const counts = `${formatNumber(leases.count)} in all, ${formatNumber(leases.without_keys)} without keys`;
+  return `Leases use ${formatBytes(leases.bytes)}: ${counts}.`;
 }

@@ -1,8 +1,6 @@
 // Shows a value as it is stored. Formatting changes only white space.
-//
-// `h` creates an HTML element, `put` sets an attribute, and `bytes` formats a size.
 
-import { bytes, h, put } from "./dom.js";
+import { bytes as formatBytes, h as htmlElement, put as setAttribute } from "./dom.js";
 import { fromBytes, INVISIBLE, isUtf8, visible } from "./text.js";
 
 /** @typedef {(string | HTMLElement)[]} Content */
@@ -17,11 +15,12 @@ const INDENTED_CHARS_MAX = 8 << 20;
 /** Captures consecutive invisible characters other than line feeds and tabs. */
 const INVISIBLE_RUN = new RegExp(`((?:(?![\\n\\t])${INVISIBLE.source})+)`, "u");
 /** Further escapes are not highlighted, because each takes an element. */
-const MARKS_MAX = 2000;
+const HIGHLIGHTS_MAX = 2000;
 /**
  * Bytes of hex or binary data that are shown until the user asks for all, which can take seconds.
  */
 const EXCERPT_BYTES = 4096;
+const HEX_ROW_BYTES = 16;
 
 /** @type {(text: string) => boolean} */
 function isJsonDocument(text) {
@@ -61,11 +60,12 @@ export function indented(text) {
  */
 export function marked(text) {
   // `split` puts the captured runs at the odd indexes, between the ordinary text.
-  const parts = text.split(INVISIBLE_RUN).map((part, at) => (at % 2 ? visible(part.replaceAll("\r", "\\r")) : part));
-  const rest = parts.splice(2 * MARKS_MAX).join("");
+  const isInvisibleRun = (index) => index % 2 === 1;
+  const parts = text.split(INVISIBLE_RUN).map((part, index) => (isInvisibleRun(index) ? visible(part.replaceAll("\r", "\\r")) : part));
+  const unhighlightedRest = parts.splice(2 * HIGHLIGHTS_MAX).join("");
 
   const title = "An invisible character, or a byte that is not UTF-8";
-  return [...parts.map((part, at) => (at % 2 ? h("mark", { title }, part) : part)), rest];
+  return [...parts.map((part, index) => (isInvisibleRun(index) ? htmlElement("mark", { title }, part) : part)), unhighlightedRest];
 }
 
 /** @type {(text: string) => boolean} */
@@ -77,45 +77,45 @@ const hasOnlyCrlf = (text) => text.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.tes
  * @type {(value: string) => { text: string, notes: string[], stored: (typed: string) => string } | null}
  */
 export function editable(value) {
-  const start = value.startsWith(BOM) ? BOM : "";
+  const leadingBom = value.startsWith(BOM) ? BOM : "";
   const lineEnd = hasOnlyCrlf(value) ? "\r\n" : "\n";
-  const text = value.slice(start.length).replaceAll(lineEnd, "\n");
+  const text = value.slice(leadingBom.length).replaceAll(lineEnd, "\n");
   if (text.includes("\r") || !isUtf8(text)) return null;
 
-  const hidden = text.match(INVISIBLE_RUN)?.[0][0];
+  const firstInvisibleChar = text.match(INVISIBLE_RUN)?.[0][0];
   const notes = [
-    start && "The value keeps its byte order mark.",
+    leadingBom && "The value keeps its byte order mark.",
     lineEnd !== "\n" && "Lines are saved with CRLF, as before.",
-    hidden && `The value contains invisible characters, such as ${visible(hidden)}. They are kept.`,
+    firstInvisibleChar && `The value contains invisible characters, such as ${visible(firstInvisibleChar)}. They are kept.`,
   ];
-  return { text, notes: notes.filter(Boolean), stored: (typed) => start + typed.replace(/\r?\n/g, lineEnd) };
+  return { text, notes: notes.filter(Boolean), stored: (typed) => leadingBom + typed.replace(/\r?\n/g, lineEnd) };
 }
 
 /**
- * The value as text, JSON or hexadecimal numbers. `fields` is the decoded form of a Kubernetes
- * object, which replaces the text view, or null for any other value.
- * @type {(value: Uint8Array, fields: string | null) => HTMLElement}
+ * Shows the value as text, JSON or hexadecimal numbers. `kubernetesText` is the decoded form of a
+ * Kubernetes object, which replaces the text view, or null for any other value.
+ * @type {(value: Uint8Array, kubernetesText: string | null) => HTMLElement}
  */
-export function viewer(value, fields) {
+export function viewer(value, kubernetesText) {
   const text = fromBytes(value);
   const json = indented(text);
   const asText = () => marked(hasOnlyCrlf(text) ? text.replaceAll("\r", "") : text);
-  const asBinary = () => excerpt(value, (part) => marked(fromBytes(part)));
-  const views = fields ? { Kubernetes: () => [fields] } : { Text: isUtf8(text) ? asText : asBinary };
+  const asBinary = () => excerptWithShowAll(value, (part) => marked(fromBytes(part)));
+  const views = kubernetesText ? { Kubernetes: () => [kubernetesText] } : { Text: isUtf8(text) ? asText : asBinary };
   if (json) views.JSON = () => marked(json);
-  views.Hex = () => excerpt(value, (part) => [hexDump(part)]);
+  views.Hex = () => excerptWithShowAll(value, (part) => [hexDump(part)]);
 
-  const shown = h("pre", { tabIndex: 0 });
-  const tabs = Object.keys(views).map((name) => h("button", { type: "button", class: "quiet", onclick: () => selectView(name) }, name));
+  const contentBox = htmlElement("pre", { tabIndex: 0 });
+  const tabs = Object.keys(views).map((name) => htmlElement("button", { type: "button", class: "quiet", onclick: () => selectView(name) }, name));
   function selectView(name) {
-    shown.replaceChildren(...views[name]());
-    put(shown, "class", name.toLowerCase());
-    for (const tab of tabs) put(tab, "aria-pressed", tab.textContent === name);
+    contentBox.replaceChildren(...views[name]());
+    setAttribute(contentBox, "class", name.toLowerCase());
+    for (const tab of tabs) setAttribute(tab, "aria-pressed", tab.textContent === name);
   }
 
-  selectView(fields ? "Kubernetes" : json ? "JSON" : isUtf8(text) ? "Text" : "Hex");
-  const note = h("span", { class: "soft" }, isUtf8(text) && describeWhiteSpace(text));
-  return h("div", { class: "viewer" }, h("div", { class: "tabs" }, tabs, note), shown);
+  selectView(kubernetesText ? "Kubernetes" : json ? "JSON" : isUtf8(text) ? "Text" : "Hex");
+  const note = htmlElement("span", { class: "soft" }, isUtf8(text) && describeWhiteSpace(text));
+  return htmlElement("div", { class: "viewer" }, htmlElement("div", { class: "tabs" }, tabs, note), contentBox);
 }
 
 /** @type {(text: string) => string} */
@@ -129,22 +129,23 @@ function describeWhiteSpace(text) {
 }
 
 /** @type {(value: Uint8Array, view: (part: Uint8Array) => Content) => Content} */
-function excerpt(value, view) {
+function excerptWithShowAll(value, view) {
   if (value.length <= EXCERPT_BYTES) return view(value);
 
   const onclick = ({ target }) => target.parentNode.replaceChildren(...view(value));
-  const more = h("button", { type: "button", class: "quiet", onclick }, `Show all ${bytes(value.length)}`);
-  return [...view(value.slice(0, EXCERPT_BYTES)), "\n", more];
+  const showAllButton = htmlElement("button", { type: "button", class: "quiet", onclick }, `Show all ${formatBytes(value.length)}`);
+  return [...view(value.slice(0, EXCERPT_BYTES)), "\n", showAllButton];
 }
 
 /** @type {(value: Uint8Array) => string} */
 function hexDump(value) {
+  const isPrintableAscii = (byte) => byte >= 32 && byte < 127;
   const rows = [];
-  for (let at = 0; at < value.length; at += 16) {
-    const row = [...value.slice(at, at + 16)];
-    const digits = row.map((one) => one.toString(16).padStart(2, "0")).join(" ");
-    const letters = row.map((one) => (one >= 32 && one < 127 ? String.fromCharCode(one) : "·")).join("");
-    rows.push(`${at.toString(16).padStart(4, "0")}  ${digits.padEnd(48)} ${letters}`);
+  for (let offset = 0; offset < value.length; offset += HEX_ROW_BYTES) {
+    const row = [...value.slice(offset, offset + HEX_ROW_BYTES)];
+    const digits = row.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
+    const letters = row.map((byte) => (isPrintableAscii(byte) ? String.fromCharCode(byte) : "·")).join("");
+    rows.push(`${offset.toString(16).padStart(4, "0")}  ${digits.padEnd(3 * HEX_ROW_BYTES)} ${letters}`);
   }
   return rows.join("\n");
 }

@@ -1,4 +1,4 @@
-//! The exit codes of all outcomes of a command, and the two lines on standard error.
+//! Tests the exit code of each outcome of a command, and its `error:` and `hint:` lines.
 //!
 //! The codes are: 0 done, 1 rejected or other, 2 usage, 3 not found, 4 compare failed, 5 no quorum,
 //! 6 timeout, 7 outcome unknown.
@@ -23,7 +23,8 @@ async fn run(endpoint: &str, args: &[&str], input: &str) -> Output {
     run_to_completion(&mut command, input).await
 }
 
-/// Runs the command and returns its exit code. Also checks standard error.
+/// Runs the command with this standard input and returns its exit code. Also checks that standard
+/// error has an `error:` line and a `hint:` line if the command failed, and is empty otherwise.
 async fn exit_code(endpoint: &str, args: &[&str], input: &str) -> i32 {
     let output = run(endpoint, args, input).await;
     let code = output.status.code().unwrap();
@@ -34,6 +35,7 @@ async fn exit_code(endpoint: &str, args: &[&str], input: &str) -> i32 {
     }
 
     match code {
+        // A failed compare (4) is a regular result of a transaction, so it prints no error.
         0 | 4 => assert_eq!(stderr, "", "{args:?}"),
         // Errors in the arguments themselves are printed by clap, without a hint.
         2 if !stderr.contains("hint: ") => {
@@ -93,7 +95,7 @@ async fn a_hint_is_for_the_command_that_failed() {
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     let server = ScriptedServer::start([ScriptStep::Fail(Code::OutOfRange, compacted); 2]).await;
 
-    for (args, names_flag) in [
+    for (args, mentions_rev_flag) in [
         (&["get", "k", "--rev", "2"][..], true),
         (&["compact", "2"], false),
     ] {
@@ -106,7 +108,11 @@ hint: the history up to that revision"
             ),
             "{args:?}: {stderr}"
         );
-        assert_eq!(stderr.contains("--rev"), names_flag, "{args:?}: {stderr}");
+        assert_eq!(
+            stderr.contains("--rev"),
+            mentions_rev_flag,
+            "{args:?}: {stderr}"
+        );
     }
 }
 
@@ -169,7 +175,7 @@ async fn empty_variables_are_ignored() {
 
 #[tokio::test]
 async fn an_unreachable_store_has_no_quorum() {
-    let (_socket, down) = refusing_endpoint();
+    let (_socket, unreachable_endpoint) = refusing_endpoint();
     let commands = [
         &["get", "k"][..],
         &["put", "k", "v"],
@@ -180,7 +186,11 @@ async fn an_unreachable_store_has_no_quorum() {
 
     let checks = commands.map(async |args| {
         let args = [args, &["--dial-timeout=500ms"]].concat();
-        assert_eq!(exit_code(&down, &args, "").await, 5, "{args:?}");
+        assert_eq!(
+            exit_code(&unreachable_endpoint, &args, "").await,
+            5,
+            "{args:?}"
+        );
     });
     join_all(checks).await;
 }
@@ -244,18 +254,18 @@ async fn negative_numbers_are_rejected_with_a_clear_error() {
 #[tokio::test]
 async fn web_server_endpoint_is_reported_as_the_wrong_port() {
     // A 404 proves that a put was not executed. After a 200, its outcome is unknown.
-    for (http, put_code) in [(404, 1), (200, 7)] {
-        let address = start_web_server(http).await;
+    for (http_status, put_code) in [(404, 1), (200, 7)] {
+        let address = start_web_server(http_status).await;
         for (args, code) in [
             (&["get", "k"][..], 1),
             (&["put", "k", "v"], put_code),
             (&["status"], 1),
         ] {
             let output = run(&address, args, "").await;
-            assert_eq!(output.status.code(), Some(code), "{args:?} {http}");
+            assert_eq!(output.status.code(), Some(code), "{args:?} {http_status}");
             let printed = [output.stdout, output.stderr].concat();
             let printed = String::from_utf8(printed).unwrap();
-            let expected = format!("not a store's client port (HTTP status {http})");
+            let expected = format!("not a store's client port (HTTP status {http_status})");
             let collapse_spaces =
                 |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
             assert!(

@@ -75,8 +75,8 @@ fn without_digits(printed: &[u8]) -> String {
     lossy_text(printed).replace(|c: char| c.is_ascii_digit(), "")
 }
 
-/// The fields of a status that etcdctl 3.5 has, without digits. `todays_etcd` in the system tests
-/// checks the later ones.
+/// The fields of a status that etcdctl 3.5 has, without digits. The newer fields are checked in
+/// `tests/system/todays_etcd.rs`.
 fn status_fields_in_3_5(printed: &[u8]) -> String {
     let newer_fields = [
         "\"StorageVersion\"",
@@ -92,7 +92,7 @@ fn status_fields_in_3_5(printed: &[u8]) -> String {
         .collect()
 }
 
-/// The names of the fields, if their values differ between runs.
+/// Returns only the names of the fields, for output whose values differ between runs.
 fn field_names(printed: &[u8]) -> Vec<String> {
     lossy_text(printed)
         .lines()
@@ -174,7 +174,7 @@ async fn reads_are_shown_as_by_etcdctl() {
     }
 
     for (args, normalize) in [
-        // By then, the lease has a second less left, and the log is longer.
+        // The remaining TTL and the log index can change between our command and etcdctl's.
         (
             &["lease", "timetolive", "1a2b", "--keys"][..],
             without_digits as fn(&[u8]) -> String,
@@ -467,12 +467,27 @@ async fn read_until(stdout: &mut ChildStdout, is_complete: impl Fn(&[u8]) -> boo
     printed
 }
 
-/// Starts a command that keeps running, writes `lines[0]` to its standard input, and reads its
-/// output until `is_complete`. Unless `lines[1]` is empty, it is written next, and the output is
-/// read up to the last field of the next response header. Kills the command and returns its output.
+/// The standard input of a command that keeps running.
+#[derive(Clone, Copy)]
+struct StagedInput {
+    /// Written when the command starts.
+    initial: &'static str,
+    /// Written once the initial output is complete, to request one more response.
+    follow_up: Option<&'static str>,
+}
+
+impl StagedInput {
+    const EMPTY: StagedInput = StagedInput {
+        initial: NO_INPUT,
+        follow_up: None,
+    };
+}
+
+/// Starts a command that keeps running, and reads its output until `is_complete`. After follow-up
+/// input, also reads the header of the next response. Kills the command and returns its output.
 async fn read_initial_output(
     mut command: Command,
-    lines: [&str; 2],
+    input: StagedInput,
     is_complete: fn(&[u8]) -> bool,
 ) -> Vec<u8> {
     let mut child = command
@@ -484,10 +499,11 @@ async fn read_initial_output(
     let mut stdin = child.stdin.take().unwrap();
     let mut stdout = child.stdout.take().unwrap();
 
-    stdin.write_all(lines[0].as_bytes()).await.unwrap();
+    stdin.write_all(input.initial.as_bytes()).await.unwrap();
     let mut printed = read_until(&mut stdout, is_complete).await;
-    if !lines[1].is_empty() {
-        stdin.write_all(lines[1].as_bytes()).await.unwrap();
+    if let Some(follow_up) = input.follow_up {
+        stdin.write_all(follow_up.as_bytes()).await.unwrap();
+        // `RaftTerm` is the last field of a response header.
         printed.extend(
             read_until(&mut stdout, |printed| {
                 lossy_text(printed).contains("RaftTerm\" : ")
@@ -503,11 +519,12 @@ async fn read_initial_output(
 /// Whether the output of a watch, as fields or as protobuf, has a complete delete event.
 fn has_deletion(printed: &[u8]) -> bool {
     let text = lossy_text(printed);
-    let fields = text.contains("\"Type\" : DELETE\n") && text.ends_with("\"Lease\" : 0\n");
-    let last = WatchResponse::decode(printed)
+    let has_deletion_as_fields =
+        text.contains("\"Type\" : DELETE\n") && text.ends_with("\"Lease\" : 0\n");
+    let last_protobuf_event_type = WatchResponse::decode(printed)
         .ok()
         .and_then(|response| response.events.last().map(|event| event.r#type()));
-    fields || last == Some(EventType::Delete)
+    has_deletion_as_fields || last_protobuf_event_type == Some(EventType::Delete)
 }
 
 /// Whether the output has the last field of a range response.
@@ -537,18 +554,21 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
         ];
         let client = client_command(&etcd, &args);
         let etcdctl = etcdctl_command(&etcd, &args);
-        let actual = read_initial_output(client, [NO_INPUT; 2], has_deletion).await;
+        let actual = read_initial_output(client, StagedInput::EMPTY, has_deletion).await;
         assert_eq!(
             escape_bytes(&actual),
-            escape_bytes(&read_initial_output(etcdctl, [NO_INPUT; 2], has_deletion).await)
+            escape_bytes(&read_initial_output(etcdctl, StagedInput::EMPTY, has_deletion).await)
         );
     }
 
     let args = ["watch", "-i", "-w", "fields"];
-    let lines = ["watch a/1 --rev 2\n", "progress\n"];
+    let input = StagedInput {
+        initial: "watch a/1 --rev 2\n",
+        follow_up: Some("progress\n"),
+    };
     let client = client_command(&etcd, &args);
     let etcdctl = etcdctl_command(&etcd, &args);
-    let actual = read_initial_output(client, lines, has_deletion).await;
+    let actual = read_initial_output(client, input, has_deletion).await;
     assert!(
         lossy_text(&actual).contains("progress notify: "),
         "{}",
@@ -556,7 +576,7 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     );
     assert_eq!(
         escape_bytes(&actual),
-        escape_bytes(&read_initial_output(etcdctl, lines, has_deletion).await)
+        escape_bytes(&read_initial_output(etcdctl, input, has_deletion).await)
     );
 
     for args in [
@@ -565,9 +585,10 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     ] {
         let client = client_command(&etcd, args);
         let etcdctl = etcdctl_command(&etcd, args);
-        let actual = read_initial_output(client, [NO_INPUT; 2], has_complete_range).await;
+        let actual = read_initial_output(client, StagedInput::EMPTY, has_complete_range).await;
 
-        // The entry of the killed command would block the next one until its lease expires.
+        // The key of the killed command would block the next one until its lease expires. Revoke
+        // all leases except the one from `start_populated_etcd`. The first line is a heading.
         let leases = run_ok(&etcd, &["lease", "list"]).await;
         for lease in leases
             .lines()
@@ -579,7 +600,9 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
 
         assert_eq!(
             field_names(&actual),
-            field_names(&read_initial_output(etcdctl, [NO_INPUT; 2], has_complete_range).await)
+            field_names(
+                &read_initial_output(etcdctl, StagedInput::EMPTY, has_complete_range).await
+            )
         );
     }
 
@@ -588,10 +611,10 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     let args = ["elect", "-l", "e", "-w", "fields"];
     let client = client_command(&etcd, &args);
     let etcdctl = etcdctl_command(&etcd, &args);
-    let actual = read_initial_output(client, [NO_INPUT; 2], has_complete_range).await;
+    let actual = read_initial_output(client, StagedInput::EMPTY, has_complete_range).await;
     assert_eq!(
         field_names(&actual),
-        field_names(&read_initial_output(etcdctl, [NO_INPUT; 2], has_complete_range).await)
+        field_names(&read_initial_output(etcdctl, StagedInput::EMPTY, has_complete_range).await)
     );
 
     // A watch that starts at a compacted revision prints its cancellation and exits.

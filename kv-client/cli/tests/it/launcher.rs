@@ -1,5 +1,5 @@
-//! The `kv-client` of `cargo install` runs the `quorate` beside it. All other tests of the command
-//! line go through it, too.
+//! Tests the launcher: the `kv-client` binary from `cargo install`, which runs the `quorate` binary
+//! in the same directory. All other tests of the command line also use it.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -27,13 +27,12 @@ async fn a_link_named_etcdctl_has_the_guards_of_etcdctl() {
     let dir = tempfile::tempdir().unwrap();
     let link = dir.path().join("etcdctl");
     symlink(env!("CARGO_BIN_EXE_kv-client"), &link).unwrap();
-    let endpoint = format!(
-        "--endpoints=127.0.0.1:{}",
-        kv_process::ports::reserve(1).unwrap()
-    );
+    let port_count = 1;
+    let unused_port = kv_process::ports::reserve(port_count).unwrap();
+    let endpoints_flag = format!("--endpoints=127.0.0.1:{unused_port}");
 
     let output = run_to_completion(
-        Command::new(link).args(["put", "key", &endpoint]),
+        Command::new(link).args(["put", "key", &endpoints_flag]),
         EMPTY_STDIN,
     )
     .await;

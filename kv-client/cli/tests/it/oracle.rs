@@ -10,8 +10,7 @@ use kv_proto::mvccpb::event::EventType;
 use quorate_oracle::Etcd;
 use tonic::Code;
 
-/// The library as a client of this etcd.
-fn client(etcd: &Etcd) -> Client {
+fn anonymous_client(etcd: &Etcd) -> Client {
     Client::new(Config::new([&etcd.address])).unwrap()
 }
 
@@ -36,14 +35,14 @@ async fn watch_reports_events_progress_and_compaction() {
         return;
     };
 
-    let client = client(&etcd);
-    let prefix = WatchCreateRequest {
+    let client = anonymous_client(&etcd);
+    let prefix_request = WatchCreateRequest {
         key: "a/".into(),
         range_end: prefix_end(b"a/"),
         prev_kv: true,
         ..Default::default()
     };
-    let mut watch = client.watch(prefix.clone()).await.unwrap();
+    let mut watch = client.watch(prefix_request.clone()).await.unwrap();
     assert_eq!(watch.created_revision(), 1);
 
     for value in ["1", "2"] {
@@ -78,7 +77,7 @@ async fn watch_reports_events_progress_and_compaction() {
 
     let compacted_request = WatchCreateRequest {
         start_revision: 2,
-        ..prefix
+        ..prefix_request
     };
     let mut watch = client.watch(compacted_request).await.unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
@@ -94,28 +93,30 @@ async fn locks_and_elections_pass_between_lease_holders() {
         return;
     };
 
-    let client = client(&etcd);
+    let client = anonymous_client(&etcd);
     let short_ttl_s = 3;
     let mut short_lease = client.lease(short_ttl_s).await.unwrap();
     let long_ttl_s = 60;
     let long_lease = client.lease(long_ttl_s).await.unwrap();
     assert_eq!(client.lease_leases().await.unwrap().leases.len(), 2);
 
+    // A lock passes to the second lease only after the first has unlocked it.
     let lock = client.lock(&short_lease, b"l").await.unwrap();
     assert_eq!(lock.key(), &format!("l/{:x}", short_lease.id()));
-    let mut waiting = Box::pin(client.lock(&long_lease, b"l"));
+    let mut second_lock_attempt = Box::pin(client.lock(&long_lease, b"l"));
     tokio::select! {
         biased;
-        _ = &mut waiting => panic!("held twice"),
+        _ = &mut second_lock_attempt => panic!("held twice"),
         // A renewal returns the TTL. Until it happens, the second lock must keep waiting.
         renewed = short_lease.renewed() => assert_eq!(renewed.unwrap(), 3),
     }
 
-    let before = lock.revision();
+    let first_lock_revision = lock.revision();
     lock.unlock().await.unwrap();
-    let lock = waiting.await.unwrap();
-    assert!(lock.revision() > before);
+    let lock = second_lock_attempt.await.unwrap();
+    assert!(lock.revision() > first_lock_revision);
 
+    // An observer sees the leader's value change, and then the next candidate take over.
     let leadership = client
         .campaign(&short_lease, b"e", "one".into())
         .await
@@ -158,7 +159,7 @@ async fn token_is_fetched_and_refreshed_when_invalidated() {
         return;
     };
 
-    let anonymous = client(&etcd);
+    let anonymous = anonymous_client(&etcd);
     for (name, password) in [("root", "r"), ("reader", "s")] {
         let request = AuthUserAddRequest {
             name: name.to_owned(),
@@ -233,12 +234,12 @@ async fn token_is_fetched_and_refreshed_when_invalidated() {
         auth_failed_message
     );
 
-    let denied = WatchCreateRequest {
+    let forbidden_watch = WatchCreateRequest {
         key: "l".into(),
         ..Default::default()
     };
     assert!(matches!(
-        reader.watch(denied).await,
+        reader.watch(forbidden_watch).await,
         Err(Error::Rejected {
             code: Code::PermissionDenied,
             ..
@@ -252,7 +253,7 @@ async fn token_is_fetched_and_refreshed_when_invalidated() {
     root.role_add(request).await.unwrap();
     assert_eq!(reader.range(get_request("k")).await.unwrap().count, 1);
 
-    // A new password ends the tokens of its user. To the client, they look as if they had expired.
+    // A password change invalidates the user's tokens. To the client, they appear to have expired.
     let request = AuthUserChangePasswordRequest {
         name: "reader".to_owned(),
         password: "s".to_owned(),

@@ -5,16 +5,17 @@
 use kv_client::Documents;
 use tonic::Code;
 
-use crate::support::{ScriptStep, ScriptedServer, client};
+use crate::support::{ScriptStep, ScriptedServer, client_of_endpoints};
 
 #[tokio::test]
 async fn documents_with_an_empty_prefix_request_all_keys() {
     let server = ScriptedServer::start([]).await;
-    let documents: Documents<String> = Documents::new(&client([server.endpoint()]), "");
+    let documents: Documents<String> =
+        Documents::new(&client_of_endpoints([server.endpoint()]), "");
 
-    let after = None;
+    let start_after_id = None;
     let limit = 1;
-    documents.list(after, limit).await.unwrap();
+    documents.list(start_after_id, limit).await.unwrap();
     assert_last_range_covers_all_keys(&server);
 
     documents.newest(limit).await.unwrap();
@@ -23,10 +24,10 @@ async fn documents_with_an_empty_prefix_request_all_keys() {
 
 #[tokio::test]
 async fn following_an_empty_prefix_requests_all_keys() {
-    // This server has no watch service, so it ends the call at the range request.
+    // The server has no watch service, so it rejects the range request before a watch can start.
     let rejection = ScriptStep::Fail(Code::InvalidArgument, "etcdserver: request is too large");
     let server = ScriptedServer::start([rejection]).await;
-    let mut follow = client([server.endpoint()]).follow("");
+    let mut follow = client_of_endpoints([server.endpoint()]).follow("");
 
     follow.next().await.unwrap_err();
     assert_last_range_covers_all_keys(&server);
@@ -34,7 +35,8 @@ async fn following_an_empty_prefix_requests_all_keys() {
 
 #[track_caller]
 fn assert_last_range_covers_all_keys(server: &ScriptedServer) {
-    let range = server.ranges().pop().unwrap();
+    let range = server.range_requests().pop().unwrap();
+    // In etcd, `\0` as both the key and the range end selects all keys.
     assert_eq!(&range.key[..], b"\0");
     assert_eq!(&range.range_end[..], b"\0");
 }

@@ -1,11 +1,11 @@
-//! Runs the program as its users do.
+//! Runs the `kv-client` binary as a child process.
 
 use std::process::{Output, Stdio};
 
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// The command line with an endpoint. Its environment contains only PATH.
+/// Builds a `kv-client` command for an endpoint. It inherits no environment variable except PATH.
 pub(crate) fn kv_client(endpoint: &str, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-client"));
     command

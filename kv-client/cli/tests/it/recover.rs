@@ -6,9 +6,9 @@ use crate::process::run_to_completion;
 
 #[tokio::test]
 async fn the_error_names_the_missing_program() {
-    // Under the name `kv-client`, the `quorate` binary is the client, here without a `quorate`
-    // beside it. It is linked, because a copy could fail to start (ETXTBSY) if another test forks
-    // while it is open for writing.
+    // The `quorate` binary acts as the client when it is named `kv-client`. This directory has no
+    // `quorate` for it to run. The test uses a hard link, because a copy could fail to start
+    // (ETXTBSY) if another test forks while the copy is open for writing.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let client_binary = dir.path().join("kv-client");
     fs::hard_link(env!("CARGO_BIN_EXE_quorate"), &client_binary).unwrap();

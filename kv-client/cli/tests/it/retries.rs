@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use crate::support::{
-    DIAL_TIMEOUT, REQUEST_TIMEOUT, ScriptStep, ScriptedServer, client, client_in_memory,
-    refusing_endpoint,
+    DIAL_TIMEOUT, REQUEST_TIMEOUT, ScriptStep, ScriptedServer, client_in_memory,
+    client_of_endpoints, refusing_endpoint,
 };
 use kv_client::{Client, Config, Error};
 use kv_proto::etcdserverpb::request_op::Request;
@@ -73,7 +73,7 @@ async fn get(client: &Client) -> Result<(), Error> {
 type ConnectFn = fn([&ScriptedServer; 2]) -> Client;
 
 fn client_over_sockets(servers: [&ScriptedServer; 2]) -> Client {
-    client(servers.map(ScriptedServer::endpoint))
+    client_of_endpoints(servers.map(ScriptedServer::endpoint))
 }
 
 async fn assert_writes_are_not_retried(step: ScriptStep, connect: ConnectFn) {
@@ -83,14 +83,17 @@ async fn assert_writes_are_not_retried(step: ScriptStep, connect: ConnectFn) {
     for write in WriteKind::ALL {
         // A new client each time, because it prefers the second server after the first failure.
         let client = connect([&first, &second]);
-        let calls_before = first.request_count();
+        let requests_before = first.request_count();
         let result = write.run(&client).await;
         assert!(
             matches!(result, Err(Error::OutcomeUnknown { .. })),
             "{write:?} {step:?}: {result:?}"
         );
         assert_eq!(
-            (first.request_count() - calls_before, second.request_count()),
+            (
+                first.request_count() - requests_before,
+                second.request_count()
+            ),
             (1, 0),
             "{write:?} {step:?}"
         );
@@ -117,7 +120,7 @@ async fn a_write_that_times_out_is_not_sent_again() {
 async fn a_write_is_retried_where_a_connection_is_refused() {
     let (_socket, refusing_address) = refusing_endpoint();
     let healthy = ScriptedServer::start([]).await;
-    let client = client([refusing_address, healthy.endpoint()]);
+    let client = client_of_endpoints([refusing_address, healthy.endpoint()]);
 
     for write in WriteKind::ALL {
         write.run(&client).await.unwrap();
@@ -139,7 +142,7 @@ async fn write_is_retried_after_an_error_that_rules_out_execution() {
         let first = ScriptedServer::start([rejection]).await;
         let second = ScriptedServer::start([]).await;
 
-        put(&client([first.endpoint(), second.endpoint()]))
+        put(&client_of_endpoints([first.endpoint(), second.endpoint()]))
             .await
             .unwrap();
         assert_eq!(
@@ -153,7 +156,9 @@ async fn write_is_retried_after_an_error_that_rules_out_execution() {
 #[tokio::test]
 async fn write_is_retried_until_a_leader_is_elected() {
     let server = ScriptedServer::start([NO_LEADER; 3]).await;
-    put(&client([server.endpoint()])).await.unwrap();
+    put(&client_of_endpoints([server.endpoint()]))
+        .await
+        .unwrap();
     assert_eq!(server.request_count(), 4);
 }
 
@@ -174,7 +179,8 @@ async fn without_a_leader_the_error_is_no_quorum() {
     }
 }
 
-/// Takes half of the request timeout, as with the defaults of nodes and clients.
+/// Rejects a request after half of the client's request timeout, as a node without a leader does if
+/// both use their default timeouts.
 const SLOW_REJECTION: ScriptStep =
     ScriptStep::NoLeaderAfter(Duration::from_secs(REQUEST_TIMEOUT.as_secs() / 2));
 
@@ -209,7 +215,7 @@ async fn an_earlier_refusal_does_not_hide_an_unknown_outcome() {
 async fn unreachable_endpoints_fail_after_the_dial_timeout() {
     let (_first_socket, first) = refusing_endpoint();
     let (_second_socket, second) = refusing_endpoint();
-    let client = client([first.clone(), second.clone()]);
+    let client = client_of_endpoints([first.clone(), second.clone()]);
 
     for is_write in [true, false] {
         let started = Instant::now();
@@ -239,7 +245,7 @@ async fn invalid_request_is_not_retried() {
         )])
         .await;
         let second = ScriptedServer::start([]).await;
-        let client = client([first.endpoint(), second.endpoint()]);
+        let client = client_of_endpoints([first.endpoint(), second.endpoint()]);
 
         let result = if is_write {
             put(&client).await
@@ -335,10 +341,10 @@ async fn an_endpoint_that_failed_is_not_tried_first_again() {
 #[tokio::test]
 async fn an_idle_connection_that_was_closed_is_replaced() {
     let server = ScriptedServer::start([]).await;
-    let client = client([server.endpoint()]);
-    for calls in 1..=3 {
+    let client = client_of_endpoints([server.endpoint()]);
+    for expected_requests in 1..=3 {
         put(&client).await.unwrap();
-        assert_eq!(server.request_count(), calls);
+        assert_eq!(server.request_count(), expected_requests);
         server.disconnect_all().await;
     }
 }
@@ -358,7 +364,7 @@ async fn no_endpoint_or_a_malformed_one_is_refused_at_once() {
 async fn status_of_an_unreachable_endpoint_reports_the_connection_error() {
     let (_socket, down) = refusing_endpoint();
     let up = ScriptedServer::start([]).await;
-    let client = client([up.endpoint()]);
+    let client = client_of_endpoints([up.endpoint()]);
 
     let result = client.status(&down).await;
     let Err(Error::NoQuorum { message }) = result else {

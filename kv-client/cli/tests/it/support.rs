@@ -26,7 +26,7 @@ use tonic::{Code, Request, Response, Status};
 /// What the server does with a request, after counting it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ScriptStep {
-    /// Responds.
+    /// Responds with an empty message.
     Respond,
     /// Responds with an error.
     Fail(Code, &'static str),
@@ -41,17 +41,17 @@ pub(crate) enum ScriptStep {
 /// A server with a script. After the end of the script, it responds to every request.
 pub(crate) struct ScriptedServer {
     pub(crate) address: SocketAddr,
-    ranges: Arc<Mutex<Vec<RangeRequest>>>,
-    calls: Arc<AtomicUsize>,
+    range_requests: Arc<Mutex<Vec<RangeRequest>>>,
+    request_count: Arc<AtomicUsize>,
     relay: Arc<TcpRelay>,
-    /// Takes the server's ends of connections in memory, which bypass the relay.
-    in_memory: mpsc::UnboundedSender<DuplexStream>,
+    /// Passes the server its end of each in-memory connection. These connections bypass the relay.
+    in_memory_connections: mpsc::UnboundedSender<DuplexStream>,
 }
 
 #[derive(Clone)]
 struct ScriptedService {
-    ranges: Arc<Mutex<Vec<RangeRequest>>>,
-    calls: Arc<AtomicUsize>,
+    range_requests: Arc<Mutex<Vec<RangeRequest>>>,
+    request_count: Arc<AtomicUsize>,
     script: Arc<Mutex<VecDeque<ScriptStep>>>,
     relay: Arc<TcpRelay>,
 }
@@ -59,46 +59,45 @@ struct ScriptedService {
 /// Forwards bytes until its connections are cut.
 #[derive(Default)]
 pub(crate) struct TcpRelay {
-    /// Incremented for each cut.
-    disconnects: watch::Sender<usize>,
-    /// The connections that clients have open.
+    /// Incrementing it tells every forwarding task to close its connection.
+    disconnect_count: watch::Sender<usize>,
+    /// The number of connections that clients have open.
     open_connections: watch::Sender<usize>,
 }
 
 impl ScriptedServer {
     pub(crate) async fn start(script: impl IntoIterator<Item = ScriptStep>) -> ScriptedServer {
         let relay = Arc::new(TcpRelay::default());
-        let calls = Arc::new(AtomicUsize::new(0));
+        let request_count = Arc::new(AtomicUsize::new(0));
         let script = Arc::new(Mutex::new(script.into_iter().collect()));
         let service = ScriptedService {
-            ranges: Arc::default(),
-            calls: calls.clone(),
+            range_requests: Arc::default(),
+            request_count: request_count.clone(),
             script,
             relay: relay.clone(),
         };
 
         let router = || Server::builder().add_service(KvServer::new(service.clone()));
         let address = relay.serve(router()).await;
-        let (in_memory, incoming) = mpsc::unbounded();
+        let (in_memory_connections, incoming) = mpsc::unbounded();
         tokio::spawn(router().serve_with_incoming(incoming.map(Ok::<_, std::io::Error>)));
 
         ScriptedServer {
             address,
-            ranges: service.ranges,
-            calls,
+            range_requests: service.range_requests,
+            request_count,
             relay,
-            in_memory,
+            in_memory_connections,
         }
     }
 
-    /// The number of requests received.
     pub(crate) fn request_count(&self) -> usize {
-        self.calls.load(Ordering::SeqCst)
+        self.request_count.load(Ordering::SeqCst)
     }
 
     /// The range requests received.
-    pub(crate) fn ranges(&self) -> Vec<RangeRequest> {
-        self.ranges.lock().unwrap().clone()
+    pub(crate) fn range_requests(&self) -> Vec<RangeRequest> {
+        self.range_requests.lock().unwrap().clone()
     }
 
     pub(crate) fn endpoint(&self) -> String {
@@ -132,8 +131,8 @@ impl TcpRelay {
 
     /// Cuts every connection.
     pub(crate) fn disconnect_all(&self) {
-        self.disconnects
-            .send_modify(|disconnects| *disconnects += 1);
+        self.disconnect_count
+            .send_modify(|disconnect_count| *disconnect_count += 1);
     }
 
     async fn run(self: Arc<Self>, relay_listener: TcpListener, backend_address: SocketAddr) {
@@ -149,12 +148,12 @@ impl TcpRelay {
         mut downstream: TcpStream,
         backend_address: SocketAddr,
     ) {
-        let mut disconnects = self.disconnects.subscribe();
+        let mut disconnect_count = self.disconnect_count.subscribe();
         let mut upstream = TcpStream::connect(backend_address).await.unwrap();
 
         tokio::select! {
             _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
-            _ = disconnects.changed() => {
+            _ = disconnect_count.changed() => {
                 // Closes the connection, then waits until the client has noticed.
                 let _ = downstream.shutdown().await;
                 let _ = tokio::io::copy(&mut downstream, &mut tokio::io::sink()).await;
@@ -167,7 +166,7 @@ impl TcpRelay {
 
 impl ScriptedService {
     async fn run_next_step<T: Default>(&self) -> Result<Response<T>, Status> {
-        self.calls.fetch_add(1, Ordering::SeqCst);
+        self.request_count.fetch_add(1, Ordering::SeqCst);
         let step = self
             .script
             .lock()
@@ -206,7 +205,10 @@ impl Kv for ScriptedService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        self.ranges.lock().unwrap().push(request.into_inner());
+        self.range_requests
+            .lock()
+            .unwrap()
+            .push(request.into_inner());
         self.run_next_step().await
     }
 
@@ -233,12 +235,12 @@ impl Kv for ScriptedService {
     }
 }
 
-/// The address of a server that responds to every request with a web page.
+/// Starts a server that responds to every request with a web page, and returns its address.
 pub(crate) async fn start_web_server(status: u16) -> String {
     start_http_server(status, "text/html", "<!doctype html>").await
 }
 
-/// The address of a server that responds to every request with this document.
+/// Starts a server that responds to every request with this document, and returns its address.
 pub(crate) async fn start_http_server(
     status: u16,
     content_type: &'static str,
@@ -281,7 +283,7 @@ pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client that uses sockets. Its timeouts only end a test that hangs.
-pub(crate) fn client<const N: usize>(endpoints: [String; N]) -> Client {
+pub(crate) fn client_of_endpoints<const N: usize>(endpoints: [String; N]) -> Client {
     let config = Config {
         request_timeout: REQUEST_TIMEOUT,
         dial_timeout: DIAL_TIMEOUT,
@@ -295,12 +297,13 @@ pub(crate) fn client<const N: usize>(endpoints: [String; N]) -> Client {
 /// them.
 pub(crate) fn client_in_memory<const N: usize>(servers: [&ScriptedServer; N]) -> Client {
     let hosts: [String; N] = std::array::from_fn(|index| format!("server-{index}.test"));
-    let client = client(hosts.each_ref().map(|host| format!("{host}:2379")));
-    let listeners = servers.map(|server| server.in_memory.clone());
+    let client = client_of_endpoints(hosts.each_ref().map(|host| format!("{host}:2379")));
+    let listeners = servers.map(|server| server.in_memory_connections.clone());
 
     set_connector(&client, move |host| {
         let index = hosts.iter().position(|name| name == host).unwrap();
-        let (client_end, server_end) = duplex(64 << 10);
+        let buffer_bytes = 64 << 10;
+        let (client_end, server_end) = duplex(buffer_bytes);
         listeners[index].unbounded_send(server_end).unwrap();
         Box::new(client_end)
     });

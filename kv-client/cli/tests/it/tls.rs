@@ -1,8 +1,5 @@
 //! TLS: which servers and clients are accepted, and the errors if they are not. A write that is
 //! rejected because of a certificate was certainly not executed.
-//!
-//! `Authority` is a test CA. `Wanted` describes the certificate to issue: by default, one for
-//! localhost that is valid for servers and clients.
 
 use std::path::Path;
 use std::process::Output;
@@ -10,8 +7,8 @@ use std::process::Output;
 use futures::future::join_all;
 use kv_client::{Client, Config, Error, Tls};
 use kv_proto::etcdserverpb::PutRequest;
-use kv_tls::testing::{Authority, Pair, Wanted};
-use kv_tls::{Allowed, Flags, Protocols, ServerFiles, ServerTls};
+use kv_tls::testing::{Authority as TestCa, Pair as CertAndKey, Wanted as CertOptions};
+use kv_tls::{Allowed as AllowedClients, Flags as FlagNames, Protocols, ServerFiles, ServerTls};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
@@ -19,7 +16,7 @@ use tokio::process::Command;
 use crate::support::ScriptedServer;
 
 /// The names by which the server's error messages refer to its files.
-const FLAGS: Flags = Flags {
+const FLAG_NAMES: FlagNames = FlagNames {
     cert: "--cert-file",
     key: "--key-file",
     ca: "--trusted-ca-file",
@@ -28,24 +25,25 @@ const FLAGS: Flags = Flags {
 
 struct TlsFixture {
     dir: TempDir,
-    ca: Authority,
+    ca: TestCa,
     server: ScriptedServer,
     /// The address of the server behind TLS, which requires client certificates.
     address: String,
 }
 
 impl TlsFixture {
-    async fn new(cert_options: Wanted<'_>) -> TlsFixture {
+    /// Starts the server. The default options give it a certificate for localhost.
+    async fn new(cert_options: CertOptions<'_>) -> TlsFixture {
         let dir = tempfile::tempdir().unwrap();
-        let ca = Authority::new(dir.path(), "ca");
-        let Pair { cert, key } = ca.issue("server", cert_options);
+        let ca = TestCa::new(dir.path(), "ca");
+        let CertAndKey { cert, key } = ca.issue("server", cert_options);
         let files = ServerFiles {
             cert,
             key,
             trusted_ca: Some(ca.cert()),
-            allowed: Allowed::default(),
+            allowed: AllowedClients::default(),
             protocols: Protocols::default(),
-            flags: FLAGS,
+            flags: FLAG_NAMES,
         };
 
         let server = ScriptedServer::start([]).await;
@@ -66,7 +64,7 @@ impl TlsFixture {
     }
 
     /// Settings that trust the fixture's CA, with `pair` as the client certificate, if any.
-    fn client_tls(&self, pair: Option<Pair>) -> Tls {
+    fn client_tls(&self, pair: Option<CertAndKey>) -> Tls {
         Tls {
             ca: Some(self.ca.cert()),
             cert: pair.as_ref().map(|pair| pair.cert.clone()),
@@ -105,8 +103,8 @@ async fn run_tls_proxy(listener: TcpListener, tls: ServerTls, upstream: String) 
 
 #[tokio::test]
 async fn client_with_a_trusted_certificate_is_accepted() {
-    let fixture = TlsFixture::new(Wanted::default()).await;
-    let pair = fixture.ca.issue("alice", Wanted::default());
+    let fixture = TlsFixture::new(CertOptions::default()).await;
+    let pair = fixture.ca.issue("alice", CertOptions::default());
     let tls = fixture.client_tls(Some(pair));
 
     fixture
@@ -128,17 +126,17 @@ async fn client_with_a_trusted_certificate_is_accepted() {
 
 #[tokio::test]
 async fn write_rejected_by_tls_is_not_executed() {
-    let fixture = TlsFixture::new(Wanted::default()).await;
-    let other_ca = Authority::new(fixture.dir.path(), "stranger");
-    let foreign = other_ca.issue("foreign", Wanted::default());
+    let fixture = TlsFixture::new(CertOptions::default()).await;
+    let other_ca = TestCa::new(fixture.dir.path(), "stranger");
+    let foreign = other_ca.issue("foreign", CertOptions::default());
     let expired = fixture.ca.issue(
         "expired",
-        Wanted {
+        CertOptions {
             expired: true,
-            ..Wanted::default()
+            ..CertOptions::default()
         },
     );
-    let distrusting = Tls {
+    let trusting_other_ca = Tls {
         ca: Some(other_ca.cert()),
         ..Tls::default()
     };
@@ -153,7 +151,7 @@ async fn write_rejected_by_tls_is_not_executed() {
             fixture.client_tls(Some(expired)),
             "our certificate has expired",
         ),
-        (distrusting, "not from a trusted CA"),
+        (trusting_other_ca, "not from a trusted CA"),
     ];
 
     let checks = cases.map(async |(tls, expected)| {
@@ -162,21 +160,22 @@ async fn write_rejected_by_tls_is_not_executed() {
         assert!(error.to_string().contains(expected), "{error}");
     });
     // Plain HTTP: the server closes the connection, possibly after the request was sent.
-    let plain = fixture.put(format!("http://{}", fixture.address), Tls::default());
+    let plaintext_put = fixture.put(format!("http://{}", fixture.address), Tls::default());
     // Each client retries until its dial timeout, so they run at the same time.
-    tokio::join!(join_all(checks), plain).1.unwrap_err();
+    let (_, plaintext_result) = tokio::join!(join_all(checks), plaintext_put);
+    plaintext_result.unwrap_err();
 
     assert_eq!(fixture.server.request_count(), 0);
 }
 
 #[tokio::test]
 async fn certificate_verification_can_be_skipped() {
-    let fixture = TlsFixture::new(Wanted {
+    let fixture = TlsFixture::new(CertOptions {
         host: Some("elsewhere.example"),
-        ..Wanted::default()
+        ..CertOptions::default()
     })
     .await;
-    let tls = fixture.client_tls(Some(fixture.ca.issue("alice", Wanted::default())));
+    let tls = fixture.client_tls(Some(fixture.ca.issue("alice", CertOptions::default())));
 
     let error = fixture
         .put(fixture.address.clone(), tls.clone())
@@ -204,8 +203,8 @@ async fn run(args: &[&str], env: &[(&str, &Path)]) -> Output {
 
 #[tokio::test]
 async fn etcdctl_tls_flags_and_variables_are_accepted() {
-    let fixture = TlsFixture::new(Wanted::default()).await;
-    let Pair { cert, key } = fixture.ca.issue("alice", Wanted::default());
+    let fixture = TlsFixture::new(CertOptions::default()).await;
+    let CertAndKey { cert, key } = fixture.ca.issue("alice", CertOptions::default());
     let ca = fixture.ca.cert();
     let [cert_arg, key_arg, ca_arg] = [&cert, &key, &ca].map(|path| path.to_str().unwrap());
     let put_args = ["--endpoints", &fixture.address, "put", "k", "v"];

@@ -22,6 +22,11 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::support::TcpRelay;
 
+const EMPTY_STORE_REVISION: i64 = 1;
+const FIRST_WRITE_REVISION: i64 = 2;
+/// The start revision of a watch that only wants future events.
+const FROM_NOW: i64 = 0;
+
 /// How a server ends a stream.
 #[derive(Clone, Copy, Debug)]
 enum StreamEnd {
@@ -31,16 +36,15 @@ enum StreamEnd {
     Stopped,
     /// The error of a member that lost its leader.
     NoLeader,
-    /// By cutting the connection.
+    /// The connection is cut.
     Disconnect,
 }
 
 /// What a server does with one stream.
 #[derive(Clone, Debug)]
 struct StreamPlan {
-    /// Revisions per batch.
     revisions_per_batch: usize,
-    /// Events per fragment.
+    /// A batch with more events is sent as several responses, each of which is a fragment.
     events_per_fragment: usize,
     /// The number of responses before the end, including the one that confirms the creation, and
     /// how it ends. With `None`, all responses are sent and the stream stays open.
@@ -106,23 +110,23 @@ impl ScriptedNode {
     }
 }
 
-fn header(revision: i64) -> Option<ResponseHeader> {
+fn header_at_revision(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         revision,
         ..Default::default()
     })
 }
 
-fn revision(event: &Event) -> i64 {
+fn event_revision(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }
 
-/// A history that starts at revision 2, the first write of a store, with these numbers of events
-/// per revision. The version of an event only tells it from the others of its revision.
-fn build_history(sizes: &[i64]) -> Arc<Vec<Event>> {
+/// Builds a history with these numbers of events in consecutive revisions. The `version` field only
+/// serves to distinguish the events of one revision.
+fn build_history(event_counts: &[i64]) -> Arc<Vec<Event>> {
     let mut events = Vec::new();
-    for (mod_revision, &size) in (2..).zip(sizes) {
-        for version in 0..size {
+    for (mod_revision, &event_count) in (FIRST_WRITE_REVISION..).zip(event_counts) {
+        for version in 0..event_count {
             events.push(Event {
                 kv: Some(KeyValue {
                     mod_revision,
@@ -143,24 +147,29 @@ impl WatchService {
             return vec![fixed_response.clone()];
         }
 
-        let last_revision = self.history.last().map_or(1, revision);
-        let rest: Vec<Event> = self
+        let last_revision = self
+            .history
+            .last()
+            .map_or(EMPTY_STORE_REVISION, event_revision);
+        let requested_events: Vec<Event> = self
             .history
             .iter()
-            .filter(|event| revision(event) >= start_revision)
+            .filter(|event| event_revision(event) >= start_revision)
             .cloned()
             .collect();
-        let by_revision: Vec<&[Event]> = rest.chunk_by(|a, b| revision(a) == revision(b)).collect();
+        let by_revision: Vec<&[Event]> = requested_events
+            .chunk_by(|a, b| event_revision(a) == event_revision(b))
+            .collect();
 
         let mut responses = Vec::new();
         for batch in by_revision.chunks(plan.revisions_per_batch) {
             let batch = batch.concat();
-            let count = batch.chunks(plan.events_per_fragment).count();
+            let fragment_count = batch.chunks(plan.events_per_fragment).count();
             for (index, events) in batch.chunks(plan.events_per_fragment).enumerate() {
                 responses.push(WatchResponse {
-                    header: header(last_revision),
+                    header: header_at_revision(last_revision),
                     events: events.to_vec(),
-                    fragment: index + 1 < count,
+                    fragment: index + 1 < fragment_count,
                     ..Default::default()
                 });
             }
@@ -177,10 +186,11 @@ impl Watch for WatchService {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
+        // The client must ask the server to end the stream if it loses its leader.
         assert_eq!(request.metadata().get("hasleader").unwrap(), "true");
         let mut requests = request.into_inner();
-        let first = requests.message().await?.unwrap();
-        let Some(RequestUnion::CreateRequest(create)) = first.request_union else {
+        let first_request = requests.message().await?.unwrap();
+        let Some(RequestUnion::CreateRequest(create)) = first_request.request_union else {
             return Err(Status::invalid_argument("a create request comes first"));
         };
 
@@ -200,18 +210,19 @@ impl Watch for WatchService {
         let relay = self.relay.clone();
         tokio::spawn(async move {
             let created = WatchResponse {
-                header: header(1),
+                header: header_at_revision(EMPTY_STORE_REVISION),
                 created: true,
                 ..Default::default()
             };
-            let count = plan.end.map_or(usize::MAX, |(count, _)| count);
-            for response in [created].into_iter().chain(responses).take(count) {
+            let response_limit = plan.end.map_or(usize::MAX, |(count, _)| count);
+            for response in [created].into_iter().chain(responses).take(response_limit) {
                 if sender.send(Ok(response)).await.is_err() {
                     return;
                 }
             }
 
             match plan.end {
+                // Keep the stream open until the client closes it.
                 None => while let Ok(Some(_)) = requests.message().await {},
                 Some((_, StreamEnd::Clean)) => {}
                 Some((_, StreamEnd::Stopped)) => {
@@ -253,21 +264,24 @@ fn watch_request(start_revision: i64) -> WatchCreateRequest {
 
 /// Watches until `count` events have arrived. Also returns how often the watch has resumed.
 async fn collect_events(client: &Client, count: usize) -> (Vec<Event>, usize) {
-    let mut watch = client.watch(watch_request(2)).await.unwrap();
+    let mut watch = client
+        .watch(watch_request(FIRST_WRITE_REVISION))
+        .await
+        .unwrap();
     let mut received = Vec::new();
     let mut resume_count = 0;
 
     while received.len() < count {
         match watch.next().await.unwrap().unwrap() {
             WatchItem::Events { events, .. } => {
-                assert!(watch.next_revision() > revision(events.last().unwrap()));
+                assert!(watch.next_revision() > event_revision(events.last().unwrap()));
                 received.extend(events);
             }
             WatchItem::Resumed {
                 revision: resume_revision,
                 ..
             } => {
-                let last_revision = received.last().map_or(1, revision);
+                let last_revision = received.last().map_or(EMPTY_STORE_REVISION, event_revision);
                 assert_eq!(resume_revision, last_revision + 1);
                 resume_count += 1;
             }
@@ -286,18 +300,18 @@ fn arbitrary_stream_plan() -> impl Strategy<Value = StreamPlan> {
         Just(StreamEnd::Disconnect)
     ];
     (1..4_usize, 1..4_usize, 0..6_usize, end).prop_map(
-        |(revisions_per_batch, events_per_fragment, count, end)| StreamPlan {
+        |(revisions_per_batch, events_per_fragment, response_count, end)| StreamPlan {
             revisions_per_batch,
             events_per_fragment,
-            end: Some((count, end)),
+            end: Some((response_count, end)),
         },
     )
 }
 
 fn proptest_config() -> ProptestConfig {
-    let long = std::env::var("QUORATE_LONG_TESTS").is_ok();
+    let is_long_run = std::env::var("QUORATE_LONG_TESTS").is_ok();
     ProptestConfig {
-        cases: if long { 500 } else { 8 },
+        cases: if is_long_run { 500 } else { 8 },
         ..ProptestConfig::default()
     }
 }
@@ -306,12 +320,12 @@ proptest! {
     #![proptest_config(proptest_config())]
     #[test]
     fn each_event_once_and_in_order(
-        sizes in vec(1..5_i64, 1..12),
+        event_counts in vec(1..5_i64, 1..12),
         scripts in vec(vec(arbitrary_stream_plan(), 0..3), 1..4),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let history = build_history(&sizes);
+            let history = build_history(&event_counts);
             let mut nodes = Vec::new();
             for script in scripts {
                 nodes.push(ScriptedNode::start(&history, script).await);
@@ -346,7 +360,7 @@ async fn watch_resumes_at_another_endpoint() {
 #[tokio::test]
 async fn progress_moves_the_resume_revision() {
     let progress = WatchResponse {
-        header: header(40),
+        header: header_at_revision(40),
         ..Default::default()
     };
     // The first stream ends after two responses: the confirmation of the watch and the progress.
@@ -360,7 +374,7 @@ async fn progress_moves_the_resume_revision() {
 
     let request = WatchCreateRequest {
         progress_notify: true,
-        ..watch_request(0)
+        ..watch_request(FROM_NOW)
     };
     let mut watch = client.watch(request).await.unwrap();
     assert_eq!((watch.created_revision(), watch.next_revision()), (1, 2));
@@ -391,7 +405,10 @@ async fn compaction_and_denied_permission_end_a_watch() {
     };
     let node =
         ScriptedNode::start_with_response(&build_history(&[]), vec![], Some(compacted)).await;
-    let mut watch = client(&[node]).watch(watch_request(2)).await.unwrap();
+    let mut watch = client(&[node])
+        .watch(watch_request(FIRST_WRITE_REVISION))
+        .await
+        .unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
     assert!(
         matches!(error, Error::Compacted { revision: 9 }),
@@ -406,7 +423,10 @@ async fn compaction_and_denied_permission_end_a_watch() {
         ..Default::default()
     };
     let node = ScriptedNode::start_with_response(&build_history(&[]), vec![], Some(denied)).await;
-    let mut watch = client(&[node]).watch(watch_request(2)).await.unwrap();
+    let mut watch = client(&[node])
+        .watch(watch_request(FIRST_WRITE_REVISION))
+        .await
+        .unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
     match error {
         Error::Rejected { code, message } => {
