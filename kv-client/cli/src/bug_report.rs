@@ -42,7 +42,7 @@ const REPORTED_FIELDS: [&str; 12] = [
 ];
 
 /// The diagnostics that one endpoint has returned, or the error of the request.
-struct EndpointView {
+struct EndpointResponse {
     endpoint: String,
     result: Result<Diagnostics, Error>,
 }
@@ -56,23 +56,25 @@ struct Diagnostics {
 
 impl Session {
     pub(super) async fn save_report(&self, file: &Path) -> CommandResult {
-        let mut views = self.fetch_views(self.endpoints.clone()).await;
+        let mut responses = self.fetch_from_endpoints(self.endpoints.clone()).await;
 
         // Ask the remaining members directly. One that is cut off from its peers may still be
         // reachable from here, and no other member can relay its observations.
-        let missing_urls: BTreeSet<String> = missing_members(&views)
-            .map(|(_, url)| url)
+        let missing_urls: BTreeSet<String> = missing_members(&responses)
+            .map(|member| member.client_url)
             .filter(|url| !self.endpoints.contains(url))
             .collect();
-        views.extend(self.fetch_views(missing_urls).await);
+        responses.extend(self.fetch_from_endpoints(missing_urls).await);
 
         let report = json!({
             "client": env!("CARGO_PKG_VERSION"),
-            "views": views.iter().map(EndpointView::to_json).collect::<Vec<_>>(),
+            "views": responses.iter().map(EndpointResponse::to_json).collect::<Vec<_>>(),
         });
-        let reported_count = reported_member_ids(&views).len();
+        let reported_count = reported_member_ids(&responses).len();
         let failure = if reported_count == 0 {
-            views.iter().find_map(|view| view.result.as_ref().err())
+            responses
+                .iter()
+                .find_map(|response| response.result.as_ref().err())
         } else {
             None
         };
@@ -88,17 +90,19 @@ impl Session {
             return Err(error.clone().into());
         }
 
-        let missing: BTreeSet<String> = missing_members(&views).map(|(name, _)| name).collect();
-        let missing = if missing.is_empty() {
+        let missing_names: BTreeSet<String> = missing_members(&responses)
+            .map(|member| member.name)
+            .collect();
+        let missing_note = if missing_names.is_empty() {
             String::new()
         } else {
             format!(
                 "; none from {}",
-                kv_process::words::list(&Vec::from_iter(missing))
+                kv_process::words::list(&Vec::from_iter(missing_names))
             )
         };
         let line = format!(
-            "saved diagnostics from {} in {}{missing}",
+            "saved diagnostics from {} in {}{missing_note}",
             count(reported_count, "member"),
             file.display()
         );
@@ -109,10 +113,13 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    async fn fetch_views(&self, endpoints: impl IntoIterator<Item = String>) -> Vec<EndpointView> {
+    async fn fetch_from_endpoints(
+        &self,
+        endpoints: impl IntoIterator<Item = String>,
+    ) -> Vec<EndpointResponse> {
         join_all(endpoints.into_iter().map(|endpoint| async move {
             let result = self.fetch_diagnostics(&endpoint).await;
-            EndpointView { endpoint, result }
+            EndpointResponse { endpoint, result }
         }))
         .await
     }
@@ -155,11 +162,12 @@ fn replace_file(file: &Path, text: &str) -> io::Result<()> {
         temp_file => temp_file?,
     };
     // `ignore_refusal` tolerates a mount that does not allow changing permissions.
-    let written =
+    let write_result =
         kv_process::private::ignore_refusal(temp_file.set_permissions(existing.permissions()))
             .and_then(|()| temp_file.write_all(text.as_bytes()));
 
-    let can_rename = written.is_ok()
+    // A rename must not change the owner of the file, or detach it from other hard links.
+    let can_rename = write_result.is_ok()
         && temp_file.metadata().is_ok_and(|temp| {
             temp.uid() == existing.uid() && temp.gid() == existing.gid() && existing.nlink() == 1
         });
@@ -168,13 +176,12 @@ fn replace_file(file: &Path, text: &str) -> io::Result<()> {
     }
 
     drop(temp_file);
-    // The error of the write is the one to report.
+    // A failed removal is ignored, so that it cannot hide an error of the write.
     let _ = fs::remove_file(&temp_path);
-    written?;
+    write_result?;
 
-    // Overwrite the file in place: a rename would lose its owner or its other hard links, or has
-    // failed, as it does for a mount point. Writing the temporary file has shown that the disk has
-    // enough space.
+    // Overwrite the file in place: the rename was not safe, or has failed, as it does for a mount
+    // point. Writing the temporary file has shown that the disk has enough space.
     fs::write(file, text)
 }
 
@@ -189,7 +196,7 @@ fn is_standard_output(file: &Path) -> bool {
     file_id(file).is_some_and(|file| Some(file) == file_id(Path::new("/dev/stdout")))
 }
 
-impl EndpointView {
+impl EndpointResponse {
     fn to_json(&self) -> Value {
         match &self.result {
             Ok(Diagnostics { cluster, evidence }) => {
@@ -202,38 +209,44 @@ impl EndpointView {
 
 /// The IDs of the members with recent diagnostics. A node also relays stale diagnostics of members
 /// that have stopped responding.
-fn reported_member_ids(views: &[EndpointView]) -> BTreeSet<&str> {
+fn reported_member_ids(responses: &[EndpointResponse]) -> BTreeSet<&str> {
     let mut reported_ids = BTreeSet::new();
-    for Diagnostics { cluster, evidence } in
-        views.iter().filter_map(|view| view.result.as_ref().ok())
+    for Diagnostics { cluster, evidence } in responses
+        .iter()
+        .filter_map(|response| response.result.as_ref().ok())
     {
         let members = cluster["members"].as_array().into_iter().flatten();
-        let current = members.filter(|member| {
+        let recent_members = members.filter(|member| {
             member["age_ms"]
                 .as_u64()
                 .is_some_and(|ms| ms <= STALE_AFTER_MS)
         });
-        let ids = current.filter_map(|member| member["id"].as_str());
+        let ids = recent_members.filter_map(|member| member["id"].as_str());
         reported_ids.extend(ids.filter(|id| evidence.get(id).is_some()));
     }
     reported_ids
 }
 
-/// The name and the client URL of each member without recent diagnostics.
-fn missing_members(views: &[EndpointView]) -> impl Iterator<Item = (String, String)> {
-    let reported_ids = reported_member_ids(views);
-    let lists = views
-        .iter()
-        .filter_map(|view| view.result.as_ref().ok()?.cluster["members"].as_array());
+/// A member without recent diagnostics.
+struct MissingMember {
+    name: String,
+    client_url: String,
+}
 
-    lists.flatten().filter_map(move |member| {
+fn missing_members(responses: &[EndpointResponse]) -> impl Iterator<Item = MissingMember> {
+    let reported_ids = reported_member_ids(responses);
+    let member_lists = responses
+        .iter()
+        .filter_map(|response| response.result.as_ref().ok()?.cluster["members"].as_array());
+
+    member_lists.flatten().filter_map(move |member| {
         if reported_ids.contains(member["id"].as_str()?) {
             return None;
         }
-        Some((
-            member["name"].as_str()?.to_owned(),
-            member["client_urls"][0].as_str()?.to_owned(),
-        ))
+        Some(MissingMember {
+            name: member["name"].as_str()?.to_owned(),
+            client_url: member["client_urls"][0].as_str()?.to_owned(),
+        })
     })
 }
 

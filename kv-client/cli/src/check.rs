@@ -15,7 +15,7 @@ use super::{
     output::{new_table, print},
     values::parse_duration,
 };
-use crate::bench::{self, Performance, WriteWorkload};
+use crate::bench::{self, WorkloadResults, WriteWorkload};
 use kv_client::prefix_end;
 
 /// Kinds of checks.
@@ -91,7 +91,7 @@ const RATE_FRACTION_MIN: f64 = 0.9;
 /// The longest time that a write may take.
 const LATENCY_MAX: Duration = Duration::from_millis(500);
 /// The largest acceptable standard deviation of the latency.
-const DEVIATION_MAX: Duration = Duration::from_millis(100);
+const LATENCY_STDDEV_MAX: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(global: &Global, command: &CheckCommand) -> CommandResult {
     let CheckCommand::Perf(args) = command;
@@ -113,7 +113,7 @@ pub(super) async fn run(global: &Global, command: &CheckCommand) -> CommandResul
     }
 
     let workload = args.load.workload(args);
-    let performance = bench::run_workload(global, &workload).await;
+    let results = bench::run_workload(global, &workload).await;
 
     // Clean up, even if the load has failed or was interrupted.
     let delete = DeleteRangeRequest {
@@ -130,9 +130,11 @@ pub(super) async fn run(global: &Global, command: &CheckCommand) -> CommandResul
             "the keys of the check were deleted",
         )
     };
-    let performance = performance.transpose().ok_or_else(interrupted)?;
+    // An interruption ends the command here. A failure of the load is reported after the space has
+    // been reclaimed.
+    let results = results.transpose().ok_or_else(interrupted)?;
 
-    // The load has installed signal handlers, so Ctrl-C no longer ends the process by itself.
+    // The load has installed signal handlers, so Ctrl-C must now be handled explicitly.
     let mut interrupts = Interrupts::listen()?;
     let revision = deleted.header.as_ref().map_or(0, |header| header.revision);
     tokio::select! {
@@ -140,7 +142,7 @@ pub(super) async fn run(global: &Global, command: &CheckCommand) -> CommandResul
         () = interrupts.next() => return Err(interrupted()),
     }
 
-    session.show_perf_result(&workload, &performance?)
+    session.show_perf_result(&workload, &results?)
 }
 
 /// Compacts up to `revision` and defragments, if the arguments ask for it.
@@ -162,9 +164,9 @@ impl Session {
     fn show_perf_result(
         &self,
         workload: &WriteWorkload,
-        performance: &Performance,
+        results: &WorkloadResults,
     ) -> CommandResult {
-        let criteria = evaluate_criteria(workload, performance);
+        let criteria = evaluate_criteria(workload, results);
         let passed = criteria.iter().all(|criterion| criterion.passed);
         let label = |passed: bool| if passed { "PASS" } else { "FAIL" };
 
@@ -210,9 +212,8 @@ impl Criterion {
     }
 }
 
-/// Whether each criterion was met, with a description.
-fn evaluate_criteria(workload: &WriteWorkload, performance: &Performance) -> Vec<Criterion> {
-    let rate = performance.writes_per_s;
+fn evaluate_criteria(workload: &WriteWorkload, results: &WorkloadResults) -> Vec<Criterion> {
+    let rate = results.writes_per_s;
     let seconds = |duration: Duration| format!("{:.3} s", duration.as_secs_f64());
 
     let mut criteria = vec![
@@ -221,27 +222,27 @@ fn evaluate_criteria(workload: &WriteWorkload, performance: &Performance) -> Vec
             text: format!("throughput {rate:.0} of {} writes/s", workload.rate),
         },
         Criterion {
-            passed: performance.max_latency <= LATENCY_MAX,
+            passed: results.max_latency <= LATENCY_MAX,
             text: format!(
                 "slowest write {}, at most {}",
-                seconds(performance.max_latency),
+                seconds(results.max_latency),
                 seconds(LATENCY_MAX)
             ),
         },
         Criterion {
-            passed: performance.latency_stddev <= DEVIATION_MAX,
+            passed: results.latency_stddev <= LATENCY_STDDEV_MAX,
             text: format!(
                 "standard deviation {}, at most {}",
-                seconds(performance.latency_stddev),
-                seconds(DEVIATION_MAX)
+                seconds(results.latency_stddev),
+                seconds(LATENCY_STDDEV_MAX)
             ),
         },
     ];
 
-    if performance.errors > 0 {
+    if results.errors > 0 {
         criteria.push(Criterion {
             passed: false,
-            text: format!("{} writes failed", performance.errors),
+            text: format!("{} writes failed", results.errors),
         });
     }
     criteria
@@ -252,7 +253,7 @@ mod tests {
     use std::time::Duration;
 
     use super::evaluate_criteria;
-    use crate::bench::{Performance, WriteWorkload};
+    use crate::bench::{WorkloadResults, WriteWorkload};
 
     #[test]
     fn check_fails_on_low_rate_high_latency_or_errors() {
@@ -262,31 +263,31 @@ mod tests {
             prefix: String::new(),
             duration: Duration::from_secs(60),
         };
-        let good = Performance {
+        let good = WorkloadResults {
             writes_per_s: 149.0,
             max_latency: Duration::from_millis(80),
             latency_stddev: Duration::from_millis(3),
             errors: 0,
         };
-        let passes = |performance: &Performance| {
-            evaluate_criteria(&workload, performance)
+        let passes = |results: &WorkloadResults| {
+            evaluate_criteria(&workload, results)
                 .iter()
                 .all(|criterion| criterion.passed)
         };
 
         assert!(passes(&good));
-        assert!(!passes(&Performance {
+        assert!(!passes(&WorkloadResults {
             writes_per_s: 134.0,
             ..good
         }));
-        assert!(!passes(&Performance {
+        assert!(!passes(&WorkloadResults {
             max_latency: Duration::from_millis(501),
             ..good
         }));
-        assert!(!passes(&Performance {
+        assert!(!passes(&WorkloadResults {
             latency_stddev: Duration::from_millis(101),
             ..good
         }));
-        assert!(!passes(&Performance { errors: 1, ..good }));
+        assert!(!passes(&WorkloadResults { errors: 1, ..good }));
     }
 }

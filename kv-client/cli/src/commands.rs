@@ -37,7 +37,7 @@ use kv_client::{
 /// The exit code of a command, or why it failed.
 pub(super) type CommandResult = Result<Exit, Failure>;
 
-/// A client and its output format.
+/// The context in which commands run: a client, the global flags and the output format.
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) config: Config,
@@ -196,8 +196,8 @@ impl Session {
             is_all_keys(&request.key, &request.range_end) && self.caller != Caller::Etcdctl;
         let should_warn_range = args.has_range_end() && !is_range_intended;
         if should_warn_all_keys {
-            let keys = count_keys(&self.client, &request).await;
-            all_keys::warn_of_deletion(keys);
+            let key_count = count_keys(&self.client, &request).await;
+            all_keys::warn_of_deletion(key_count);
             if !is_confirmed {
                 pause_for_cancel().await;
             }
@@ -237,9 +237,9 @@ impl Session {
 
         let usage_error =
             |reason: String| Failure::usage(format!("transaction: {reason}"), "see: txn --help");
-        let mut lines = lines::open_stdin().map_err(|error| usage_error(error.to_string()))?;
+        let mut input = lines::open_stdin().map_err(|error| usage_error(error.to_string()))?;
         let script =
-            script::read(&mut *lines, prompt).map_err(|error| usage_error(error.to_string()))?;
+            script::read(&mut *input, prompt).map_err(|error| usage_error(error.to_string()))?;
 
         if script.is_input_empty {
             // etcdctl fails on empty input.
@@ -254,6 +254,7 @@ impl Session {
     pub(super) async fn txn(&self, args: TxnArgs) -> CommandResult {
         let script = self.read_txn(args)?;
 
+        // These are deletions with a second argument, which may not be meant as the end of a range.
         warn_of_ranges(&script.implicit_ranges).await;
         let may_delete_all =
             deletes_all_keys(&script.request.success) || deletes_all_keys(&script.request.failure);
@@ -276,12 +277,13 @@ impl Session {
             response => response?,
         };
         if should_warn_all_keys && all_keys::has_deleted_keys(&response) {
-            // With `ZERO_KEY` as both bounds, a range has all keys.
+            // The range with `ZERO_KEY` as both bounds contains all keys.
             self.offer_undo(response.header.as_ref(), ZERO_KEY, ZERO_KEY)
                 .await;
         }
 
-        // Each request has a view, which says how to print its response.
+        // A `RangeView` holds the flags, such as `--keys-only`, that affect how the response to one
+        // operation is printed.
         let views = if response.succeeded {
             &script.success_views
         } else {

@@ -1,9 +1,9 @@
-//! The released ways to parse and run commands. They convert into [`Cli`], and nothing else in the
-//! crate uses them.
+//! The public functions that parse and run commands. They convert the frozen public types into the
+//! internal [`Cli`], and nothing else in the crate uses them.
 //!
-//! A new command needs nothing here. A new flag of a released command, or a global one, does not
-//! compile until it is given the value that it has when it is omitted. With any other value, the
-//! command line is [`CommandLine::Other`], so that no flag is ever dropped.
+//! A new command needs no change here. After a flag is added to a released command or to the global
+//! flags, this file does not compile until it states the flag's default value. A command line that
+//! sets another value parses as [`CommandLine::Other`], so that no flag is ever dropped.
 
 #[cfg(test)]
 mod tests;
@@ -30,8 +30,9 @@ use crate::snapshot::SnapshotAction;
 use crate::transport::TransportArgs;
 use crate::when::RevOrTime;
 
-/// Converts between [`Command`] and [`Action`]. Each side of a row is both a pattern and an
-/// expression, so the directions cannot disagree.
+/// Generates the conversions between the public [`Command`] and the internal [`Action`] from rows
+/// of `[Command variant] = [Action variant]`. Each side of a row is used both as a pattern and as
+/// an expression, so the two directions cannot disagree.
 macro_rules! define_conversions {
     ($([$($command:tt)+] = [$($action:tt)+])+) => {
         fn command_to_action(command: Command) -> Action {
@@ -49,6 +50,7 @@ macro_rules! define_conversions {
     };
 }
 
+// A `Basic` variant wraps the subcommands that the public type has.
 define_conversions! {
     [Get(args)] = [Get { get: RevOrTime { args, time: None }, extra: GetExtra::NONE }]
     [Put(args)]
@@ -87,6 +89,7 @@ define_conversions! {
     [Completion { shell }] = [Completion { shell }]
 }
 
+/// Extends the released global flags with the default values of those that were added later.
 fn with_default_flags(released: GlobalArgs) -> Global {
     Global {
         released,
@@ -97,7 +100,8 @@ fn with_default_flags(released: GlobalArgs) -> Global {
     }
 }
 
-/// The command line in public fields, if those can express all of it.
+/// Converts `cli` into the public types. Returns `None` if it uses a command or a flag that they
+/// cannot express.
 fn to_public_command_line(cli: Cli) -> Option<CommandLine> {
     let Global {
         released: global,
@@ -173,7 +177,7 @@ pub fn command(program: &str) -> clap::Command {
 
 /// Parses `arguments`, the first of which is the program. `program` is its name in help texts.
 ///
-/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide
+/// As with etcdutl, the flags of `snapshot restore` can precede the subcommand; Kubernetes' guide
 /// puts `--data-dir` there.
 ///
 /// # Errors

@@ -15,7 +15,8 @@ pub(crate) fn confirm(question: &str, hint: &str) -> Result<(), Failure> {
         ));
     }
 
-    // Unlike a plain read, this ends at Ctrl-C also within `repl`.
+    // A line editor returns on Ctrl-C even at the interactive prompt, where the signal is caught
+    // and a plain read would keep waiting.
     let editor =
         DefaultEditor::with_config(Config::builder().behavior(Behavior::PreferTerm).build());
     let answer = tokio::task::block_in_place(|| editor?.readline(question));

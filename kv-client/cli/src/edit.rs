@@ -1,7 +1,7 @@
 //! `edit`: changes a value in the user's editor.
 //!
-//! The value is written only if nobody else has changed the key meanwhile. The edited file is
-//! deleted only once the store has acknowledged it. So neither side of a conflict is lost.
+//! The value is written only if no other client has changed the key meanwhile, and the edited file
+//! is deleted only once the store has acknowledged the write. A conflict thus loses neither value.
 
 mod draft;
 mod editor;
@@ -45,12 +45,13 @@ impl Session {
         let mut interrupts = Interrupts::listen()?;
         let draft = Draft::create(&original.key, &original.value)?;
         let editor_result = editor.run(draft.path(), &mut interrupts).await;
-        let value = draft.finish(&original.value)?;
+        let value = draft.read_edited_value(&original.value)?;
 
         let is_unchanged = value == original.value;
+        let is_empty = matches!(&value[..], b"" | b"\n" | b"\r\n");
         match editor_result {
             Err(failure) if is_unchanged => {
-                draft.remove_except_recovery_files();
+                draft.remove_unless_recovery_files_exist();
                 Err(failure)
             }
             Err(failure) => {
@@ -64,7 +65,7 @@ impl Session {
                 );
                 Ok(Exit::Ok)
             }
-            Ok(()) if matches!(&value[..], b"" | b"\n" | b"\r\n") => {
+            Ok(()) if is_empty => {
                 draft.remove();
                 Err(Failure::new(
                     Exit::Other,
@@ -76,7 +77,7 @@ impl Session {
         }
     }
 
-    /// Reads the key, and rejects a binary value. A missing key gives `absent_key_value`.
+    /// Reads the key, and rejects a binary value. A missing key is returned with an empty value.
     async fn read_editable(&self, key: &Bytes) -> Result<KeyValue, Failure> {
         let request = RangeRequest {
             key: key.clone(),
@@ -185,7 +186,7 @@ impl Session {
     }
 }
 
-/// Stands for a key that does not exist.
+/// A placeholder for a key that does not exist.
 fn absent_key_value(key: &Bytes) -> KeyValue {
     KeyValue {
         key: key.clone(),

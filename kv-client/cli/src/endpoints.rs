@@ -1,8 +1,6 @@
 //! `status`, and `endpoint status|health|hashkv`: the state of each endpoint.
 //!
-//! `OutputFormats::new` takes the JSON and the simple output, and `Fields` builds that of
-//! `-w fields`. `Plain` and `plain` escape terminal control characters. The `status_client` can
-//! log in without a leader.
+//! Endpoints and errors are printed through `Plain` or `plain`, which escape control characters.
 
 use futures::future::join_all;
 use kv_process::plain::{Plain, plain};
@@ -38,9 +36,12 @@ struct EndpointResponse<T> {
     result: Result<T, Error>,
 }
 
+/// The result of [`check_health`] for one endpoint: how long its read took, as text.
+type HealthResponse = EndpointResponse<String>;
+
 impl<T> EndpointResponse<T> {
     /// The response, or the error as it is printed next to the endpoint's name.
-    fn display_result(&self) -> Result<&T, NoResponse> {
+    fn printable_result(&self) -> Result<&T, NoResponse> {
         self.result
             .as_ref()
             .map_err(|error| NoResponse(error_reason(&self.endpoint, error)))
@@ -48,8 +49,12 @@ impl<T> EndpointResponse<T> {
 }
 
 impl Session {
-    /// Prints the status of each endpoint. `default` is the output format unless `-w` is given.
-    pub(super) async fn status(&self, args: EndpointArgs, default: WriteOut) -> CommandResult {
+    /// Prints the status of each endpoint. `default_format` applies unless `-w` is given.
+    pub(super) async fn status(
+        &self,
+        args: EndpointArgs,
+        default_format: WriteOut,
+    ) -> CommandResult {
         let client = &self.status_client()?;
         let responses =
             query_endpoints(&self.select_endpoints(args).await?, |endpoint| async move {
@@ -62,13 +67,15 @@ impl Session {
             .map(|response| {
                 (
                     response.endpoint.as_str(),
-                    response.display_result().map(|(status, _)| status),
+                    response
+                        .printable_result()
+                        .map(|(status, _downgrade)| status),
                 )
             })
             .collect();
 
         self.show_with_default_format(
-            default,
+            default_format,
             OutputFormats::new(
                 || {
                     rows.iter()
@@ -85,7 +92,8 @@ impl Session {
         let mut statuses = responses
             .iter()
             .filter_map(|response| response.result.as_ref().ok());
-        if statuses.any(|(status, _)| status.leader == 0) {
+        let is_leader_missing = statuses.any(|(status, _downgrade)| status.leader == 0);
+        if is_leader_missing {
             let hint = "a majority of the nodes must be running and reach each other";
             return Err(Failure::new(Exit::NoQuorum, "a node has no leader", hint));
         }
@@ -158,47 +166,50 @@ impl Session {
     }
 }
 
-fn health_json(response: &EndpointResponse<String>) -> Json {
+fn health_json(response: &HealthResponse) -> Json {
     json::object([
         ("endpoint", response.endpoint.as_str().into()),
         ("health", response.result.is_ok().into()),
-        match response.display_result() {
+        match response.printable_result() {
             Ok(took) => ("took", took.as_str().into()),
             Err(NoResponse(error)) => ("error", error.as_str().into()),
         },
     ])
 }
 
-fn health_line(response: &EndpointResponse<String>) -> String {
-    match response.display_result() {
+fn health_line(response: &HealthResponse) -> String {
+    match response.printable_result() {
         Ok(took) => format!("{} is healthy: took = {took}\n", Plain(&response.endpoint)),
         Err(error) => format!("{} is unhealthy: {error}\n", Plain(&response.endpoint)),
     }
 }
 
-fn health_table(responses: &[EndpointResponse<String>]) -> String {
+fn health_table(responses: &[HealthResponse]) -> String {
     let mut table = new_table(["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
     for response in responses {
-        let (took, error) = match response.display_result() {
-            Ok(took) => (took.clone(), String::new()),
-            Err(NoResponse(error)) => (String::new(), error),
-        };
+        let (took, error) = took_and_error(response);
         let health = response.result.is_ok().to_string();
         table.add_row([response.endpoint.clone(), health, took, error].map(plain));
     }
     format!("{table}\n")
 }
 
-fn add_health_fields(fields: Fields, response: &EndpointResponse<String>) -> Fields {
+fn add_health_fields(fields: Fields, response: &HealthResponse) -> Fields {
     let is_healthy = response.result.is_ok();
-    match response.display_result() {
-        Ok(took) => fields.health(&response.endpoint, is_healthy, took, ""),
-        Err(NoResponse(error)) => fields.health(&response.endpoint, is_healthy, "", &error),
+    let (took, error) = took_and_error(response);
+    fields.health(&response.endpoint, is_healthy, &took, &error)
+}
+
+/// The duration of the read and the error, of which one is empty.
+fn took_and_error(response: &HealthResponse) -> (String, String) {
+    match response.printable_result() {
+        Ok(took) => (took.clone(), String::new()),
+        Err(NoResponse(error)) => (String::new(), error),
     }
 }
 
 fn hash_json(response: &EndpointResponse<HashKvResponse>) -> Json {
-    let result = match response.display_result() {
+    let result = match response.printable_result() {
         Ok(hash_kv) => {
             let fields = [
                 ("header", json::header(hash_kv.header.as_ref())),
@@ -227,7 +238,7 @@ fn hash_table(responses: &[EndpointResponse<HashKvResponse>]) -> String {
 }
 
 fn hash_cells(response: &EndpointResponse<HashKvResponse>) -> [String; 2] {
-    let hash = match response.display_result() {
+    let hash = match response.printable_result() {
         Ok(hash_kv) => hash_kv.hash.to_string(),
         Err(NoResponse(error)) => error,
     };
@@ -273,7 +284,7 @@ async fn check_health(global: &Global, endpoint: String) -> Result<String, Error
     }
     let took = started.elapsed();
 
-    // For a user who may not list the alarms, the read alone decides.
+    // If the user may not list the alarms, health depends only on the read.
     let alarms = match client.alarm(AlarmRequest::default()).await {
         Err(error) if !is_denied(&error) => return Err(error),
         response => response.map(|response| response.alarms).unwrap_or_default(),
@@ -314,7 +325,7 @@ where
 /// Returns a failure if an endpoint did not respond, or rejected the request. The first error
 /// decides the exit code. `hint` is used unless that error has a more specific one.
 fn check_responses<T>(responses: &[EndpointResponse<T>], hint: &'static str) -> CommandResult {
-    let failed = responses
+    let failed_count = responses
         .iter()
         .filter(|response| response.result.is_err())
         .count();
@@ -331,7 +342,10 @@ fn check_responses<T>(responses: &[EndpointResponse<T>], hint: &'static str) -> 
     }
 
     let hint = connection_hint(&error.to_string()).unwrap_or(hint);
-    let message = format!("{failed} of {} endpoints did not respond", responses.len());
+    let message = format!(
+        "{failed_count} of {} endpoints did not respond",
+        responses.len()
+    );
     Err(Failure::new(
         Failure::from(error.clone()).exit,
         message,

@@ -1,5 +1,5 @@
 //! The client, when it is called as `etcdctl`. Probes and scripts that were written for etcd then
-//! get etcdctl's exit codes and guards, and lines where we would print a table.
+//! get etcdctl's exit codes, safety checks and default output formats.
 
 use std::process::ExitCode;
 
@@ -14,8 +14,9 @@ use crate::when::RevOrTime;
 use crate::{Exit, LeaseCommand, MemberCommand, SnapshotCommand, WriteOut};
 
 impl Cli {
-    /// Like [`Cli::run`], as etcdctl would.
+    /// Runs the command like [`Cli::run`], but with the behavior of etcdctl.
     pub async fn run_as_etcdctl(mut self) -> ExitCode {
+        // These commands default to a table, where etcdctl prints lines.
         if let Some(
             Action::Member(MemberAction {
                 command: MemberCommand::List,
@@ -31,8 +32,9 @@ impl Cli {
                 .get_or_insert(WriteOut::Simple);
         }
 
-        // For etcdctl, these are not failures. `etcdctl get KEY` is a common probe, although the
-        // key does not exist.
+        // etcdctl exits with 0 for a missing key or lease, and for a failed comparison. Probes
+        // often run `etcdctl get KEY` with a key that does not exist. A `get` with a time or with
+        // `--raw` keeps its exit code, because etcdctl has neither.
         let tolerated_exit = match self.action {
             Some(
                 Action::Get {

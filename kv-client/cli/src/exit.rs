@@ -34,7 +34,7 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// The number.
+    /// The numeric exit code of the process.
     pub fn code(self) -> u8 {
         match self {
             Exit::Ok => 0,
@@ -67,7 +67,8 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// Both texts may quote a server or a name, so their control characters are escaped.
+    /// Escapes the control characters in both texts, which may contain a server's message or a
+    /// user-supplied name.
     pub(crate) fn new(exit: Exit, message: impl Into<String>, hint: impl Into<String>) -> Failure {
         Failure {
             exit,
@@ -86,7 +87,8 @@ impl Failure {
         self.error_code() == Some(ErrorCode::PermissionDenied)
     }
 
-    /// Whether the servers can be reached, but may lack a leader.
+    /// Whether the servers can be reached, but may lack a leader. `connection_hint` recognizes the
+    /// messages of connection errors.
     pub(crate) fn is_quorum_error(&self) -> bool {
         matches!(self.exit, Exit::NoQuorum | Exit::Timeout)
             && connection_hint(&self.message).is_none()
@@ -97,8 +99,8 @@ impl Failure {
     }
 }
 
-/// Why a server has rejected a request. The released [`Error`] has no field for the identifier, so
-/// it is recovered from the message.
+/// Why a server has rejected a request. The public [`Error`] type has no field for an
+/// [`ErrorCode`], so the code is looked up from the message.
 pub(crate) fn rejection_code(error: &Error) -> Option<ErrorCode> {
     match error {
         Error::Rejected { message, .. } => ErrorCode::find_in(message),
@@ -136,8 +138,8 @@ impl From<Error> for Failure {
             Error::Timeout { message } => {
                 // If an endpoint has timed out, a connection error in the message is that of
                 // another endpoint, and does not explain the timeout.
-                let hint =
-                    connection_hint(&message).filter(|_| !message.contains("no response within"));
+                let has_endpoint_timed_out = message.contains("no response within");
+                let hint = connection_hint(&message).filter(|_| !has_endpoint_timed_out);
                 let hint = hint.unwrap_or(
                     "the status command shows what is wrong, and --command-timeout allows more time",
                 );

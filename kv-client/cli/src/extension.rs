@@ -1,4 +1,5 @@
-//! For commands in other crates that should connect, print and fail like those of the client.
+//! Helpers with which commands in other crates connect, print tables and report errors in the same
+//! way as the commands of the client.
 //!
 //! `client` builds the client that the global flags describe. `report` prints an error with a hint,
 //! and returns its exit code.
@@ -8,7 +9,7 @@ use kv_process::plain::plain;
 pub use crate::compat::{client, report};
 use crate::output;
 
-/// A table. Control characters in its cells are escaped.
+/// Formats a table. Control characters in its cells are escaped with [`plain`].
 pub fn table<const N: usize>(
     headings: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,

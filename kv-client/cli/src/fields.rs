@@ -15,12 +15,19 @@ use kv_proto::mvccpb::KeyValue;
 
 use super::text::{Notation, quoted};
 
-/// Lines of the form `"Name" : value`.
+/// A builder for lines of the form `"Name" : value`. Each method appends one or more fields.
 #[derive(Debug, Default)]
 pub(super) struct Fields {
     text: String,
-    /// Where the text has IDs, and their hexadecimal forms.
-    ids: Vec<(Range<usize>, String)>,
+    /// The IDs in `text`, which `--hex` prints differently.
+    ids: Vec<IdSpan>,
+}
+
+/// The position of a decimal ID in the text, and its hexadecimal form.
+#[derive(Debug)]
+struct IdSpan {
+    range: Range<usize>,
+    hex: String,
 }
 
 impl Fields {
@@ -31,20 +38,20 @@ impl Fields {
 
     fn header(self, header: Option<&ResponseHeader>) -> Fields {
         let header = header.copied().unwrap_or_default();
-        self.member_id("ClusterID", header.cluster_id)
-            .member_id("MemberID", header.member_id)
+        self.member_or_cluster_id("ClusterID", header.cluster_id)
+            .member_or_cluster_id("MemberID", header.member_id)
             .plain("Revision", header.revision)
             .plain("RaftTerm", header.raft_term)
     }
 
-    /// A number or a word.
+    /// Adds a number or a word.
     pub(super) fn plain(mut self, name: &str, value: impl Display) -> Fields {
         // `Plain` escapes control characters. Writing to a string cannot fail.
         let _ = writeln!(self.text, "\"{name}\" : {}", Plain(value));
         self
     }
 
-    /// Text or bytes, in quotes.
+    /// Adds text or bytes, in quotes.
     pub(super) fn quoted(self, name: &str, bytes: &[u8]) -> Fields {
         self.plain(name, quoted(bytes))
     }
@@ -64,12 +71,10 @@ impl Fields {
         self
     }
 
-    /// The ID of a cluster or a member.
-    fn member_id(self, name: &str, id: u64) -> Fields {
+    fn member_or_cluster_id(self, name: &str, id: u64) -> Fields {
         self.id(name, id.to_string(), format!("{id:x}"))
     }
 
-    /// The ID of a lease.
     pub(super) fn lease_id(self, name: &str, id: i64) -> Fields {
         self.id(name, id.to_string(), format!("{id:016x}"))
     }
@@ -78,7 +83,8 @@ impl Fields {
     fn id(self, name: &str, decimal: String, hex: String) -> Fields {
         let mut fields = self.plain(name, &decimal);
         let line_end = fields.text.len() - 1;
-        fields.ids.push((line_end - decimal.len()..line_end, hex));
+        let range = line_end - decimal.len()..line_end;
+        fields.ids.push(IdSpan { range, hex });
         fields
     }
 
@@ -90,15 +96,19 @@ impl Fields {
 
         let mut output = String::new();
         let mut copied_up_to = 0;
-        for (range, hex) in self.ids {
+        for IdSpan { range, hex } in self.ids {
             output.extend([&self.text[copied_up_to..range.start], &hex]);
             copied_up_to = range.end;
         }
         output + &self.text[copied_up_to..]
     }
 
-    /// The fields of a key-value pair, whose names start with `prefix`.
-    fn key_value(self, prefix: &str, kv: &KeyValue) -> Fields {
+    fn key_value(self, kv: &KeyValue) -> Fields {
+        self.key_value_with_prefix("", kv)
+    }
+
+    /// Adds the fields of a key-value pair, with `prefix` before the name of each field.
+    fn key_value_with_prefix(self, prefix: &str, kv: &KeyValue) -> Fields {
         let name = |field: &str| format!("{prefix}{field}");
         self.quoted(&name("Key"), &kv.key)
             .plain(&name("CreateRevision"), kv.create_revision)
@@ -109,12 +119,12 @@ impl Fields {
     }
 
     fn prev_kvs<'a>(self, kvs: impl IntoIterator<Item = &'a KeyValue>) -> Fields {
-        self.add_each(kvs, |fields, kv| fields.key_value("Prev", kv))
+        self.add_each(kvs, |fields, kv| fields.key_value_with_prefix("Prev", kv))
     }
 
     fn range(self, response: &RangeResponse) -> Fields {
         self.header(response.header.as_ref())
-            .add_each(&response.kvs, |fields, kv| fields.key_value("", kv))
+            .add_each(&response.kvs, Fields::key_value)
             .plain("More", response.more)
             .plain("Count", response.count)
     }
@@ -216,14 +226,14 @@ pub(super) fn watch(response: &WatchResponse) -> Fields {
         fields
             .plain("Type", event.r#type().as_str_name())
             .prev_kvs(&event.prev_kv)
-            .add_each(&event.kv, |fields, kv| fields.key_value("", kv))
+            .add_each(&event.kv, Fields::key_value)
     })
 }
 
 pub(super) fn members(header: Option<&ResponseHeader>, members: &[Member]) -> Fields {
     Fields::from_header(header).add_each(members, |fields, member| {
         fields
-            .member_id("ID", member.id)
+            .member_or_cluster_id("ID", member.id)
             .quoted("Name", member.name.as_bytes())
             .add_each(&member.peer_ur_ls, |fields, url| {
                 fields.quoted("PeerURL", url.as_bytes())
@@ -240,7 +250,7 @@ pub(super) fn alarms(response: &AlarmResponse) -> Fields {
     Fields::from_header(response.header.as_ref()).add_each(&response.alarms, |fields, alarm| {
         let kind = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         fields
-            .member_id("MemberID", alarm.member_id)
+            .member_or_cluster_id("MemberID", alarm.member_id)
             .plain("AlarmType", kind)
             .end_item()
     })

@@ -1,5 +1,5 @@
-//! `ls`, which summarizes large folders in a terminal, so that the keys of one program do not bury
-//! all others.
+//! `ls`, which summarizes large folders in a terminal, so that the keys of one application do not
+//! hide all others. A folder is a key prefix that ends with a slash.
 //!
 //! Scripts get every key: nothing is summarized in a pipe, or if a format is chosen.
 
@@ -15,15 +15,14 @@ use crate::{
 };
 
 /// A list of up to this many keys fits on a screen, and is printed in full.
-const SCREEN_KEYS: usize = 24;
+const FULL_LISTING_KEYS_MAX: usize = 24;
 /// In a longer list, a folder with more keys than this takes one line.
-const FOLDER_KEYS: usize = 10;
+const EXPANDED_FOLDER_KEYS_MAX: usize = 10;
 
 #[derive(Debug, PartialEq, Eq)]
 enum ListingLine<'a> {
     Key(&'a [u8]),
-    /// A prefix that ends with a slash, and the number of its keys.
-    Folder(&'a [u8], usize),
+    Folder { prefix: &'a [u8], key_count: usize },
 }
 
 impl Session {
@@ -38,12 +37,12 @@ impl Session {
         let keys: Vec<&[u8]> = response.kvs.iter().map(|kv| &kv.key[..]).collect();
         let lines = summarize(&keys);
 
-        // How the global flags ask for keys to be printed.
+        // Keys are printed as text, or in hexadecimal with `--hex`.
         let notation = self.global.notation();
         let text = lines.iter().map(|line| match line {
             ListingLine::Key(key) => format!("{}\n", notation.key(key)),
-            ListingLine::Folder(prefix, count) => {
-                format!("{}  ({count} keys)\n", notation.key(prefix))
+            ListingLine::Folder { prefix, key_count } => {
+                format!("{}  ({key_count} keys)\n", notation.key(prefix))
             }
         });
         print(text.collect::<String>())?;
@@ -59,21 +58,25 @@ impl Session {
 
 /// The lines for sorted keys. A folder that contains all of them is never reduced to one line.
 fn summarize<'a>(keys: &[&'a [u8]]) -> Vec<ListingLine<'a>> {
-    if keys.len() <= SCREEN_KEYS {
+    if keys.len() <= FULL_LISTING_KEYS_MAX {
         return keys.iter().copied().map(ListingLine::Key).collect();
     }
 
     // The keys are sorted, so a prefix of both the first and the last is a prefix of all.
-    let pairs = keys[0].iter().zip(keys[keys.len() - 1]);
-    let common_prefix_len = pairs.take_while(|(first, last)| first == last).count();
+    let byte_pairs = keys[0].iter().zip(keys[keys.len() - 1]);
+    let common_prefix_len = byte_pairs.take_while(|(first, last)| first == last).count();
 
+    // Group the keys by their first folder below the common prefix.
     let mut lines = Vec::new();
     for group in keys
         .chunk_by(|a, b| folder_prefix(a, common_prefix_len) == folder_prefix(b, common_prefix_len))
     {
         match folder_prefix(group[0], common_prefix_len) {
-            Some(folder) if group.len() > FOLDER_KEYS => {
-                lines.push(ListingLine::Folder(folder, group.len()))
+            Some(prefix) if group.len() > EXPANDED_FOLDER_KEYS_MAX => {
+                lines.push(ListingLine::Folder {
+                    prefix,
+                    key_count: group.len(),
+                })
             }
             _ => lines.extend(group.iter().copied().map(ListingLine::Key)),
         }
@@ -99,12 +102,15 @@ mod tests {
 
         keys.extend([&b"/motto"[..], b"/names/ada"]);
         let expected = [
-            ListingLine::Folder(b"/jobs/", 30),
+            ListingLine::Folder {
+                prefix: b"/jobs/",
+                key_count: 30,
+            },
             ListingLine::Key(b"/motto"),
             ListingLine::Key(b"/names/ada"),
         ];
         assert_eq!(summarize(&keys), expected);
         // Without the first 8 keys, the list just fits on a screen.
-        assert_eq!(summarize(&keys[8..]).len(), SCREEN_KEYS);
+        assert_eq!(summarize(&keys[8..]).len(), FULL_LISTING_KEYS_MAX);
     }
 }

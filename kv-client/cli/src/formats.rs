@@ -13,10 +13,10 @@ use super::{
 
 type Renderer<'a, T> = Box<dyn FnOnce() -> T + 'a>;
 
-/// A response in all its formats, of which one will be built. If it does not have the selected
-/// format, it is printed as lines.
+/// One function for each format in which a response can be printed. Only that of the selected
+/// format is called. If there is none, the response is printed as with `-w simple`.
 pub(super) struct OutputFormats<'a> {
-    lines: Renderer<'a, String>,
+    simple: Renderer<'a, String>,
     json: Renderer<'a, Json>,
     table: Option<Renderer<'a, String>>,
     fields: Option<Renderer<'a, Fields>>,
@@ -24,13 +24,13 @@ pub(super) struct OutputFormats<'a> {
 }
 
 impl<'a> OutputFormats<'a> {
-    /// The formats that every response has.
+    /// Takes the two formats that every response has. The methods below add the optional ones.
     pub(super) fn new(
         json: impl FnOnce() -> Json + 'a,
-        lines: impl FnOnce() -> String + 'a,
+        simple: impl FnOnce() -> String + 'a,
     ) -> OutputFormats<'a> {
         OutputFormats {
-            lines: Box::new(lines),
+            simple: Box::new(simple),
             json: Box::new(json),
             table: None,
             fields: None,
@@ -48,14 +48,14 @@ impl<'a> OutputFormats<'a> {
         self
     }
 
-    /// The message as it was received.
+    /// Makes `-w protobuf` print the whole message.
     pub(super) fn protobuf(mut self, message: &'a impl Message) -> OutputFormats<'a> {
         self.protobuf = Some(Box::new(|| message.encode_to_vec()));
         self
     }
 
-    /// For responses about leases, etcdctl prints only the header.
-    pub(super) fn header_protobuf(
+    /// Makes `-w protobuf` print only the header, as etcdctl does for responses about leases.
+    pub(super) fn protobuf_header_only(
         mut self,
         header: Option<&'a ResponseHeader>,
     ) -> OutputFormats<'a> {
@@ -67,17 +67,17 @@ impl<'a> OutputFormats<'a> {
 
     /// Builds the response in one format.
     pub(super) fn render(self, write_out: WriteOut, notation: Notation) -> Vec<u8> {
-        let lines = self.lines;
+        let simple = self.simple;
         let text = match write_out {
-            WriteOut::Simple => lines(),
+            WriteOut::Simple => simple(),
             WriteOut::Json => json::to_line(&(self.json)().with_notation(notation)),
-            WriteOut::Table => self.table.unwrap_or(lines)(),
+            WriteOut::Table => self.table.unwrap_or(simple)(),
             WriteOut::Fields => self
                 .fields
-                .map_or_else(lines, |fields| fields().render(notation)),
+                .map_or_else(simple, |fields| fields().render(notation)),
             WriteOut::Protobuf => match self.protobuf {
                 Some(encode) => return encode(),
-                None => lines(),
+                None => simple(),
             },
         };
         text.into_bytes()

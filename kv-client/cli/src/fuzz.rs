@@ -17,15 +17,20 @@ use clap::Parser;
 pub fn line(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let assert_has_message = |error: &clap::Error| assert!(!error.render().to_string().is_empty());
-    match CommandInterpreter::new(vec!["--endpoints".into(), "a:1".into()]).parse_line(&text) {
+    let global_flags = vec!["--endpoints".into(), "a:1".into()];
+    match CommandInterpreter::new(global_flags).parse_line(&text) {
         ParsedLine::Usage(error) => assert_has_message(&error),
         ParsedLine::Invalid(reason) => assert!(!reason.is_empty()),
         ParsedLine::Command(_) | ParsedLine::Empty | ParsedLine::Quit => {}
     }
 
+    // Every completion must extend the word that is being typed.
     for candidate in CommandCompleter(Cli::parser(CLIENT_PROGRAM)).candidates(&text) {
-        let last = text.rsplit(char::is_whitespace).next().unwrap_or_default();
-        assert!(candidate.starts_with(last), "{candidate} for {last}");
+        let last_word = text.rsplit(char::is_whitespace).next().unwrap_or_default();
+        assert!(
+            candidate.starts_with(last_word),
+            "{candidate} for {last_word}"
+        );
     }
 
     let words = text.split_whitespace();
@@ -36,7 +41,8 @@ pub fn line(input: &[u8]) {
     let prompt = None;
     match script::read(&mut MemoryLines::new(input), prompt) {
         Ok(script) => {
-            // Each request has a view, which says how to print its response.
+            // Each operation needs one `RangeView`, the flags that affect how its response is
+            // printed.
             assert_eq!(script.success_views.len(), script.request.success.len());
             assert_eq!(script.failure_views.len(), script.request.failure.len());
         }

@@ -43,7 +43,7 @@ pub struct Global {
     pub(crate) is_password_from_file: bool,
 }
 
-/// Commands need not know in which of the two structs a flag is.
+/// Lets commands read a flag without knowing which of the two structs holds it.
 impl Deref for Global {
     type Target = GlobalArgs;
 
@@ -77,7 +77,8 @@ impl Global {
 
     /// Creates a client that reads `--password-file` again whenever its password is rejected.
     fn connect_with(&self, config: Config, options: Options) -> Result<Client, Error> {
-        // A migration also connects as another user, to whom the file does not belong.
+        // `migrate` also connects with the credentials of its source, to which the password file
+        // does not apply.
         let is_same_user = config.credentials == self.credentials();
         let file = if is_same_user && self.is_password_from_file {
             self.transport.password_file.as_deref()
@@ -90,6 +91,7 @@ impl Global {
         Ok(client)
     }
 
+    /// Whether keys, values and IDs are printed as text or in hexadecimal.
     pub(crate) fn notation(&self) -> Notation {
         if self.hex {
             Notation::Hex
@@ -98,7 +100,7 @@ impl Global {
         }
     }
 
-    /// Finds the endpoints, and prompts for a missing password.
+    /// Completes the flags: resolves the endpoints, and obtains a missing password.
     pub(crate) async fn resolve(&mut self) -> Result<(), Failure> {
         self.released.endpoints = self.transport.resolve_endpoints(&self.endpoints).await?;
         self.resolve_password()

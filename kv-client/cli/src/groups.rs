@@ -1,13 +1,13 @@
 //! Lists the commands in the help by subject.
 //!
-//! clap has one heading for all subcommands. So each group is rendered as a command of its own, and
-//! the results become part of the help's template. The real commands stay visible, as completions
-//! and man pages need them to be.
+//! clap has one heading for all subcommands. Each group is therefore rendered through a temporary
+//! `Command`, and the text is inserted into the help template. The real subcommands are not marked
+//! as hidden, because completions and man pages would then omit them.
 
 use clap::Command;
 
-/// The headings, with the commands of `quorate` and of the client. A program shows those that it
-/// has.
+/// Each heading, with the names of its commands separated by spaces. The list covers both `quorate`
+/// and `kv-client`; commands that a program does not have are skipped.
 const GROUPS: [(&str, &str); 9] = [
     ("Servers", "demo node balancer web announce services"),
     ("Keys", "get put edit ls del txn watch"),
@@ -34,13 +34,13 @@ pub fn with_grouped_help(program: Command) -> Command {
     let help = Command::new("help").about("Print this help, or the help for a command");
     let mut ungrouped: Vec<_> = program.get_subcommands().chain([&help]).collect();
     ungrouped.retain(|command| !command.is_hide_set());
-    let width = ungrouped
+    let name_width = ungrouped
         .iter()
         .map(|command| command.get_name().len())
         .max()
         .unwrap_or(0);
 
-    let mut groups = String::new();
+    let mut sections = String::new();
     for (heading, names) in GROUPS {
         let mut commands = Vec::new();
         for name in names.split(' ') {
@@ -51,13 +51,13 @@ pub fn with_grouped_help(program: Command) -> Command {
                 commands.push(ungrouped.remove(index));
             }
         }
-        groups += &render_section(heading, &commands, width);
+        sections += &render_section(heading, &commands, name_width);
     }
-    groups += &render_section("Other commands", &ungrouped, width);
+    sections += &render_section("Other commands", &ungrouped, name_width);
 
     let style = *program.get_styles().get_header();
     program.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}{style}Options:{style:#}\n{{options}}{{after-help}}"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{sections}{style}Options:{style:#}\n{{options}}{{after-help}}"
     ))
 }
 

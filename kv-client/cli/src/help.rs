@@ -68,7 +68,7 @@ pub fn after_long_help(program: &str) -> String {
     )
 }
 
-/// Replaces this program's name in a text.
+/// Replaces `kv-client` in a text with `program`.
 fn replace_program_name(text: &str, program: &str) -> String {
     if program == CLIENT_PROGRAM {
         return text.to_owned();
@@ -77,7 +77,7 @@ fn replace_program_name(text: &str, program: &str) -> String {
 }
 
 impl Cli {
-    /// The parser under a program's name.
+    /// Builds the parser, with `program` as the name in its help texts.
     #[must_use]
     pub fn parser(program: &str) -> Command {
         let parser = with_name_and_help(Cli::command(), program);
@@ -100,9 +100,9 @@ pub(super) fn with_name_and_help(parser: Command, program: &str) -> Command {
         .mut_subcommands(|command| with_help_footer(command, program))
 }
 
-/// Makes `command` treat empty environment variables as missing. Compose files pass on variables
-/// that may not be set. The help does not show variables that contain a key or a URL with a
-/// password.
+/// Makes `command` treat empty environment variables as missing, because Docker Compose passes an
+/// unset variable as an empty one. Also hides from the help the values of variables that contain a
+/// private key or a URL with a password.
 #[must_use]
 pub fn without_empty_variables(command: Command) -> Command {
     command
@@ -112,13 +112,10 @@ pub fn without_empty_variables(command: Command) -> Command {
 
 /// Ignores an argument's environment variable if it is empty, and hides it if it contains a secret.
 fn sanitize_env_variable(argument: Arg) -> Arg {
-    match argument.get_env().map(std::env::var_os) {
-        Some(Some(value)) if value.is_empty() => argument.env(None::<&'static str>),
-        Some(Some(value))
-            if value
-                .to_str()
-                .is_some_and(|value| kv_tls::secrets::hide(value) != value) =>
-        {
+    let contains_secret = |text: &str| kv_tls::secrets::hide(text) != text;
+    match argument.get_env().and_then(std::env::var_os) {
+        Some(value) if value.is_empty() => argument.env(None::<&'static str>),
+        Some(value) if value.to_str().is_some_and(contains_secret) => {
             argument.hide_env_values(true)
         }
         _ => argument,
@@ -151,7 +148,8 @@ mod tests {
     fn assert_help_is_complete(command: &mut Command) {
         let name = command.get_name().to_owned();
         if name == "help" {
-            return; // clap's own
+            // clap generates this subcommand.
+            return;
         }
 
         let short = command.render_help().to_string();

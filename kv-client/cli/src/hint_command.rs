@@ -1,11 +1,8 @@
 //! Builds the commands that hints offer for pasting.
 //!
-//! They repeat the connection settings, even those from the environment, because they may be pasted
-//! into another shell. There, a revision must not be applied to another cluster. They never contain
-//! a secret.
-//!
-//! A *finding* is a problem that the nodes have diagnosed, and its *remedy* is the command that
-//! they suggest. `Global` holds the global flags, and `shell::word` quotes one argument.
+//! They repeat the connection settings, even those from the environment, so that they reach the
+//! same cluster when they are pasted into another shell. They never contain a secret. Arguments are
+//! quoted with `shell::word`.
 
 use std::env;
 use std::ffi::OsStr;
@@ -19,7 +16,7 @@ use crate::{caller::Caller, global::Global, program::NODE_PROGRAM};
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
-/// The commands in a node's remedies that connect to its cluster, and name no endpoints.
+/// The subcommands that nodes suggest in `status` and that need connection flags.
 const CLIENT_SUBCOMMANDS: [&str; 8] = [
     "alarm", "compact", "defrag", "get", "lease", "member", "quota", "top",
 ];
@@ -55,22 +52,29 @@ impl HintCommandBuilder {
 
     /// Like [`HintCommandBuilder::command`], with a key as the last argument.
     pub(crate) fn key_command(&self, words: &str, key: &[u8]) -> String {
-        format!("{} {}", self.command(words), key_arguments(key, b""))
+        let no_range_end = b"";
+        format!(
+            "{} {}",
+            self.command(words),
+            key_arguments(key, no_range_end)
+        )
     }
 
-    /// Completes the command of a finding. Nodes do not know how a client reaches them.
+    /// Adds the connection flags to a remedy, the command line that `status` suggests for a
+    /// problem. Nodes cannot add them, because they do not know how a client reaches them.
     pub(crate) fn complete_remedy(&self, line: &str) -> String {
         let steps: Vec<_> = line
             .split(" && ")
-            .map(|step| self.complete_step(step))
+            .map(|step| self.add_connection_flags(step))
             .collect();
         steps.join(" && ")
     }
 
-    fn complete_step(&self, step: &str) -> String {
+    fn add_connection_flags(&self, step: &str) -> String {
         match step.split(' ').collect::<Vec<_>>()[..] {
             [NODE_PROGRAM, name, ..] if CLIENT_SUBCOMMANDS.contains(&name) => {
-                self.command(&step[NODE_PROGRAM.len() + 1..])
+                let after_program = &step[NODE_PROGRAM.len() + 1..];
+                self.command(after_program)
             }
             _ => step.to_owned(),
         }
@@ -108,8 +112,8 @@ fn tls_flags(global: &Global) -> Vec<String> {
 /// because the flag would override that variable.
 fn login_flag(global: &Global) -> Option<String> {
     if global.transport.has_token() {
-        let is_flag = env::var_os("ETCDCTL_AUTH_JWT_TOKEN").is_none();
-        return is_flag.then(|| r#"--auth-jwt-token="${TOKEN:?}""#.to_owned());
+        let is_token_from_flag = env::var_os("ETCDCTL_AUTH_JWT_TOKEN").is_none();
+        return is_token_from_flag.then(|| r#"--auth-jwt-token="${TOKEN:?}""#.to_owned());
     }
 
     let user = global.user.as_deref().filter(|user| !user.is_empty())?;
@@ -137,6 +141,7 @@ pub(crate) fn shell_quote_path(path: &Path) -> String {
 pub(crate) fn key_arguments(key: &[u8], range_end: &[u8]) -> String {
     let (keys, flag) = match range_end {
         [] => (vec![key], None),
+        // All keys are selected with an empty prefix.
         ZERO_KEY if key == ZERO_KEY => (vec![&b""[..]], Some("--prefix")),
         ZERO_KEY => (vec![key], Some("--from-key")),
         end if end == prefix_end(key) => (vec![key], Some("--prefix")),

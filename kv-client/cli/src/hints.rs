@@ -1,4 +1,5 @@
-//! Chooses the hint for an error by its code. Failures to connect have only a message.
+//! Chooses the hint that is printed with an error. Server errors are recognized by their code, and
+//! connection errors by their message.
 
 use kv_proto::internals::{ErrorCode, messages};
 use kv_tls::internals::PEER_CA_HINT;

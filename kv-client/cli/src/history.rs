@@ -75,7 +75,8 @@ impl Session {
         }
 
         // An empty result is an error only for the whole history of a single key.
-        if !history.revisions.is_empty() || args.prefix || args.since.or(args.until).is_some() {
+        let is_whole_history_of_key = !args.prefix && args.since.is_none() && args.until.is_none();
+        if !history.revisions.is_empty() || !is_whole_history_of_key {
             for note in incompleteness_notes(args, &history) {
                 errln!("note: {note}");
             }
@@ -113,6 +114,7 @@ impl Session {
             let mut page = self.client.history(&request).await?;
             revisions.append(&mut page.revisions);
 
+            // Pages run from newer to older revisions. `next` starts the following page.
             request.until = page.next.map(When::Revision);
             if page.next.is_none() || revisions.len() >= limit {
                 page.revisions = revisions;
@@ -122,7 +124,7 @@ impl Session {
     }
 }
 
-/// Why there may be less than the user expects.
+/// Notes that explain why the list may have fewer revisions than the user expects.
 fn incompleteness_notes(args: &HistoryArgs, history: &History) -> Vec<String> {
     let mut notes = Vec::new();
     if history.revisions.is_empty() {
@@ -150,14 +152,15 @@ fn incompleteness_notes(args: &HistoryArgs, history: &History) -> Vec<String> {
     notes
 }
 
-/// A table with a row for each revision. Its keys follow, if it has several.
+/// A table with a row for each revision. If a revision has changed several keys, they are listed
+/// below its row.
 fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> String) -> String {
     if history.revisions.is_empty() {
         return String::new();
     }
 
     // The cells before the CHANGE column, which are padded to a common width.
-    let title = ["REVISION", "TIME", "AUTHOR"].map(str::to_owned);
+    let headings = ["REVISION", "TIME", "AUTHOR"].map(str::to_owned);
     let mut rows = Vec::new();
     for entry in &history.revisions {
         let time = entry
@@ -169,7 +172,7 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
     let [revision_width, time_width, author_width] = [0, 1, 2].map(|column: usize| {
         let widths = rows
             .iter()
-            .chain([&title])
+            .chain([&headings])
             .map(|cells| cells[column].chars().count());
         widths.max().unwrap_or(0)
     });
@@ -179,12 +182,12 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
         )
     };
 
-    let mut out = format_row(&title, "CHANGE");
+    let mut out = format_row(&headings, "CHANGE");
     let indent = " ".repeat(revision_width + 2);
     for (entry, cells) in history.revisions.iter().zip(&rows) {
         let key_count = entry.created + entry.updated + entry.deleted;
-        let is_single = key_count == 1 && entry.changes.len() == 1;
-        let summary = if is_single {
+        let is_single_change = key_count == 1 && entry.changes.len() == 1;
+        let summary = if is_single_change {
             describe_change(&entry.changes[0])
         } else {
             describe_counts(entry)
@@ -193,13 +196,11 @@ fn format_history(history: &History, with_diff: bool, format_time: fn(u64) -> St
         let rewrite_note = entry
             .rewrite
             .as_ref()
-            .map_or(String::new(), |rewrite_note| {
-                format!(" ({})", plain(rewrite_note))
-            });
+            .map_or(String::new(), |rewrite| format!(" ({})", plain(rewrite)));
         out += &format_row(cells, &(summary + &rewrite_note));
 
         for change in &entry.changes {
-            if !is_single {
+            if !is_single_change {
                 out += &format!("{indent}{}\n", describe_change(change));
             }
             if with_diff {
@@ -229,19 +230,20 @@ fn describe_change(change: &Change) -> String {
     ))
 }
 
+/// A summary such as "created 1 key and deleted 3 keys".
 fn describe_counts(revision: &Revision) -> String {
-    let kinds = [
+    let counts = [
         (revision.created, "created"),
         (revision.updated, "updated"),
         (revision.deleted, "deleted"),
     ];
 
-    let parts = kinds.iter().filter(|(keys, _)| *keys > 0);
-    list(
-        &parts
-            .map(|(keys, verb)| format!("{verb} {}", count(*keys, "key")))
-            .collect::<Vec<_>>(),
-    )
+    let phrases: Vec<_> = counts
+        .iter()
+        .filter(|(keys, _)| *keys > 0)
+        .map(|(keys, verb)| format!("{verb} {}", count(*keys, "key")))
+        .collect();
+    list(&phrases)
 }
 
 #[cfg(test)]

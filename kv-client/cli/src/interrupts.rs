@@ -38,8 +38,8 @@ impl Interrupts {
         }
     }
 
-    /// Waits for SIGTERM, which is sent only to this process. A SIGINT from the terminal also
-    /// reaches the command that it runs.
+    /// Waits for SIGTERM only, so that it can be forwarded to a child process. A SIGINT from the
+    /// terminal reaches the child directly.
     pub(crate) async fn wait_for_sigterm(&mut self) {
         self.terminate.recv().await;
     }

@@ -13,6 +13,7 @@ use kv_proto::mvccpb::{Event, KeyValue};
 use serde::ser::{SerializeMap, SerializeSeq};
 use serde::{Serialize, Serializer};
 
+use super::output::NoResponse;
 use super::text::{Notation, base64};
 
 /// A JSON value whose fields keep their order.
@@ -28,7 +29,7 @@ pub(super) enum Json {
 }
 
 impl Json {
-    /// As in etcdctl, `--hex` only changes the responses about members.
+    /// Applies `--hex`. As in etcdctl, it changes only the IDs in responses that list members.
     pub(super) fn with_notation(mut self, notation: Notation) -> Json {
         if let Json::Object(fields) = &self
             && notation == Notation::Hex
@@ -146,7 +147,7 @@ pub(super) fn bytes(bytes: &[u8]) -> Json {
     Json::Text(base64(bytes))
 }
 
-/// An object without its zero fields.
+/// An object without the fields that are null, zero, false or empty, like Go's `omitempty`.
 pub(super) fn sparse_object(fields: impl IntoIterator<Item = (&'static str, Json)>) -> Json {
     Json::Object(
         fields
@@ -170,7 +171,7 @@ pub(super) fn to_line(json: &Json) -> String {
     with_escaped_controls + "\n"
 }
 
-/// The fields of a header.
+/// The fields of a header, except those that are zero.
 pub(super) fn header_fields(header: Option<&ResponseHeader>) -> Vec<(&'static str, Json)> {
     let header = header.copied().unwrap_or_default();
     let fields = [
@@ -263,15 +264,12 @@ fn txn_op_response(op: &Op) -> Json {
 }
 
 /// The response of one endpoint, or why there is none. (etcdctl omits such endpoints.)
-pub(super) fn status(
-    endpoint: &str,
-    response: &Result<&StatusResponse, super::output::NoResponse>,
-) -> Json {
+pub(super) fn status(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) -> Json {
     object([
         ("Endpoint", endpoint.into()),
         match response {
             Ok(response) => ("Status", status_response(response)),
-            Err(error) => ("Error", error.0.as_str().into()),
+            Err(NoResponse(error)) => ("Error", error.as_str().into()),
         },
     ])
 }

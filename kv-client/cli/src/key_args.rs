@@ -1,5 +1,5 @@
-//! Arguments of the commands that read and write keys. Requests in a transaction have the same
-//! ones.
+//! Arguments of the commands that read and write keys. The operations in the text of a
+//! transaction take the same arguments.
 
 use std::path::PathBuf;
 
@@ -40,6 +40,7 @@ pub(crate) struct GetExtra {
 }
 
 impl GetExtra {
+    /// The value when none of these flags is given.
     pub(crate) const NONE: GetExtra = GetExtra {
         raw: false,
         decode: false,

@@ -77,6 +77,7 @@ pub enum LeaseCommand {
 /// The subcommands of `lease`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum LeaseAction {
+    // The subcommands of the public `LeaseCommand`, which cannot gain variants.
     #[command(flatten)]
     Basic(LeaseCommand),
     /// Revoke unused leases in bulk, after a preview
@@ -98,7 +99,7 @@ fn json_with_header(
     Json::Object(all_fields)
 }
 
-/// A lease ID as etcdctl prints it here, with all its digits.
+/// A lease ID as etcdctl prints it: 16 hexadecimal digits, with leading zeros.
 fn format_lease_id(id: i64) -> String {
     format!("{:016x}", id.cast_unsigned())
 }
@@ -132,6 +133,7 @@ impl Session {
         mut outcome: Result<T, Failure>,
     ) -> Result<T, Failure> {
         let with_keys = false;
+        // The TTL of a lease that does not exist is negative.
         if let Err(failure) = &mut outcome
             && (failure.exit == Exit::NotFound
                 || failure.error_code() == Some(ErrorCode::LeaseNotFound))
@@ -169,7 +171,7 @@ impl Session {
                         .lease_id("ID", response.id)
                         .plain("TTL", response.ttl)
                 })
-                .header_protobuf(header),
+                .protobuf_header_only(header),
         )
     }
 
@@ -183,7 +185,7 @@ impl Session {
             )
             .table(|| ttl_table(id, &response))
             .fields(|| ttl_fields(&response))
-            .header_protobuf(response.header.as_ref()),
+            .protobuf_header_only(response.header.as_ref()),
         )?;
 
         if response.ttl < 0 {
@@ -200,7 +202,7 @@ impl Session {
             OutputFormats::new(|| list_json(&response), || list_lines(&response))
                 .table(|| list_table(&response))
                 .fields(|| list_fields(&response))
-                .header_protobuf(response.header.as_ref()),
+                .protobuf_header_only(response.header.as_ref()),
         )
     }
 
@@ -215,17 +217,17 @@ impl Session {
         }
     }
 
-    /// Renews a lease until the store says that it has ended. Unlike the holder of a lock, this
-    /// does not give up when the TTL has passed without a response. The lease may well exist,
-    /// because its TTL starts again with each new leader.
+    /// Renews a lease until the store reports that it has ended. Unlike the holder of a lock, this
+    /// does not give up when the TTL has passed without a response. The lease may still exist,
+    /// because each new leader restarts its TTL.
     async fn renew_until_expired(&self, id: i64) -> CommandResult {
         loop {
-            let first = retry_renewal(id, || self.client.lease_keep_alive_once(id)).await?;
-            self.show_renewal(id, &first)?;
+            let first_renewal = retry_renewal(id, || self.client.lease_keep_alive_once(id)).await?;
+            self.show_renewal(id, &first_renewal)?;
 
             let mut lease = retry_renewal(id, || self.client.keep_alive(id)).await?;
-            // When `renewed` reports the lease as lost, the outer loop asks the store whether it
-            // still exists.
+            // `renewed` waits for the next background renewal. When it reports the lease as lost,
+            // the outer loop asks the store whether the lease still exists.
             while let Ok(ttl) = lease.renewed().await {
                 let header = Some(lease.header());
                 self.show_renewal(id, &LeaseKeepAliveResponse { header, id, ttl })?;
@@ -251,12 +253,12 @@ impl Session {
                     .lease_id("ID", id)
                     .plain("TTL", ttl)
             })
-            .header_protobuf(header),
+            .protobuf_header_only(header),
         )
     }
 }
 
-/// Repeats a renewal until the store responds to it.
+/// Retries a renewal until it succeeds, the lease has ended, or the error is permanent.
 async fn retry_renewal<T, F>(id: i64, renew: impl Fn() -> F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Error>>,

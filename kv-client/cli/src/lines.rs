@@ -1,8 +1,8 @@
 //! Reads scripts line by line, as editors save them: with LF or CRLF, with a byte order mark, or in
 //! UTF-16.
 //!
-//! Nothing is read ahead of the line that is asked for, because its writer may wait for the
-//! response.
+//! A read never waits for more than the requested line, because the program that writes the input
+//! may be waiting for the response.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
@@ -12,8 +12,8 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// The most that a line, a transaction or a value on standard input can have: 40 times the default
-/// limit of a request.
+/// The maximum size of a line, a transaction or a value on standard input: about 40 times the
+/// default limit of a request.
 pub(super) const INPUT_BYTES_MAX: usize = 64 << 20;
 
 /// How long an input that stays open must be silent to count as finished.
@@ -60,16 +60,17 @@ impl LineSource for MemoryLines<'_> {
     }
 }
 
-/// Standard input, from which other commands of a prompt may read before and afterwards.
+/// Standard input when it is a terminal or a `repl` script, from which several commands may read in
+/// turn.
 pub(super) struct SharedStdin;
 
-/// The encoding of [`SharedStdin`], which only its first line shows.
-static ENCODING: Mutex<Encoding> = Mutex::new(Encoding::Unknown);
+/// The encoding of [`SharedStdin`], which is detected from its first line.
+static SHARED_STDIN_ENCODING: Mutex<Encoding> = Mutex::new(Encoding::Unknown);
 /// Whether `repl` runs the lines of a file or pipe.
 static IS_REPL_SCRIPT: AtomicBool = AtomicBool::new(false);
 
 impl SharedStdin {
-    /// Notes that standard input is a script of commands.
+    /// Records that standard input is a script of commands, and returns its reader.
     pub(super) fn for_commands() -> SharedStdin {
         IS_REPL_SCRIPT.store(true, Ordering::Relaxed);
         SharedStdin
@@ -85,7 +86,9 @@ impl SharedStdin {
 /// not been typed yet.
 impl LineSource for SharedStdin {
     fn next_line(&mut self) -> io::Result<Option<String>> {
-        let mut encoding = ENCODING.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut encoding = SHARED_STDIN_ENCODING
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         encoding.read_line(&mut io::stdin().lock())
     }
 
@@ -106,9 +109,11 @@ impl LineSource for ExclusiveStdin {
         self.encoding.read_line(&mut self.reader)
     }
 
-    /// Programs that drive etcdctl may keep its input open while they wait for the response.
+    /// Whether no input arrives within [`IDLE_TIMEOUT`]. Programs that run etcdctl may keep its
+    /// input open while they wait for the response.
     fn is_finished(&self) -> bool {
         let mut input = [PollFd::new(self.reader.get_ref(), PollFlags::IN)];
+        // `poll` returns the number of ready descriptors, which is 0 after a timeout.
         self.reader.buffer().is_empty() && poll(&mut input, Some(&IDLE_TIMEOUT)) == Ok(0)
     }
 }
@@ -177,7 +182,7 @@ impl Encoding {
     }
 }
 
-/// Removes a byte order mark from any line, because scripts are put together from files.
+/// Removes a byte order mark from any line, because a script may be a concatenation of files.
 fn decode_utf8(line: Vec<u8>) -> io::Result<String> {
     let mut line = String::from_utf8(line).map_err(|_| not_utf8_error())?;
     if line.starts_with('\u{feff}') {
@@ -199,9 +204,10 @@ fn read_utf16_line(input: &mut impl BufRead, bom: [u8; 2]) -> io::Result<Option<
     // The byte of a newline also occurs in other characters. So after each such byte, complete the
     // two-byte unit, and check whether all of it is a newline.
     while input.read_until(b'\n', &mut bytes)? > 0 {
+        let missing_bytes_of_unit = bytes.len() as u64 % 2;
         input
             .by_ref()
-            .take(bytes.len() as u64 % 2)
+            .take(missing_bytes_of_unit)
             .read_to_end(&mut bytes)?;
         if bytes.ends_with(&newline) {
             break;
@@ -250,11 +256,11 @@ mod tests {
             chunk_bytes in 1..9_usize,
         ) {
             let text = expected.join(&end) + &end;
-            let marked = format!("\u{feff}{text}");
-            let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            let with_bom = format!("\u{feff}{text}");
+            let utf16_le: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let utf16_be: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect();
 
-            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
+            for bytes in [text.as_bytes(), with_bom.as_bytes(), &utf16_le, &utf16_be] {
                 prop_assert_eq!(&read_lines(bytes, chunk_bytes).unwrap(), &expected);
             }
         }

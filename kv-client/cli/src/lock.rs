@@ -74,18 +74,21 @@ impl Session {
                     ("ETCD_LOCK_KEY", OsString::from_vec(lock.key().to_vec())),
                     ("ETCD_LOCK_REV", lock.revision().to_string().into()),
                 ];
-                // A program in another process group could not read from the terminal, for example
-                // a password.
+                // The program gets its own process group only if there is no terminal. In such a
+                // group, it could not read from the terminal, for example a password.
                 let use_process_group = File::open("/dev/tty").is_err();
                 tokio::select! {
                     code = program.run_forwarding_signals(variables, &mut interrupts, use_process_group) => code.map(Exit::Program),
                     loss = lease.lost() => Err(Error::LeaseLost(loss).into()),
                 }
             }
-            None => match self.show_owner_key(lock.key(), false).await {
-                Ok(_) => hold_until_interrupted(&lease, &mut interrupts).await,
-                failed => failed,
-            },
+            None => {
+                let with_value = false;
+                match self.show_owner_key(lock.key(), with_value).await {
+                    Ok(_) => hold_until_interrupted(&lease, &mut interrupts).await,
+                    failed => failed,
+                }
+            }
         };
 
         // Revoking the lease releases the lock. If that fails, the lock ends when the lease
@@ -118,9 +121,11 @@ impl Session {
             () = stdout_closed() => return revoke_on_closed_output(lease).await,
         };
 
-        let result = match self.show_owner_key(leadership.key(), true).await {
+        let with_value = true;
+        let result = match self.show_owner_key(leadership.key(), with_value).await {
             Ok(_) => hold_until_interrupted(&lease, &mut interrupts).await,
-            // Returning here would skip the revocation, and nobody could lead until the lease ends.
+            // An early return would skip the revocation, and block other candidates until the lease
+            // expires.
             failed => failed,
         };
 
@@ -143,7 +148,8 @@ impl Session {
                 kvs: vec![leader],
                 ..Default::default()
             };
-            self.show_keys(&response, false)?;
+            let keys_only = false;
+            self.show_keys(&response, keys_only)?;
         }
     }
 

@@ -11,11 +11,13 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
     let cli =
         Cli::read("kv-client", env!("CARGO_PKG_VERSION"), &arguments).unwrap_or_else(|error| {
-            // If this was meant to be a restore, keep nodes from starting on its empty directory.
+            // If the invalid command was a `snapshot restore`, mark its data directory as
+            // unfinished, so that a script cannot start a node there without the data.
             Cli::mark_rejected_restore(&arguments);
             error.exit()
         });
 
+    // Sets up logging. `RUST_LOG` overrides the level.
     kv_process::log(kv_process::log_filter_of_env(cli.log_level()));
     let worker_threads = None; // The default number.
     kv_process::run(worker_threads, cli.run()).unwrap_or_else(|error| {

@@ -9,13 +9,14 @@ use kv_proto::etcdserverpb::Member;
 
 use crate::{caller::Caller, commands::Session, exit::Failure, text::format_id};
 
-/// The digits of an ID with its leading zeros.
+/// The number of hexadecimal digits in an ID, including leading zeros.
 const ID_DIGITS: usize = 16;
 
 /// An argument that selects a member. Only the member list can tell an ID from a name.
 #[derive(Clone, Debug)]
 pub(crate) enum MemberRef {
-    /// A number as the client prints IDs, or in another full-length form.
+    /// An ID that is written exactly as the client prints it, or with at least [`ID_DIGITS`]
+    /// characters.
     Number(u64),
     /// Anything else, such as `n1`, `01` or `DB1`.
     Text(String),
@@ -56,8 +57,7 @@ impl Session {
             return Ok(id);
         }
 
-        // A stale list could have the predecessor of a member that was replaced under the same
-        // name.
+        // If a member was replaced by one with the same name, a stale list could give the old ID.
         let is_linearizable = true;
         resolve_name(
             &self.client.member_list(is_linearizable).await?.members,
@@ -76,14 +76,14 @@ impl Session {
             Err(error) => return Err(error),
         };
 
-        let is_id = members.iter().any(|member| member.id == id);
-        let is_name = ids_with_name(&members, name)
+        let matches_id = members.iter().any(|member| member.id == id);
+        let matches_name_of_other = ids_with_name(&members, name)
             .iter()
             .any(|other| *other != id);
-        if is_id && is_name {
+        if matches_id && matches_name_of_other {
             errln!("note: {name:?} is read as an ID, although another member has that name");
         }
-        Ok(is_id || !is_name)
+        Ok(matches_id || !matches_name_of_other)
     }
 }
 

@@ -30,7 +30,10 @@ not.";
 
 /// How many times an endpoint is asked for its member ID, to detect a load balancer. A balancer
 /// distributes requests in turn, but requests of other clients come in between.
-const IDENTITY_CHECKS: usize = 8;
+const BALANCER_DETECTION_REQUESTS: usize = 8;
+
+/// Stands in for the ID in a [`MemberCommand`] until the member's name has been resolved.
+const PLACEHOLDER_ID: u64 = 0;
 
 /// The characters that end a name in `ETCD_INITIAL_CLUSTER`.
 const NAME_DELIMITERS: [char; 2] = [',', '='];
@@ -74,12 +77,12 @@ pub enum MemberCommand {
     },
 }
 
-/// [`MemberCommand`], which is released and cannot grow, with names in place of IDs and the flag of
-/// `member list`.
+/// Extends the public [`MemberCommand`], which cannot change, with member names as arguments and
+/// with `member list --consistency`.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberAction {
     pub(crate) command: MemberCommand,
-    /// Takes the place of the ID in `command`, which is then 0.
+    /// The member, if it was selected by name. The ID in `command` is then [`PLACEHOLDER_ID`].
     pub(crate) name: Option<String>,
     pub(crate) consistency: Consistency,
 }
@@ -120,11 +123,12 @@ fn accept_name(id: Arg) -> Arg {
         .help("Name or hexadecimal ID of the member")
 }
 
-/// Parses a member's ID. A name gives 0, and is read separately by [`member_name_arg`].
+/// Parses a member's ID. A name gives [`PLACEHOLDER_ID`], and is read separately by
+/// [`member_name_arg`].
 fn parse_id_or_placeholder(text: &str) -> Result<u64, &'static str> {
     match MemberRef::parse(text)? {
         MemberRef::Number(id) => Ok(id),
-        MemberRef::Text(_) => Ok(0),
+        MemberRef::Text(_) => Ok(PLACEHOLDER_ID),
     }
 }
 
@@ -176,7 +180,7 @@ pub(super) fn parse_member(text: &str) -> Result<u64, String> {
 impl Session {
     pub(super) async fn run_member_command(&self, action: &MemberAction) -> CommandResult {
         let mut resolved = action.clone();
-        let target = match &mut resolved.command {
+        let id_in_command = match &mut resolved.command {
             MemberCommand::List | MemberCommand::Add { .. } => {
                 return self.send_member_request(action).await;
             }
@@ -188,17 +192,17 @@ impl Session {
         let member = action
             .name
             .clone()
-            .map_or(MemberRef::Number(*target), MemberRef::Text);
+            .map_or(MemberRef::Number(*id_in_command), MemberRef::Text);
         let id = self.resolve_member_id(&member).await?;
-        *target = id;
+        *id_in_command = id;
 
         let outcome = self.send_member_request(&resolved).await;
-        self.with_member_hint(id, outcome).await
+        self.add_decimal_member_id_hint(id, outcome).await
     }
 
     /// Adds a hint to a failure if no member has this hexadecimal ID, but one has the same digits
     /// as a decimal ID. The command is never applied to that member instead.
-    async fn with_member_hint<T>(
+    async fn add_decimal_member_id_hint<T>(
         &self,
         id: u64,
         mut outcome: Result<T, Failure>,
@@ -313,10 +317,10 @@ impl Session {
             ));
         }
 
-        if settings::clean(name) != name {
+        let trimmed_name = settings::clean(name);
+        if trimmed_name != name {
             errln!(
-                "warning: a node removes the spaces and quotes around its name, so this one will be called {:?}",
-                settings::clean(name)
+                "warning: a node removes the spaces and quotes around its name, so this one will be called {trimmed_name:?}"
             );
         }
 
@@ -355,7 +359,7 @@ impl Session {
 
     pub(super) async fn move_leader(&self, id: u64) -> CommandResult {
         let (old_leader, response) = self
-            .with_member_hint(id, self.transfer_leadership(id).await)
+            .add_decimal_member_id_hint(id, self.transfer_leadership(id).await)
             .await?;
 
         let formats = OutputFormats::new(
@@ -375,7 +379,8 @@ impl Session {
     /// of Quorate. Also returns the old leader.
     async fn transfer_leadership(&self, id: u64) -> Result<(u64, MoveLeaderResponse), Failure> {
         let mut last_error = None;
-        // `make_leader` below has no response, so one is built from the last status, if any.
+        // The result for the fallback below, whose call has no response. It is built from the last
+        // status that was received.
         let mut fallback_result = None;
         for endpoint in &self.endpoints {
             let status = match self.client.status(endpoint).await {
@@ -388,9 +393,9 @@ impl Session {
 
             let leader = status.leader;
             let header = status.header;
-            let member = header.as_ref().map_or(0, |header| header.member_id);
+            let responder_id = header.as_ref().map_or(0, |header| header.member_id);
             fallback_result = Some((leader, MoveLeaderResponse { header }));
-            if member != leader {
+            if responder_id != leader {
                 continue;
             }
 
@@ -403,8 +408,8 @@ impl Session {
             break;
         }
 
-        // With `make_leader`, each member of Quorate can pass the request on to the leader. etcd
-        // lacks that call, and already rejects `cluster`.
+        // Fall back to Quorate's `make_leader`, which any member forwards to the leader. etcd lacks
+        // that call. It also rejects the request for the cluster's status, and so skips this block.
         if let Some(fallback_result) = fallback_result
             && let Ok(cluster) = self.client.cluster().await
         {
@@ -479,7 +484,7 @@ impl Session {
     /// Whether more than one member responds at an endpoint.
     async fn is_balancer(&self, endpoint: &str) -> bool {
         let mut first_member = None;
-        for _ in 0..IDENTITY_CHECKS {
+        for _ in 0..BALANCER_DETECTION_REQUESTS {
             // Members that do not respond now will be reported when they are defragmented.
             let Ok(status) = self.client.status(endpoint).await else {
                 return false;
@@ -501,18 +506,18 @@ impl Session {
 
         let all_members = 0;
         let all_types = 0;
-        let active = self
+        let active_alarms = self
             .client
             .alarm(alarm_request(AlarmAction::Get, all_members, all_types))
             .await?;
         let response = match command {
-            AlarmCommand::List => active,
+            AlarmCommand::List => active_alarms,
             AlarmCommand::Disarm => {
                 let mut response = AlarmResponse {
-                    header: active.header,
+                    header: active_alarms.header,
                     alarms: vec![],
                 };
-                for alarm in active.alarms {
+                for alarm in active_alarms.alarms {
                     let request =
                         alarm_request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm);
                     response
@@ -588,7 +593,7 @@ fn membership_change_formats<'a>(
 
 /// The settings with which to start the new member, as environment variables.
 fn startup_variables(name: &str, added: &Member, members: &[Member]) -> String {
-    let mut cluster = Vec::new();
+    let mut initial_cluster = Vec::new();
     for member in members {
         let name = match &member.name {
             _ if member.id == added.id => name.to_owned(),
@@ -597,12 +602,12 @@ fn startup_variables(name: &str, added: &Member, members: &[Member]) -> String {
             name if name.contains(NAME_DELIMITERS) => text::format_id(member.id),
             name => name.clone(),
         };
-        cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
+        initial_cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
     }
 
     [
         format_variable("ETCD_NAME", name),
-        format_variable("ETCD_INITIAL_CLUSTER", &cluster.join(",")),
+        format_variable("ETCD_INITIAL_CLUSTER", &initial_cluster.join(",")),
         format_variable(
             "ETCD_INITIAL_ADVERTISE_PEER_URLS",
             &added.peer_ur_ls.join(","),
@@ -612,10 +617,12 @@ fn startup_variables(name: &str, added: &Member, members: &[Member]) -> String {
     .concat()
 }
 
-/// A line that sets a variable: in double quotes as in etcdctl, unless a shell would change the
-/// value there.
+/// A line that sets a variable: in double quotes as in etcdctl, unless the value needs stricter
+/// quoting.
 fn format_variable(name: &str, value: &str) -> String {
-    if value.contains(|c| shell::is_hidden(c) || "\"$`\\!".contains(c)) {
+    let is_special_in_double_quotes = |c: char| "\"$`\\!".contains(c);
+    // `is_hidden` matches control characters and unusual whitespace.
+    if value.contains(|c| shell::is_hidden(c) || is_special_in_double_quotes(c)) {
         format!("{name}={}\n", shell::word(value))
     } else {
         format!("{name}=\"{value}\"\n")

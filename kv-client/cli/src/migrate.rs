@@ -1,14 +1,12 @@
 //! `migrate`: moves the data of a running etcd into a new cluster, and then its clients, without
 //! stopping them.
 //!
-//! The new cluster is a standby meanwhile. It gets a backup of etcd first, and then every later
-//! write from a watch, each at its own revision. `--cutover` makes etcd reject writes, copies the
-//! last ones, and only then lets the new cluster accept any. So there is never a moment at which
-//! both do.
+//! During the migration, the new cluster is a standby, which rejects the writes of clients. It gets
+//! a backup of etcd first, and then every later write from a watch, each at its own revision.
+//! `--cutover` makes etcd reject writes, copies the last ones, and only then promotes the standby.
+//! The two clusters therefore never accept writes at the same time.
 //!
-//! A standby rejects the writes of clients until it is promoted, and `Standby` is its status.
-//! `Parts` batches records into whole revisions, and `Copied` is one batch of data for the standby.
-//! `Plain` escapes control characters in messages.
+//! Errors and endpoints are printed through `Plain`, which escapes control characters.
 
 mod source;
 
@@ -22,11 +20,14 @@ use indicatif::{ProgressBar, ProgressStyle};
 use kv_backup::BackupError;
 use kv_backup::etcd::{Database, Summary};
 use kv_client::{Client, Code, Config, Error, WatchItem};
-use kv_core::{AuthMetadata, Copied, MetadataEntry, Parts, Record, Revision, StandbyChange};
+use kv_core::{
+    AuthMetadata, Copied as StandbyBatch, MetadataEntry, Parts as RecordBatcher, Record, Revision,
+    StandbyChange,
+};
 use kv_process::{errln, plain::Plain};
 use kv_proto::{cluster::Standby, etcdserverpb::CompactionRequest, internals::ErrorCode};
 
-use self::source::{SourceCluster, event_to_record};
+use self::source::{AuthStatus, SourceCluster, event_to_record};
 use super::{
     Interrupts,
     commands::CommandResult,
@@ -68,11 +69,11 @@ const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for ending a failed cutover.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the progress is shown without a terminal.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the copy is compared with the source while it is followed.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The most responses of a watch whose events are copied together.
-const RESPONSES_MAX: usize = 1024;
+const WATCH_RESPONSES_PER_COPY_MAX: usize = 1024;
 
 /// Runs the command.
 pub(super) async fn run(global: &Global, args: &MigrateArgs) -> CommandResult {
@@ -100,9 +101,9 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> CommandResult {
         Ok::<_, Failure>(migration)
     };
 
-    // Once the cutover has begun, it must end. Signals are ignored then.
+    // Signals interrupt only the copy. A cutover that has begun must run to its end.
     let mut migration = tokio::select! {
-        copied = copying => copied?,
+        result = copying => result?,
         () = interrupts.next() => {
             let hint = "the cutover has not happened; run the same command again to continue";
             return Err(Failure::new(Exit::Other, "interrupted", hint));
@@ -118,8 +119,8 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> CommandResult {
     if args.abandon {
         // Only the latest cutover can promote the new cluster. Beginning one and abandoning it
         // therefore cancels any other that may still be running.
-        let id = migration.begin_cutover().await?;
-        migration.abandon(id).await?;
+        let cutover_id = migration.begin_cutover().await?;
+        migration.abandon(cutover_id).await?;
         print("Clients can write to etcd again.\n")?;
         return Ok(Exit::Ok);
     }
@@ -135,7 +136,7 @@ struct Migration {
     client: Client,
     /// The last known status of the new cluster. Its `source` is `None` unless it is a standby.
     standby: Standby,
-    /// The compacted revision of the source, as far as it was copied.
+    /// The latest compaction of the source that has been applied to the new cluster.
     compacted_revision: i64,
     progress: CopyProgress,
 }
@@ -145,11 +146,12 @@ const NEW_CLUSTER_DOWN_HINT: &str = "start its nodes again, and run this with --
     them ever starts again, and run `etcdctl alarm disarm`";
 
 impl Migration {
-    /// Copies a backup, unless that was done before.
+    /// Connects to both clusters, and checks that the new one is empty or a standby of the source.
+    /// An empty one gets a backup of the source.
     async fn begin(global: &Global, args: &MigrateArgs) -> Result<Migration, Failure> {
         let source = SourceCluster::connect(global, &args.from, args.from_user.as_deref()).await?;
         let mut config = global.config();
-        // The new cluster has no users of its own, but those of etcd once they are copied.
+        // The new cluster will get etcd's users, so etcd's credentials apply to it.
         config.credentials = source.credentials();
         let client = global.connect(config.clone())?;
 
@@ -236,20 +238,20 @@ impl Migration {
         self.copy_users_from_backup(&backup).await?;
 
         errln!("Copying a snapshot of etcd, at revision {revision}");
-        let mut parts = Parts::default();
+        let mut batcher = RecordBatcher::default();
         for record in backup.database.records() {
             let (position, record) = record.map_err(backup_failure)?;
-            if let Some(part) = parts.add(position, record) {
-                self.copy_records(part).await?;
+            if let Some(full_batch) = batcher.add(position, record) {
+                self.copy_records(full_batch).await?;
                 self.progress.show(self.standby.revision, revision);
             }
         }
 
-        self.copy(Copied {
-            records: parts.finish(),
+        self.send_batch(StandbyBatch {
+            records: batcher.finish(),
             revision,
             compacted,
-            ..Copied::default()
+            ..StandbyBatch::default()
         })
         .await
     }
@@ -267,26 +269,30 @@ impl Migration {
         }
 
         let watch = self.source.watch(self.standby.revision + 1).await?;
-        // What has arrived during one request is copied with the next.
-        let mut responses = std::pin::pin!(watch.into_stream().ready_chunks(RESPONSES_MAX));
+        // Events that arrive while one batch is being sent are copied together in the next.
+        let mut responses = std::pin::pin!(
+            watch
+                .into_stream()
+                .ready_chunks(WATCH_RESPONSES_PER_COPY_MAX)
+        );
         let mut poll_timer = tokio::time::interval(POLL_INTERVAL);
 
         loop {
             tokio::select! {
-                ready = responses.next() => {
-                    let ready = ready.ok_or_else(|| {
+                chunk = responses.next() => {
+                    let chunk = chunk.ok_or_else(|| {
                         Failure::new(Exit::Other, "etcd ended the watch", "run the command again to continue")
                     })?;
-                    let copied = self.copy_responses(ready).await;
+                    let copy_result = self.copy_responses(chunk).await;
                     // A cluster that another run has promoted rejects further data.
-                    if copied.is_err() && self.is_promoted().await.unwrap_or(false) {
+                    if copy_result.is_err() && self.check_promoted().await.unwrap_or(false) {
                         return Ok(());
                     }
-                    copied?;
+                    copy_result?;
                 }
                 _ = poll_timer.tick(), if target_revision.is_none() => match self.poll_clusters().await {
-                    Ok(true) => return Ok(()),
-                    Ok(false) => {}
+                    Ok(is_promoted) if is_promoted => return Ok(()),
+                    Ok(_) => {}
                     // Only report the failure, because the next poll may succeed.
                     Err(failure) => errln!("{}", failure.message),
                 },
@@ -300,10 +306,10 @@ impl Migration {
         }
     }
 
-    /// Shows how far the copy is, and copies changed users. Returns whether the new cluster has
-    /// been promoted.
+    /// Copies changed users and compactions, and shows the progress. Returns whether the new
+    /// cluster has been promoted.
     async fn poll_clusters(&mut self) -> Result<bool, Failure> {
-        if self.is_promoted().await? {
+        if self.check_promoted().await? {
             return Ok(true);
         }
 
@@ -346,7 +352,7 @@ impl Migration {
     }
 
     /// Refreshes `self.standby`, and returns whether the new cluster is no longer a standby.
-    async fn is_promoted(&mut self) -> Result<bool, Failure> {
+    async fn check_promoted(&mut self) -> Result<bool, Failure> {
         self.standby = self.client.standby().await.map_err(new_cluster_failure)?;
         Ok(self.standby.source.is_none())
     }
@@ -355,30 +361,32 @@ impl Migration {
         &mut self,
         responses: Vec<Result<WatchItem, Error>>,
     ) -> Result<(), Failure> {
-        let mut parts = Parts::default();
+        let mut batcher = RecordBatcher::default();
         // The position of the last record: `main` is its revision, and `sub` its index in that.
-        let mut last = None;
+        let mut last_position = None;
         for response in responses {
             match response.map_err(watch_failure)? {
                 WatchItem::Events { events, .. } => {
                     for event in events {
-                        let Some((position, record)) = event_to_record(event, last) else {
+                        let Some((position, record)) = event_to_record(event, last_position) else {
                             continue;
                         };
 
-                        // Every revision has an event. If history is compacted at the revision from
-                        // which a watch starts, etcd can leave out a deletion without an error.
-                        let copied_revision =
-                            last.map_or(0, |last| last.main).max(self.standby.revision);
+                        // Every revision has an event, so a gap means that one was lost. If history
+                        // is compacted at the revision from which a watch starts, etcd can leave
+                        // out a deletion without an error.
+                        let copied_revision = last_position
+                            .map_or(0, |last| last.main)
+                            .max(self.standby.revision);
                         if position.main > copied_revision + 1 {
                             return Err(watch_failure(Error::Compacted {
                                 revision: position.main,
                             }));
                         }
 
-                        last = Some(position);
-                        if let Some(part) = parts.add(position, record) {
-                            self.copy_records(part).await?;
+                        last_position = Some(position);
+                        if let Some(full_batch) = batcher.add(position, record) {
+                            self.copy_records(full_batch).await?;
                         }
                     }
                 }
@@ -392,7 +400,7 @@ impl Migration {
             }
         }
 
-        let records = parts.finish();
+        let records = batcher.finish();
         if records.is_empty() {
             return Ok(());
         }
@@ -402,9 +410,9 @@ impl Migration {
     /// Copies the TTLs of leases, which a watch does not report.
     async fn copy_leases(&mut self) -> Result<(), Failure> {
         let leases = Some(self.source.lease_ttls().await?);
-        self.copy(Copied {
+        self.send_batch(StandbyBatch {
             leases,
-            ..Copied::default()
+            ..StandbyBatch::default()
         })
         .await
     }
@@ -419,20 +427,20 @@ impl Migration {
 
             let backup = SourceBackup::download(&self.source).await?;
             self.copy_users_from_backup(&backup).await?;
-            // This etcd offers no way to verify the copy, so one attempt must do.
+            // etcd before 3.5 offers no way to verify the copy, so it is made only once.
             if is_same.is_none() {
                 return Ok(());
             }
 
-            // The member that sent the backup may be behind.
+            // Compare again, because the member that sent the backup may lag.
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     async fn copy_users_from_backup(&mut self, backup: &SourceBackup) -> Result<(), Failure> {
-        self.copy(Copied {
+        self.send_batch(StandbyBatch {
             auth: Some(backup.auth_metadata()?),
-            ..Copied::default()
+            ..StandbyBatch::default()
         })
         .await?;
 
@@ -443,13 +451,18 @@ impl Migration {
     }
 
     /// Whether users, roles and settings are the same in both clusters. `None` for etcd before 3.5,
-    /// which does not tell.
+    /// which does not report its authentication status.
     async fn has_same_users(&self) -> Result<Option<bool>, Failure> {
-        let copied = (self.standby.auth_enabled, self.standby.auth_revision);
-        Ok(self.source.auth_status().await?.map(|auth| auth == copied))
+        let standby_status = AuthStatus {
+            is_enabled: self.standby.auth_enabled,
+            revision: self.standby.auth_revision,
+        };
+        let source_status = self.source.auth_status().await?;
+        Ok(source_status.map(|status| status == standby_status))
     }
 
-    /// Moves the clients: at every moment, at most one of the clusters accepts writes.
+    /// Stops writes to etcd, copies the last ones, and promotes the new cluster. After a failure,
+    /// it lets etcd accept writes again.
     async fn cutover(&mut self) -> CommandResult {
         errln!(
             "Moving. If this is interrupted, etcd rejects writes until you run the same command again."
@@ -457,8 +470,8 @@ impl Migration {
 
         let id = self.begin_cutover().await?;
         let started = Instant::now();
-        let copied = tokio::time::timeout(LAST_WRITES_TIMEOUT, self.copy_last_writes()).await;
-        let result = match copied.unwrap_or_else(|_| Err(cutover_timeout_failure())) {
+        let copy_result = tokio::time::timeout(LAST_WRITES_TIMEOUT, self.copy_last_writes()).await;
+        let result = match copy_result.unwrap_or_else(|_| Err(cutover_timeout_failure())) {
             Ok(last_revision) => self
                 .promote(id, last_revision)
                 .await
@@ -517,8 +530,7 @@ impl Migration {
                 return Ok(());
             };
 
-            // Whether the cluster was promoted decides, and not the response, which may have been
-            // lost.
+            // The promotion may have succeeded with its response lost, so check the status.
             match self.client.standby().await {
                 Ok(standby) if standby.source.is_none() => return Ok(()),
                 Ok(_) if !is_retryable(&error) => return Err(new_cluster_failure(error)),
@@ -534,7 +546,8 @@ impl Migration {
         }
     }
 
-    /// Makes sure that the standby is not promoted any more, and only then lets etcd accept writes.
+    /// Cancels the cutover with this ID, so that it can no longer promote the standby, and only
+    /// then lets etcd accept writes.
     async fn abandon(&mut self, id: u64) -> Result<(), Failure> {
         let abandoned = tokio::time::timeout(
             ABANDON_TIMEOUT,
@@ -562,19 +575,19 @@ impl Migration {
     }
 
     async fn copy_records(&mut self, records: Vec<(Revision, Record)>) -> Result<(), Failure> {
-        self.copy(Copied {
+        self.send_batch(StandbyBatch {
             records,
-            ..Copied::default()
+            ..StandbyBatch::default()
         })
         .await
     }
 
-    async fn copy(&mut self, copied: Copied) -> Result<(), Failure> {
-        self.send_with_retry(StandbyChange::Copy(copied)).await
+    async fn send_batch(&mut self, batch: StandbyBatch) -> Result<(), Failure> {
+        self.send_with_retry(StandbyChange::Copy(batch)).await
     }
 
-    /// Sends a change until the standby confirms it. All but the promotion have no effect the
-    /// second time.
+    /// Sends a change until the standby confirms it. All changes except the promotion are
+    /// idempotent.
     async fn send_with_retry(&mut self, change: StandbyChange) -> Result<(), Failure> {
         loop {
             match self.send(&change).await {
@@ -655,7 +668,7 @@ fn watch_failure(error: Error) -> Failure {
     }
 }
 
-/// A backup of the source in a file without a name, so that nothing is left of it afterwards.
+/// A backup of the source in an unlinked temporary file, which disappears when it is closed.
 struct SourceBackup {
     database: Database<File>,
     summary: Summary,
@@ -663,10 +676,10 @@ struct SourceBackup {
 
 impl SourceBackup {
     async fn download(source: &SourceCluster) -> Result<SourceBackup, Failure> {
-        let path = std::env::temp_dir();
-        let file = snapshot::create_temp_file(&path).map_err(snapshot::suggest_tmpdir)?;
+        let temp_dir = std::env::temp_dir();
+        let file = snapshot::create_temp_file(&temp_dir).map_err(snapshot::suggest_tmpdir)?;
         source
-            .save_backup(&file, &path)
+            .save_backup(&file, &temp_dir)
             .await
             .map_err(snapshot::suggest_tmpdir)?;
 
@@ -722,7 +735,7 @@ impl CopyProgress {
             "revision {copied_revision}, {} behind etcd",
             (source_revision - copied_revision).max(0)
         );
-        if self.bar.is_hidden() && self.last_printed_at.elapsed() > REPORT_INTERVAL {
+        if self.bar.is_hidden() && self.last_printed_at.elapsed() > PROGRESS_LINE_INTERVAL {
             self.last_printed_at = Instant::now();
             errln!("{text}");
         }

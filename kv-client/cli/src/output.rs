@@ -1,6 +1,7 @@
 //! Responses as lines and as tables.
 //!
-//! `plain` and `Plain` escape control characters. `Notation` prints bytes as text or as hex.
+//! Text from servers passes through `plain` or `Plain`, which escape control characters. Keys and
+//! values are printed in the selected `Notation`: as text, or in hexadecimal with `--hex`.
 
 use std::io::IsTerminal;
 
@@ -35,7 +36,7 @@ pub(super) fn push_kv(out: &mut String, kv: &KeyValue, notation: Notation) {
     out.push('\n');
 }
 
-/// The parts of its response that a range request leaves out.
+/// The flags of a range request that determine how its response is printed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RangeView {
     pub(super) keys_only: bool,
@@ -73,6 +74,7 @@ pub(super) fn raw_values(response: &RangeResponse) -> Vec<u8> {
     out
 }
 
+/// Like [`raw_values`], but with each value encoded so that a terminal can show it.
 pub(super) fn readable_values(response: &RangeResponse, notation: Notation) -> String {
     response
         .kvs
@@ -166,7 +168,7 @@ fn format_response_op(op: &ResponseOp, view: RangeView, notation: Notation) -> S
 #[error("{}", Plain(.0))]
 pub(super) struct NoResponse(pub(super) String);
 
-/// The response of one endpoint, or why there is none.
+/// The name of an endpoint, with its response or the reason why there is none.
 pub(super) type EndpointStatus<'a> = (&'a str, Result<&'a StatusResponse, NoResponse>);
 
 pub(super) fn status_table(statuses: &[EndpointStatus<'_>]) -> String {
@@ -191,10 +193,10 @@ fn status_cells(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) 
     let response = match response {
         Ok(response) => response,
         Err(error) => {
-            // Only the first and the last column, ENDPOINT and ERRORS, are filled.
             let mut cells: [String; 10] = std::array::from_fn(|_| String::new());
-            cells[0] = plain(endpoint);
-            cells[9] = error.to_string();
+            let [endpoint_cell, .., errors_cell] = &mut cells;
+            *endpoint_cell = plain(endpoint);
+            *errors_cell = error.to_string();
             return cells;
         }
     };
@@ -203,6 +205,7 @@ fn status_cells(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) 
         .header
         .as_ref()
         .map_or(0, |header| header.member_id);
+    let is_leader = response.leader == id && id != 0;
     let mut errors = response.errors.clone();
     if response.leader == 0 && errors.is_empty() {
         errors.push("no leader".to_owned());
@@ -213,7 +216,7 @@ fn status_cells(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) 
         text::format_id(id),
         response.version.clone(),
         text::format_size(response.db_size.cast_unsigned()),
-        (response.leader == id && id != 0).to_string(),
+        is_leader.to_string(),
         response.is_learner.to_string(),
         response.raft_term.to_string(),
         response.raft_index.to_string(),
@@ -223,9 +226,9 @@ fn status_cells(endpoint: &str, response: &Result<&StatusResponse, NoResponse>) 
     .map(plain)
 }
 
-/// A member that has never been started has no name yet.
 fn member_cells(members: &[Member]) -> impl Iterator<Item = [String; 6]> {
     members.iter().map(|member| {
+        // A member that has never been started has no name yet.
         let status = if member.name.is_empty() {
             "unstarted"
         } else {
@@ -270,10 +273,10 @@ pub(crate) fn print(out: impl AsRef<[u8]>) -> Result<(), Failure> {
     // Keys and values can contain Unicode controls that change the direction of the text around
     // them. For a terminal, `plain::json` replaces these with `\u` escapes, in any output format.
     // Programs get the exact bytes.
-    let text = str::from_utf8(out.as_ref())
+    let text_to_escape = str::from_utf8(out.as_ref())
         .ok()
         .filter(|text| !text.is_ascii() && std::io::stdout().is_terminal());
-    let escaped = text.map(kv_process::plain::json);
+    let escaped = text_to_escape.map(kv_process::plain::json);
     let bytes = escaped.as_ref().map_or(out.as_ref(), String::as_bytes);
 
     kv_process::output::print(bytes).map_err(|error| {

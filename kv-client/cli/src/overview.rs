@@ -1,9 +1,9 @@
 //! `status`: the whole cluster in one table, and what to do about its problems.
 //!
-//! One node supplies the report, with a `Finding` for each problem. Its `Copies` describe the
-//! archive (the continuous backup) and the standby (replication between clusters). Meanwhile, an
-//! `EndpointSurvey` asks every endpoint, to find those that are unusable or belong to another
-//! cluster. The `plain` functions escape control characters for the terminal.
+//! One node supplies the report, which has a `Finding` for each problem, and the state of the
+//! archive and the standby in `Copies`. Meanwhile, an `EndpointSurvey` asks every endpoint, to find
+//! those that are unusable or belong to another cluster. All text from servers passes through the
+//! `plain` module, which escapes control characters.
 
 mod identity;
 mod survey;
@@ -11,7 +11,9 @@ mod survey;
 use kv_client::Error;
 use kv_client::internals::{ClusterReport, cluster_report};
 use kv_process::{errln, plain};
-use kv_proto::cluster::{Cluster, Member, Node, Problem, duration, health};
+use kv_proto::cluster::{
+    Cluster, Member, Node, Problem, duration as format_duration, health as health_label,
+};
 use kv_proto::copies::{Archive, Copies, Standby};
 use kv_proto::diagnosis::Finding;
 use serde_json::json;
@@ -29,20 +31,24 @@ use super::{
 
 /// What to do if a user gets no response: the login may be the reason.
 const LOGIN_FAILURE_HINT: &str = "http://NODE:2379/readyz needs no login, and says what is wrong with a node; its log has the findings";
-/// Without a response for this long, the figures of a member are old.
+/// A member's statistics count as stale once they are older than this.
 pub(super) const STALE_AFTER_MS: u64 = 3_000;
 
-/// The exit codes of `--check`, which are those of monitoring plugins.
-const WARNING: Exit = Exit::Program(1);
-const CRITICAL: Exit = Exit::Program(2);
+/// The exit codes of `--check`, which follow the convention of Nagios plugins.
+const EXIT_WARNING: Exit = Exit::Program(1);
+const EXIT_CRITICAL: Exit = Exit::Program(2);
 
 impl Session {
-    pub(super) async fn show_overview(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
+    pub(super) async fn show_overview(
+        &self,
+        args: EndpointArgs,
+        has_check_flag: bool,
+    ) -> CommandResult {
         // The report does not support etcdctl's own formats, so each endpoint's status is printed
         // instead.
         if matches!(self.write_out, Some(WriteOut::Fields | WriteOut::Protobuf)) {
             let hint = "use -w table, simple or json";
-            return if is_check {
+            return if has_check_flag {
                 Err(Failure::usage(
                     "--check does not support this output format",
                     hint,
@@ -52,14 +58,18 @@ impl Session {
             };
         }
 
-        let outcome = Box::pin(self.diagnose(args, is_check)).await;
+        let outcome = Box::pin(self.diagnose(args, has_check_flag)).await;
         outcome.map_err(|failure| Failure {
-            exit: if is_check { CRITICAL } else { failure.exit },
+            exit: if has_check_flag {
+                EXIT_CRITICAL
+            } else {
+                failure.exit
+            },
             ..failure
         })
     }
 
-    async fn diagnose(&self, args: EndpointArgs, is_check: bool) -> CommandResult {
+    async fn diagnose(&self, args: EndpointArgs, has_check_flag: bool) -> CommandResult {
         // This client can log in without a leader.
         let client = self.status_client()?;
         let (report, survey) = tokio::join!(cluster_report(&client), EndpointSurvey::start(self));
@@ -69,22 +79,22 @@ impl Session {
             Err(Error::Rejected {
                 code: Code::Unimplemented,
                 ..
-            }) => self.show_endpoints(args, is_check, survey).await?,
+            }) => self.show_endpoints(args, has_check_flag, survey).await?,
             Err(error) => return Err(self.failure_with_login_hint(error)),
         };
 
-        Ok(if is_check { check_exit } else { Exit::Ok })
+        Ok(if has_check_flag { check_exit } else { Exit::Ok })
     }
 
     /// For servers without a report, such as etcd. Returns the exit code for `--check`.
     async fn show_endpoints(
         &self,
         args: EndpointArgs,
-        is_check: bool,
+        has_check_flag: bool,
         survey: EndpointSurvey<'_>,
     ) -> CommandResult {
         // Unlike its status, an endpoint's health includes the alarms.
-        let outcome = if is_check {
+        let outcome = if has_check_flag {
             self.health(args).await
         } else {
             self.status(args, WriteOut::Table).await
@@ -97,7 +107,7 @@ impl Session {
             return outcome;
         };
         errln!("{}", format_finding(&finding).trim());
-        outcome.and(Ok(CRITICAL))
+        outcome.and(Ok(EXIT_CRITICAL))
     }
 
     /// Prints the report, and returns the exit code for `--check`.
@@ -116,11 +126,11 @@ impl Session {
         let is_forked = findings
             .iter()
             .any(|finding| finding.code == "history-forked");
-        let looks_healthy = check_exit_code(&cluster, findings.iter()) == Exit::Ok;
-        let faults = survey.finish(looks_healthy).await;
+        let looks_healthy = exit_code_for_check(&cluster, findings.iter()) == Exit::Ok;
+        let endpoint_faults = survey.finish(looks_healthy).await;
 
         // The finding about a fork names both sides already, and has the exact steps.
-        if let Some(finding) = faults.multiple_clusters
+        if let Some(finding) = endpoint_faults.multiple_clusters
             && !is_forked
         {
             if format == WriteOut::Simple {
@@ -133,23 +143,26 @@ impl Session {
             findings.insert(0, finding);
         }
 
-        let unusable = unexplained_endpoint_findings(&cluster, faults.unusable);
-        let check_exit = check_exit_code(&cluster, findings.iter().chain(&unusable));
+        let endpoint_findings = unexplained_endpoint_findings(&cluster, endpoint_faults.unusable);
+        let check_exit = exit_code_for_check(&cluster, findings.iter().chain(&endpoint_findings));
         match format {
             WriteOut::Json => print(plain::json(&format_json(&cluster, &copies, &findings)))?,
             WriteOut::Simple => print(format_member_lines(&escape_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
-                findings.extend(unusable);
+                findings.extend(endpoint_findings);
                 // Suggested commands get this client's connection flags, which the node cannot
                 // know.
-                let pasteable = self.hint_builder();
+                let hint_builder = self.hint_builder();
                 for command in findings
                     .iter_mut()
                     .filter_map(|finding| finding.problem.command.as_mut())
                 {
-                    *command = pasteable.complete_remedy(command);
+                    *command = hint_builder.complete_remedy(command);
                 }
-                print(format_report(&escape_report(&cluster), &findings) + &format_copies(&copies))?
+                print(
+                    format_report(&escape_report(&cluster), &findings)
+                        + &format_archive_and_standby(&copies),
+                )?
             }
         }
 
@@ -176,25 +189,25 @@ impl Session {
     }
 }
 
-/// The findings about failed endpoints, except for those of members that do not respond. Such a
-/// member has a finding already.
+/// The findings about unusable endpoints, except for the endpoints of silent members: those that do
+/// not respond to their peers. Such a member has a finding already.
 fn unexplained_endpoint_findings(
     cluster: &Cluster,
     unusable: Vec<(String, Finding)>,
 ) -> Vec<Finding> {
-    let silent = cluster
+    let silent_members = cluster
         .members
         .iter()
         .filter(|member| member.health == "silent");
-    let explained: Vec<String> = silent
+    let silent_addresses: Vec<String> = silent_members
         .flat_map(|member| &member.client_urls)
         .map(|url| normalize_address(url))
         .collect();
 
-    let others = unusable
+    let unexplained = unusable
         .into_iter()
-        .filter(|(endpoint, _)| !explained.contains(&normalize_address(endpoint)));
-    others.map(|(_, finding)| finding).collect()
+        .filter(|(endpoint, _)| !silent_addresses.contains(&normalize_address(endpoint)));
+    unexplained.map(|(_, finding)| finding).collect()
 }
 
 /// The host and port of an endpoint, in a form that can be compared.
@@ -209,29 +222,29 @@ fn normalize_address(endpoint: &str) -> String {
 
 /// The exit code of `--check` for a cluster with a leader. A member can be unhealthy for some
 /// seconds before there is a finding.
-fn check_exit_code<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) -> Exit {
+fn exit_code_for_check<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) -> Exit {
     // An application at its own quota does not affect the others.
     let severities: Vec<&str> = findings
         .filter(|finding| finding.code != "prefix-quota")
         .map(|finding| &*finding.problem.severity)
         .collect();
-    if severities.contains(&"error")
-        || cluster
-            .failure_tolerance
-            .is_some_and(|tolerance| tolerance < 0)
-    {
-        return CRITICAL;
+    // The failure tolerance is the number of further voters that the cluster can lose.
+    let lacks_working_quorum = cluster
+        .failure_tolerance
+        .is_some_and(|tolerance| tolerance < 0);
+    if severities.contains(&"error") || lacks_working_quorum {
+        return EXIT_CRITICAL;
     }
 
-    let are_healthy = cluster
+    let are_all_healthy = cluster
         .members
         .iter()
         .all(|member| member.health == "healthy");
     // The failure tolerance is `None` if the leader has not reported, which is a warning.
-    if severities.is_empty() && are_healthy && cluster.failure_tolerance.is_some() {
+    if severities.is_empty() && are_all_healthy && cluster.failure_tolerance.is_some() {
         Exit::Ok
     } else {
-        WARNING
+        EXIT_WARNING
     }
 }
 
@@ -248,14 +261,14 @@ fn format_json(cluster: &Cluster, copies: &Copies, findings: &[Finding]) -> Stri
 }
 
 /// A line each for the archive and the standby, if there are any.
-fn format_copies(copies: &Copies) -> String {
-    let copies = [
+fn format_archive_and_standby(copies: &Copies) -> String {
+    let descriptions = [
         ("Archive", copies.archive.as_ref().map(Archive::in_words)),
         ("Standby", copies.standby.as_ref().map(Standby::in_words)),
     ];
 
     let mut lines = String::new();
-    for (title, text) in copies {
+    for (title, text) in descriptions {
         if let Some(text) = text {
             lines += &format!("{title}: {}\n", plain::Plain(text));
         }
@@ -296,6 +309,7 @@ fn cluster_size_note(cluster: &Cluster) -> Option<String> {
         return None;
     }
 
+    // `Member::next` describes the change that autopilot plans for the member.
     let mut learners = cluster
         .members
         .iter()
@@ -359,7 +373,8 @@ fn format_member_lines(cluster: &Cluster) -> String {
         .collect()
 }
 
-/// `Reads and writes work. 3 voters: can lose 1 node; n2 leads in term 5`
+/// The first line of the report, such as
+/// `Reads and writes work. 3 voters: can lose 1 node; n2 leads in term 5`.
 pub(super) fn headline(cluster: &Cluster) -> String {
     let leader = cluster
         .members
@@ -380,17 +395,19 @@ pub(super) fn member_name(member: &Member) -> &str {
     }
 }
 
-/// `unreachable for 34 s`
+/// A member's health, such as `unreachable for 34 s`.
 fn format_health(member: &Member) -> String {
-    let health = health(&member.health);
+    let health = health_label(&member.health);
     match member.silent_for_ms {
-        Some(ms) if member.silent_for_at_least => format!("{health} for over {}", duration(ms)),
-        Some(ms) => format!("{health} for {}", duration(ms)),
+        Some(ms) if member.silent_for_at_least => {
+            format!("{health} for over {}", format_duration(ms))
+        }
+        Some(ms) => format!("{health} for {}", format_duration(ms)),
         None => health,
     }
 }
 
-/// What a member says about itself, unless that is old.
+/// The status that a member has reported about itself, unless it is stale.
 pub(super) fn fresh_node_status(member: &Member) -> Option<&Node> {
     let is_stale =
         member.health == "silent" || member.age_ms.is_some_and(|age| age > STALE_AFTER_MS);
@@ -407,7 +424,7 @@ fn member_cells(member: &Member) -> [String; 8] {
         member.lag.map_or_else(String::new, |lag| lag.to_string()),
         node_cell(|node| node.keys.to_string()),
         node_cell(|node| crate::text::format_binary_size(node.db_bytes)),
-        node_cell(|node| duration(node.uptime_ms)),
+        node_cell(|node| format_duration(node.uptime_ms)),
         node_cell(|node| node.version.clone()),
     ]
 }
@@ -463,12 +480,12 @@ pub(super) mod tests {
 
     /// Two members respond, and a third one does not.
     pub(crate) fn sample_cluster() -> Cluster {
-        let member = |id: &str, role: &str, last| Member {
+        let member = |id: &str, role: &str, last_index| Member {
             id: id.to_owned(),
             name: format!("n{id}"),
             role: role.to_owned(),
             health: "healthy".to_owned(),
-            lag: Some(100 - last),
+            lag: Some(100 - last_index),
             round_trip_us: Some(210).filter(|_| role != "leader"),
             node: Some(Node {
                 version: "0.1.0".to_owned(),
@@ -477,7 +494,7 @@ pub(super) mod tests {
                 db_bytes: 5 << 20,
                 memory_bytes: Some(40 << 20),
                 log: Log {
-                    last,
+                    last: last_index,
                     ..Log::default()
                 },
                 ..Node::default()
@@ -544,9 +561,10 @@ pub(super) mod tests {
             for (finding, severity) in findings.iter_mut().zip(severities) {
                 finding.problem.severity = (*severity).to_owned();
             }
-            check_exit_code(&cluster, findings.iter()).code()
+            exit_code_for_check(&cluster, findings.iter()).code()
         };
 
+        // The first two members of the sample are healthy, and the third is silent.
         assert_eq!(exit_code(2, Some(0), &[]), 0);
         assert_eq!(exit_code(2, Some(0), &["warning"]), 1);
         assert_eq!(exit_code(3, Some(0), &[]), 1, "a member is silent");

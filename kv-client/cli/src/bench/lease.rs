@@ -21,6 +21,9 @@ use kv_client::Client;
 use kv_client::internals::Auth;
 use kv_client::internals::{Channel, Connection};
 
+/// In a grant request, lets the server choose the ID of the lease.
+pub(super) const SERVER_CHOSEN_LEASE_ID: i64 = 0;
+
 /// One client, with its leases and results.
 struct Worker {
     connection: Arc<Connection>,
@@ -55,7 +58,7 @@ impl SharedState {
 
     /// Counts another operation of this phase. Returns false if all `total` have been started, or
     /// after Ctrl-C.
-    fn claim_next(&self, total: u64) -> bool {
+    fn try_start_op(&self, total: u64) -> bool {
         self.started_ops.fetch_add(1, Ordering::Relaxed) < total
             && !self.is_interrupted.load(Ordering::Relaxed)
     }
@@ -164,7 +167,7 @@ where
     (started.elapsed(), finished)
 }
 
-/// Revokes a lease through whichever server works, unless it is gone already.
+/// Revokes a lease through any available endpoint. A lease that no longer exists is not an error.
 pub(super) async fn revoke_with_failover(client: &Client, id: i64, results: &mut LoadResults) {
     if let Err(error) = Box::pin(client.lease_revoke(id)).await
         && rejection_code(&error) != Some(ErrorCode::LeaseNotFound)
@@ -184,10 +187,10 @@ fn take_latencies(workers: &mut [Worker]) -> Latencies {
 
 impl Worker {
     async fn grant(mut self) -> Worker {
-        while self.shared.claim_next(self.shared.total_grants) {
+        while self.shared.try_start_op(self.shared.total_grants) {
             let request = LeaseGrantRequest {
                 ttl: self.shared.ttl_s,
-                id: 0,
+                id: SERVER_CHOSEN_LEASE_ID,
             };
 
             let started = Instant::now();
@@ -212,9 +215,9 @@ impl Worker {
         // Queue the first request in advance. Opening the stream waits for the response headers,
         // which etcd sends only with its first response.
         let (mut requests, request_stream) = mpsc::channel(1);
-        let first = self.lease_ids[0];
+        let first_id = self.lease_ids[0];
         if requests
-            .try_send(LeaseKeepAliveRequest { id: first })
+            .try_send(LeaseKeepAliveRequest { id: first_id })
             .is_err()
         {
             return self;
@@ -236,7 +239,7 @@ impl Worker {
         };
 
         let mut renewals = 0;
-        while self.shared.claim_next(self.shared.total_renewals) {
+        while self.shared.try_start_op(self.shared.total_renewals) {
             // The first request was queued before the stream was opened.
             if renewals > 0 {
                 let id = self.lease_ids[renewals % self.lease_ids.len()];
@@ -264,8 +267,8 @@ impl Worker {
         self
     }
 
-    /// Revokes all leases of the worker. It does not use `claim_next`, so that it also cleans up
-    /// after Ctrl-C.
+    /// Revokes all leases of the worker. It does not use `try_start_op`, so that it also cleans
+    /// up after Ctrl-C.
     async fn revoke(mut self) -> Worker {
         for id in std::mem::take(&mut self.lease_ids) {
             self.shared.started_ops.fetch_add(1, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! One client of a load: sends requests one after another on one connection, and records their
-//! latency.
+//! One client of a benchmark load. It sends requests one after another on one connection, and
+//! records their latency.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use kv_client::internals::{Failure, FailureKind};
 /// The largest latency that a histogram can hold, in microseconds. Larger ones count as this.
 const LATENCY_US_MAX: u64 = 600_000_000;
 /// With two significant digits, a histogram takes about 20 kB, so that those of a thousand clients
-/// stay in the cache.
+/// stay in the CPU cache.
 const HISTOGRAM_DIGITS: u8 = 2;
 /// How many kinds of errors are counted separately.
 const ERROR_KINDS_MAX: usize = 32;
@@ -35,6 +35,8 @@ pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Size of the random buffer from which all values are cut.
 const PAYLOAD_BYTES: usize = 1 << 20;
+/// In a comparison, the revision of a key that does not exist.
+const ABSENT_REVISION: i64 = 0;
 
 /// The requests to send. Shared by all clients.
 pub(super) struct LoadPlan {
@@ -43,7 +45,6 @@ pub(super) struct LoadPlan {
     pub(super) serializable: bool,
     pub(super) keys: KeyGenerator,
     pub(super) values: ValueGenerator,
-    /// The timeout of a request.
     pub(super) request_timeout: Duration,
     pub(super) pacer: Pacer,
     pub(super) order: KeyOrder,
@@ -52,10 +53,9 @@ pub(super) struct LoadPlan {
 }
 
 impl LoadPlan {
-    /// Whether the load fills the store. Then every key must be written, and a single error ends
-    /// it.
+    /// Whether the load writes every key once, as `--fill` does. A single error ends such a load.
     fn is_fill(&self) -> bool {
-        self.write_mode == WriteMode::Put && matches!(self.order, KeyOrder::Sequential(_))
+        self.write_mode == WriteMode::Put && matches!(self.order, KeyOrder::Sequential { .. })
     }
 }
 
@@ -74,8 +74,10 @@ pub(super) enum WriteMode {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum KeyOrder {
     Random,
-    /// Each key once, starting with this number.
-    Sequential(u64),
+    /// Each key once, in ascending order.
+    Sequential {
+        first_number: u64,
+    },
 }
 
 /// The keys of a load: the prefix, then a number with leading zeros.
@@ -113,8 +115,8 @@ impl KeyGenerator {
         key.into()
     }
 
-    /// The key ranges that cover `count` numbers, starting with `first`. They are as narrow as
-    /// possible, because they are deleted, and real data can have the same prefix.
+    /// The half-open key ranges that cover `count` numbers, starting with `first`. They are as
+    /// narrow as possible, because they are deleted, and real data can have the same prefix.
     pub(super) fn ranges(&self, first: u64, count: u64) -> Vec<(Bytes, Bytes)> {
         let Some(last_offset) = count.checked_sub(1) else {
             return Vec::new();
@@ -211,7 +213,8 @@ impl Pacer {
         self.next_number.load(Ordering::Relaxed)
     }
 
-    /// The next request and when it is due, or `None` when the load is over.
+    /// Waits until the next request is due. Returns its number and its scheduled time, or `None`
+    /// when the load is over.
     pub(super) async fn next(&self) -> Option<(u64, Instant)> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let now = Instant::now();
@@ -318,17 +321,17 @@ impl LoadResults {
     }
 }
 
-/// Sends requests until the load is over. `completed` counts all that have ended.
+/// Sends requests until the load is over. `completed` counts both successes and failures.
 pub(super) async fn run_client(
     plan: Arc<LoadPlan>,
     connection: Arc<Connection>,
     completed: Arc<AtomicU64>,
 ) -> LoadResults {
     let mut results = LoadResults::new();
-    while let Some((number, due)) = plan.pacer.next().await {
+    while let Some((number, scheduled_at)) = plan.pacer.next().await {
         let is_write = plan.writes_per_10_000 > rand::random_range(0..10_000);
         let key = plan.keys.key(match plan.order {
-            KeyOrder::Sequential(first) => first + number,
+            KeyOrder::Sequential { first_number } => first_number + number,
             KeyOrder::Random => rand::random_range(0..plan.keys.count),
         });
 
@@ -338,14 +341,14 @@ pub(super) async fn run_client(
         )
         .await
         {
-            Ok(count) => {
+            Ok(key_count) => {
                 let latencies = if is_write {
                     &mut results.writes
                 } else {
                     &mut results.reads
                 };
-                latencies.record(due.elapsed());
-                if count == 0 {
+                latencies.record(scheduled_at.elapsed());
+                if key_count == 0 {
                     results.not_found += 1;
                 }
             }
@@ -392,12 +395,16 @@ async fn send_request(
     };
 
     let result = if is_write {
+        let keys_written = 1;
         match plan.write_mode {
-            WriteMode::Put => kv.put(write).await.map(|_| 1),
-            WriteMode::Create => kv.txn(put_if_unchanged(0, read, write)).await.map(|_| 1),
+            WriteMode::Put => kv.put(write).await.map(|_| keys_written),
+            WriteMode::Create => kv
+                .txn(put_if_unchanged(ABSENT_REVISION, read, write))
+                .await
+                .map(|_| keys_written),
             WriteMode::Update => Box::pin(read_modify_write(kv, read, write))
                 .await
-                .map(|()| 1),
+                .map(|()| keys_written),
         }
     } else {
         kv.range(read)
@@ -420,7 +427,9 @@ async fn read_modify_write(
 ) -> Result<(), Status> {
     loop {
         let kvs = kv.range(read.clone()).await?.into_inner().kvs;
-        let revision = kvs.first().map_or(0, |current| current.mod_revision);
+        let revision = kvs
+            .first()
+            .map_or(ABSENT_REVISION, |current| current.mod_revision);
 
         let txn = TxnRequest {
             failure: Vec::new(),
@@ -433,7 +442,6 @@ async fn read_modify_write(
 }
 
 /// A transaction that writes a key if it was last changed at this revision, and reads it otherwise.
-/// 0 means that it does not exist.
 fn put_if_unchanged(revision: i64, read: RangeRequest, write: PutRequest) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),
@@ -464,8 +472,8 @@ impl RequestError {
         }
     }
 
-    /// The label under which the error is counted: the server's message. Messages of this library
-    /// are not used, because they contain ports and system errors.
+    /// The label under which the error is counted: the server's message. Messages of the client
+    /// library are not used, because they contain varying details such as ports and system errors.
     pub(super) fn kind(&self) -> &str {
         let failure = match self {
             RequestError::TimedOut => return "timeout",
@@ -500,6 +508,8 @@ mod tests {
     use futures::FutureExt;
 
     use super::{KeyGenerator, Pacer, ValueGenerator};
+
+    const NO_DURATION_LIMIT: Option<Duration> = None;
 
     #[test]
     fn keys_have_requested_size() {
@@ -541,7 +551,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pacer_keeps_rate_and_stops_at_total_or_deadline() {
-        let pacer = Pacer::start(3, None, Some(10));
+        let ten_per_second = Some(10);
+        let pacer = Pacer::start(3, NO_DURATION_LIMIT, ten_per_second);
         let mut due = Vec::new();
         while let Some((number, at)) = pacer.next().await {
             due.push((number, at - pacer.started));
@@ -551,7 +562,7 @@ mod tests {
             [0, 1, 2].map(|number| (number, Duration::from_millis(100 * number)))
         );
 
-        let pacer = Pacer::start(u64::MAX, Some(Duration::from_secs(1)), Some(10));
+        let pacer = Pacer::start(u64::MAX, Some(Duration::from_secs(1)), ten_per_second);
         let mut count = 0;
         while pacer.next().await.is_some() {
             count += 1;
@@ -562,7 +573,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stop_ends_the_wait_for_a_distant_request() {
         let one_per_second = Some(1);
-        let pacer = Pacer::start(u64::MAX, None, one_per_second);
+        let pacer = Pacer::start(u64::MAX, NO_DURATION_LIMIT, one_per_second);
         assert!(pacer.next().await.is_some());
 
         let mut waiting = std::pin::pin!(pacer.next());

@@ -12,7 +12,7 @@ use kv_proto::v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::lease::revoke_with_failover;
+use super::lease::{SERVER_CHOSEN_LEASE_ID, revoke_with_failover};
 use super::load::{ERROR_BACKOFF, LoadResults, Pacer, with_timeout};
 use super::report::{BenchReport, summarize_latencies};
 use super::run::{
@@ -21,7 +21,7 @@ use super::run::{
 use crate::{Exit, Failure, Global, WriteOut, parse_duration, print, values::GroupedDigitsParser};
 
 /// A client replaces its lease when half of this time has passed.
-const TTL: Duration = Duration::from_secs(120);
+const LEASE_TTL: Duration = Duration::from_secs(120);
 
 const HELP: &str = "\
 Each client has a lease, takes the lock through the Lock service, and releases it immediately. The latency includes the wait \
@@ -59,11 +59,17 @@ struct LockPlan {
     request_timeout: Duration,
 }
 
+/// One of the clients that compete for the lock.
 struct Contender {
     plan: Arc<LockPlan>,
     connection: Arc<Connection>,
-    /// The ID of the client's lease, and when the grant was requested.
-    lease: Option<(i64, Instant)>,
+    lease: Option<GrantedLease>,
+}
+
+#[derive(Clone, Copy)]
+struct GrantedLease {
+    id: i64,
+    requested_at: Instant,
 }
 
 pub(crate) async fn run(global: &Global, args: &LockBenchArgs) -> Result<Exit, Failure> {
@@ -117,10 +123,10 @@ impl Contender {
         let mut results = LoadResults::new();
         let mut is_interrupted = plan.is_interrupted.subscribe();
 
-        while let Some((_, due)) = plan.pacer.next().await {
+        while let Some((_, scheduled_at)) = plan.pacer.next().await {
             if self
                 .lease
-                .is_some_and(|(_, requested_at)| requested_at.elapsed() > TTL / 2)
+                .is_some_and(|lease| lease.requested_at.elapsed() > LEASE_TTL / 2)
             {
                 self.revoke_lease(&mut results).await;
             }
@@ -136,7 +142,7 @@ impl Contender {
             };
 
             match result {
-                Ok(()) => results.writes.record(due.elapsed()),
+                Ok(()) => results.writes.record(scheduled_at.elapsed()),
                 Err(error) => {
                     error.discard_rejected_token(&plan.auth);
                     results.count_errors(error.kind(), 1);
@@ -167,23 +173,29 @@ impl Contender {
     }
 
     async fn ensure_lease(&mut self) -> Result<i64, internals::Failure> {
-        if let Some((id, _)) = self.lease {
-            return Ok(id);
+        if let Some(lease) = self.lease {
+            return Ok(lease.id);
         }
 
         let requested_at = Instant::now();
-        let ttl = TTL.as_secs().cast_signed();
+        let ttl = LEASE_TTL.as_secs().cast_signed();
         let channel = self.channel().await?;
         let mut leases = LeaseClient::with_origin(channel.clone(), channel.origin);
-        let granted = leases.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
+        let granted = leases
+            .lease_grant(LeaseGrantRequest {
+                ttl,
+                id: SERVER_CHOSEN_LEASE_ID,
+            })
+            .await?;
 
-        self.lease = Some((granted.get_ref().id, requested_at));
-        Ok(granted.get_ref().id)
+        let id = granted.get_ref().id;
+        self.lease = Some(GrantedLease { id, requested_at });
+        Ok(id)
     }
 
     async fn revoke_lease(&mut self, results: &mut LoadResults) {
-        if let Some((id, _)) = self.lease.take() {
-            revoke_with_failover(&self.plan.client, id, results).await;
+        if let Some(lease) = self.lease.take() {
+            revoke_with_failover(&self.plan.client, lease.id, results).await;
         }
     }
 

@@ -22,4 +22,4 @@ pub use args::{
 pub use kube::KubeArgs;
 pub(crate) use kube::run as run_kube;
 pub(crate) use lock::{LockBenchArgs, run as run_lock};
-pub(crate) use run::{Performance, WriteWorkload, run, run_update, run_workload};
+pub(crate) use run::{WorkloadResults, WriteWorkload, run, run_update, run_workload};

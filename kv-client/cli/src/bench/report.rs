@@ -10,9 +10,10 @@ use super::args::BenchArgs;
 use super::load::{Latencies, LoadResults};
 use crate::{WriteOut, new_table};
 
-/// The settings and results of a load. Times are in milliseconds.
+/// The settings and results of a load of single-key reads and writes.
 #[derive(Serialize)]
 pub(super) struct KvReport {
+    /// The name of the subcommand, such as `put`.
     load: &'static str,
     consistency: &'static str,
     clients: u32,
@@ -51,7 +52,7 @@ impl KvReport {
     ) -> KvReport {
         let mut all = results.writes.clone();
         all.merge(&results.reads);
-        let parts: &[(&'static str, &Latencies)] = match load {
+        let latencies_by_row: &[(&'static str, &Latencies)] = match load {
             "mixed" => &[
                 ("put", &results.writes),
                 ("range", &results.reads),
@@ -73,7 +74,7 @@ impl KvReport {
             key_size: args.key_size,
             value_size: args.value_size,
             seconds: elapsed.as_secs_f64(),
-            rows: parts
+            rows: latencies_by_row
                 .iter()
                 .map(|(name, latencies)| summarize_latencies(name, latencies, elapsed))
                 .collect(),
@@ -97,7 +98,7 @@ impl KvReport {
             "{}\n{}{}",
             self.heading(),
             format_table(&self.rows),
-            self.remarks()
+            self.error_summary()
         )
     }
 
@@ -106,7 +107,7 @@ impl KvReport {
             "{}\n{}{}",
             self.heading(),
             format_lines(&self.rows),
-            self.remarks()
+            self.error_summary()
         )
     }
 
@@ -133,7 +134,7 @@ impl KvReport {
         )
     }
 
-    fn remarks(&self) -> String {
+    fn error_summary(&self) -> String {
         let mut out = String::new();
         if self.not_found > 0 {
             let _ = writeln!(
@@ -146,7 +147,7 @@ impl KvReport {
     }
 }
 
-/// The results of a load with several kinds of operations.
+/// The results of the other loads, such as `watch` and `lease`, which have their own settings.
 #[derive(Serialize)]
 pub(super) struct BenchReport {
     load: &'static str,

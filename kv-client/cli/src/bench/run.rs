@@ -29,7 +29,7 @@ pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of concurrent writes while the store is filled.
 const FILL_CLIENTS: u32 = 128;
 
-/// A load of single keys.
+/// A benchmark whose requests each read or write a single key.
 struct KvLoad<'a> {
     name: &'static str,
     args: &'a BenchArgs,
@@ -99,13 +99,14 @@ impl<'a> KvLoad<'a> {
         }))
     }
 
+    /// Writes every key once, before the measurement.
     async fn fill(&self, global: &Global, connections: &[Arc<Connection>]) -> Result<(), Failure> {
         let count = self.args.key_count;
         let puts = KvLoad::write_only("fill", self.args, WriteMode::Put);
         let plan = puts.build_plan(
             global,
             Pacer::start_unthrottled(count),
-            KeyOrder::Sequential(0),
+            KeyOrder::Sequential { first_number: 0 },
         )?;
         let (_, results) = run_clients(
             &plan,
@@ -138,7 +139,10 @@ impl<'a> KvLoad<'a> {
         let is_create = self.write_mode == WriteMode::Create;
         let order = if is_create {
             // Start at a random number, to avoid the keys that earlier runs created.
-            KeyOrder::Sequential(rand::random_range(0..u64::MAX / 2))
+            // The lower half of the range leaves room to count up without overflow.
+            KeyOrder::Sequential {
+                first_number: rand::random_range(0..u64::MAX / 2),
+            }
         } else {
             KeyOrder::Random
         };
@@ -158,8 +162,8 @@ impl<'a> KvLoad<'a> {
         if args.clean {
             // `bench create` writes keys from a random number on. `--fill` and all other loads use
             // the numbers below `--key-count`.
-            if let KeyOrder::Sequential(first) = plan.order {
-                delete_keys(global, &plan.keys, first, plan.pacer.issued_count()).await?;
+            if let KeyOrder::Sequential { first_number } = plan.order {
+                delete_keys(global, &plan.keys, first_number, plan.pacer.issued_count()).await?;
             }
             if args.fill || !is_create {
                 delete_keys(global, &plan.keys, 0, args.key_count).await?;
@@ -176,8 +180,8 @@ impl<'a> KvLoad<'a> {
     }
 }
 
-/// Calls `stop` after Ctrl-C, so that the results so far are reported, unless the returned task set
-/// has been dropped.
+/// Calls `stop` after Ctrl-C, so that the results so far are reported. Dropping the returned task
+/// set cancels this.
 pub(super) fn on_interrupt(stop: impl FnOnce() + Send + 'static) -> Result<JoinSet<()>, Failure> {
     let mut interrupts = Interrupts::listen()?;
     let mut interrupt_task = JoinSet::new();
@@ -194,7 +198,7 @@ pub(super) fn warn_if_unoptimized() {
     }
 }
 
-/// The exit code of a load.
+/// A benchmark fails only if none of its requests has succeeded.
 pub(super) fn exit_status(is_total_failure: bool) -> Result<Exit, Failure> {
     if is_total_failure {
         return Err(Failure::new(
@@ -206,7 +210,7 @@ pub(super) fn exit_status(is_total_failure: bool) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// A steady load of writes.
+/// The load of `check perf`: writes at a constant rate.
 #[derive(Clone, Debug)]
 pub(crate) struct WriteWorkload {
     pub(crate) clients: u32,
@@ -218,7 +222,7 @@ pub(crate) struct WriteWorkload {
 
 /// The results of a [`WriteWorkload`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Performance {
+pub(crate) struct WorkloadResults {
     pub(crate) writes_per_s: f64,
     pub(crate) max_latency: Duration,
     pub(crate) latency_stddev: Duration,
@@ -237,7 +241,7 @@ const WORKLOAD_CONNECTIONS: u32 = 50;
 pub(crate) async fn run_workload(
     global: &Global,
     workload: &WriteWorkload,
-) -> Result<Option<Performance>, Failure> {
+) -> Result<Option<WorkloadResults>, Failure> {
     let keys = KeyGenerator::new(&workload.prefix, WORKLOAD_KEY_BYTES, WORKLOAD_KEYS)
         .ok_or_else(|| Failure::usage("the prefix is too long", "choose a shorter --prefix"))?;
     let connections = connect(global, workload.clients.min(WORKLOAD_CONNECTIONS)).await?;
@@ -264,7 +268,7 @@ pub(crate) async fn run_workload(
     }
 
     let writes = &results.writes;
-    Ok(Some(Performance {
+    Ok(Some(WorkloadResults {
         // The last write can end before the duration is over, which must not raise the rate.
         writes_per_s: writes.histogram.len() as f64 / elapsed.max(workload.duration).as_secs_f64(),
         max_latency: Duration::from_micros(writes.max_us),
@@ -377,8 +381,8 @@ pub(super) fn progress_bar(name: &'static str, total: Option<u64>) -> ProgressBa
     bar
 }
 
-/// Deletes `count` keys that the load has written, starting with this number. Their prefix may also
-/// be that of real data.
+/// Deletes the `count` keys with numbers from `first` on. It does not delete the whole prefix,
+/// which real data may share.
 pub(super) async fn delete_keys(
     global: &Global,
     keys: &KeyGenerator,

@@ -36,11 +36,11 @@ const CONCURRENT_OPENS_MAX: usize = 64;
 struct WatchBench {
     keys: KeyGenerator,
     key_count: u64,
+    /// The bytes that follow the timestamp in each value.
     padding: Vec<u8>,
     started: Instant,
     pacer: Pacer,
-    /// The number of events received.
-    events: AtomicU64,
+    events_received: AtomicU64,
 }
 
 pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, Failure> {
@@ -55,6 +55,7 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
     };
     let watches =
         open_watches(&clients, args.watchers, &watch_request(args.prefix.clone())).await?;
+    // No key of the load has this prefix, so these watches receive no events.
     let idle_watches = open_watches(
         &clients,
         args.idle,
@@ -68,14 +69,14 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
         padding: vec![b'.'; args.value_size as usize - TIMESTAMP_BYTES],
         started: Instant::now(),
         pacer: Pacer::start(args.total, args.duration, args.rate),
-        events: AtomicU64::new(0),
+        events_received: AtomicU64::new(0),
     });
 
     let handler_load = load.clone();
     let _interrupt_task = on_interrupt(move || handler_load.pacer.stop())?;
 
     // The number of successful puts, once it is known.
-    let (sender, put_count) = watch::channel(None);
+    let (put_count_sender, put_count) = watch::channel(None);
     let mut watchers = JoinSet::new();
     for watch in watches {
         watchers.spawn(run_watcher(watch, load.clone(), put_count.clone()));
@@ -92,13 +93,13 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
     })
     .await;
     let write_time = load.started.elapsed();
-    sender.send_replace(Some(results.writes.histogram.len()));
+    put_count_sender.send_replace(Some(results.writes.histogram.len()));
 
     let mut lag = Latencies::new();
     join_tasks(&mut watchers, &load, args, |result: WatcherStats| {
         lag.merge(&result.lag);
-        if result.missing > 0 {
-            results.count_errors("event missing", result.missing);
+        if result.missing_events > 0 {
+            results.count_errors("event missing", result.missing_events);
         }
     })
     .await;
@@ -195,7 +196,7 @@ async fn join_tasks<T: 'static>(
                 Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
                 None => break,
             },
-            _ = tick.tick(), if !bar.is_hidden() => bar.set_position(load.events.load(Ordering::Relaxed)),
+            _ = tick.tick(), if !bar.is_hidden() => bar.set_position(load.events_received.load(Ordering::Relaxed)),
         }
     }
     bar.finish_and_clear();
@@ -204,7 +205,7 @@ async fn join_tasks<T: 'static>(
 /// Sends puts until the load is over.
 async fn run_writer(client: Client, load: Arc<WatchBench>) -> LoadResults {
     let mut results = LoadResults::new();
-    while let Some((_, due)) = load.pacer.next().await {
+    while let Some((_, scheduled_at)) = load.pacer.next().await {
         let mut value = format!("{:016x}", load.started.elapsed().as_nanos() as u64).into_bytes();
         value.extend_from_slice(&load.padding);
         let request = PutRequest {
@@ -214,7 +215,7 @@ async fn run_writer(client: Client, load: Arc<WatchBench>) -> LoadResults {
         };
 
         match client.put(request).await {
-            Ok(_) => results.writes.record(due.elapsed()),
+            Ok(_) => results.writes.record(scheduled_at.elapsed()),
             Err(error) => {
                 results.count_errors(error_kind(&error), 1);
                 sleep(ERROR_BACKOFF).await;
@@ -224,8 +225,8 @@ async fn run_writer(client: Client, load: Arc<WatchBench>) -> LoadResults {
     results
 }
 
-/// The kind of an error. The message is used only if it is the server's, because others contain
-/// endpoints.
+/// The label under which an error is counted. Only the server's messages serve as labels, because
+/// those of the client library contain endpoints.
 pub(super) fn error_kind(error: &Error) -> &str {
     match error {
         Error::NoQuorum { .. } => "no quorum",
@@ -238,7 +239,7 @@ pub(super) fn error_kind(error: &Error) -> &str {
 /// The results of one watcher.
 struct WatcherStats {
     lag: Latencies,
-    missing: u64,
+    missing_events: u64,
 }
 
 /// Receives events until there is one for each successful put, or until none arrive any more. (A
@@ -251,11 +252,15 @@ async fn run_watcher(
     let mut lag = Latencies::new();
     loop {
         let expected = *put_count.borrow_and_update();
-        let count = lag.histogram.len();
-        if expected.is_some_and(|expected| count >= expected) {
-            return WatcherStats { lag, missing: 0 };
+        let received = lag.histogram.len();
+        if expected.is_some_and(|expected| received >= expected) {
+            return WatcherStats {
+                lag,
+                missing_events: 0,
+            };
         }
 
+        // The timeout applies only after the last put.
         let next = async {
             match expected {
                 Some(_) => timeout(EVENT_TIMEOUT, watch.next()).await.ok().flatten(),
@@ -266,7 +271,7 @@ async fn run_watcher(
             item = next => match item {
                 Some(Ok(WatchItem::Events { events, .. })) => {
                     let now = load.started.elapsed();
-                    load.events.fetch_add(events.len() as u64, Ordering::Relaxed);
+                    load.events_received.fetch_add(events.len() as u64, Ordering::Relaxed);
                     for event in &events {
                         if let Some(sent) = event.kv.as_ref().and_then(|kv| parse_send_time(&kv.value)) {
                             lag.record(now.saturating_sub(sent));
@@ -277,8 +282,8 @@ async fn run_watcher(
                 Some(Err(_)) | None => {
                     // The watch has failed or timed out. That counts as at least one missing event,
                     // even if the number of puts is not known yet.
-                    let missing = expected.unwrap_or(0).saturating_sub(count).max(1);
-                    return WatcherStats { lag, missing };
+                    let missing_events = expected.unwrap_or(0).saturating_sub(received).max(1);
+                    return WatcherStats { lag, missing_events };
                 }
             },
             // The number of puts is known now.

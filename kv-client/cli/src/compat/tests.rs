@@ -1,12 +1,13 @@
 //! The parsers of the released library API (`parse`, which returns `Args`, and
-//! `CommandLine::parse`) must agree with the current one, `Cli::read`. `q` stands for the name of
-//! the program.
+//! `CommandLine::parse`) must agree with the current one, `Cli::read`.
 
 use std::collections::BTreeSet;
 
 use super::*;
 
-/// What [`Args`] can express, with every one of its commands.
+const PROGRAM: &str = "q";
+
+/// Command lines that [`Args`] can express, at least one for each of its commands.
 const RELEASED_COMMANDS: &str = "\
     get k --rev 7 --prefix; put k v --lease 1f; ls p; del a z --prev-kv; txn -i; compact 5 --physical; status --cluster; top; \
     endpoint status; endpoint health --cluster; endpoint hashkv; endpoint hashkv --rev 3; watch k --rev 2 -- true; lease grant 5; \
@@ -21,7 +22,7 @@ const NEWER_COMMANDS: &str = "\
     put k v --if-absent; put k v --if-revision 2; del k --yes; member remove n1; move-leader n1";
 
 fn argv(line: &str) -> Vec<OsString> {
-    let line = format!("q --endpoints a:1 -w json {line}");
+    let line = format!("{PROGRAM} --endpoints a:1 -w json {line}");
     line.split_whitespace().map(OsString::from).collect()
 }
 
@@ -29,7 +30,7 @@ fn argv(line: &str) -> Vec<OsString> {
 #[track_caller]
 fn assert_converts_to(released: CommandLine, line: &str) {
     let version = "1";
-    let expected = Cli::read("q", version, &argv(line)).unwrap();
+    let expected = Cli::read(PROGRAM, version, &argv(line)).unwrap();
     assert_eq!(
         format!("{:?}", released.into_cli()),
         format!("{expected:?}")
@@ -38,24 +39,26 @@ fn assert_converts_to(released: CommandLine, line: &str) {
 
 #[test]
 fn released_commands_are_the_same_through_every_parser() {
-    // Of the two added lines, one has no command, and the other has a flag before its command.
+    let no_command = "";
+    let flag_before_command = "--data-dir d snapshot restore f";
     for line in RELEASED_COMMANDS
         .split("; ")
-        .chain(["", "--data-dir d snapshot restore f"])
+        .chain([no_command, flag_before_command])
     {
-        let args = CommandLine::Args(parse("q", &argv(line)).expect(line));
-        let parsed = CommandLine::parse("q", &argv(line)).unwrap();
+        let args = CommandLine::Args(parse(PROGRAM, &argv(line)).expect(line));
+        let parsed = CommandLine::parse(PROGRAM, &argv(line)).unwrap();
         assert_eq!(format!("{parsed:?}"), format!("{args:?}"));
         assert_converts_to(args, line);
     }
 
+    // The list covers every released command.
     let tested_commands: BTreeSet<_> = RELEASED_COMMANDS
         .split("; ")
         .filter_map(|line| line.split(' ').next())
         .collect();
     assert_eq!(
         tested_commands,
-        command("q")
+        command(PROGRAM)
             .get_subcommands()
             .map(clap::Command::get_name)
             .collect()
@@ -65,8 +68,8 @@ fn released_commands_are_the_same_through_every_parser() {
 #[test]
 fn released_parser_rejects_newer_flags() {
     for line in NEWER_COMMANDS.split("; ") {
-        assert!(parse("q", &argv(line)).is_err(), "{line}");
-        let parsed = CommandLine::parse("q", &argv(line)).expect(line);
+        assert!(parse(PROGRAM, &argv(line)).is_err(), "{line}");
+        let parsed = CommandLine::parse(PROGRAM, &argv(line)).expect(line);
         assert!(matches!(parsed, CommandLine::Other(..)), "{line}");
         assert_converts_to(parsed, line);
     }
@@ -74,14 +77,15 @@ fn released_parser_rejects_newer_flags() {
 
 #[test]
 fn bench_kube_keeps_its_variant() {
-    let parsed = CommandLine::parse("q", &argv("bench kube")).unwrap();
+    let parsed = CommandLine::parse(PROGRAM, &argv("bench kube")).unwrap();
     assert!(matches!(parsed, CommandLine::BenchKube(..)));
     assert_converts_to(parsed, "bench kube");
 }
 
 #[test]
 fn global_flags_can_be_changed_after_parsing() {
-    let Ok(CommandLine::Other(mut global, other)) = CommandLine::parse("q", &argv("undo 3")) else {
+    let Ok(CommandLine::Other(mut global, other)) = CommandLine::parse(PROGRAM, &argv("undo 3"))
+    else {
         panic!("Args has no undo");
     };
 
@@ -91,7 +95,7 @@ fn global_flags_can_be_changed_after_parsing() {
 
 #[tokio::test]
 async fn released_functions_return_the_exit_codes() {
-    let mut args = parse("q", &argv("get k --print-value-only")).unwrap();
+    let mut args = parse(PROGRAM, &argv("get k --print-value-only")).unwrap();
     assert_eq!(run(args.clone()).await, Exit::Usage.into());
 
     assert!(client(&mut args.global).is_ok());

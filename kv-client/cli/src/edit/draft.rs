@@ -1,8 +1,8 @@
 //! The temporary file in which a value is edited.
 //!
-//! Values can be secrets. Editors replace their file, and write backups beside it, so its whole
-//! directory is private. Dropping a draft deletes nothing, because it may be the only copy of the
-//! user's work.
+//! Values can be secrets. Editors replace their file, and write backups beside it, so the file has
+//! its own private directory. Dropping a draft deletes nothing, because it may be the only copy of
+//! the user's work.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -62,9 +62,9 @@ impl Draft {
         &self.file
     }
 
-    /// Returns the edited value. The file then has exactly these bytes, so that `put --file` stores
-    /// the same.
-    pub(super) fn finish(&self, original: &[u8]) -> Result<Bytes, Failure> {
+    /// Returns the edited value without a newline that the editor has added. Also removes that
+    /// newline from the file, so that `put --file` stores the same value.
+    pub(super) fn read_edited_value(&self, original: &[u8]) -> Result<Bytes, Failure> {
         let to_failure = |error: io::Error| {
             Failure::new(
                 Exit::Other,
@@ -96,7 +96,7 @@ impl Draft {
 
     /// Removes the directory, unless it has other files than the draft. An editor that crashes may
     /// leave unsaved work in such a file.
-    pub(super) fn remove_except_recovery_files(self) {
+    pub(super) fn remove_unless_recovery_files_exist(self) {
         if fs::read_dir(&self.dir).is_ok_and(|files| files.count() > 1) {
             errln!("note: the editor has left files in {:?}", self.dir);
         } else {

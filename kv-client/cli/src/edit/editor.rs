@@ -26,7 +26,7 @@ impl Editor {
             .into_iter()
             .filter_map(|name| std::env::var(name).ok());
         match commands.find(|command| !command.trim().is_empty()) {
-            // The path of a program may contain spaces.
+            // The path of a program may contain spaces, so it is quoted as one shell word.
             Some(path) if Path::new(&path).is_file() => Ok(Editor(shell::word(path))),
             Some(command) => Ok(Editor(command.trim().to_owned())),
             None if std::io::stdin().is_terminal() => Ok(Editor("vi".to_owned())),
@@ -44,7 +44,7 @@ impl Editor {
         interrupts: &mut Interrupts,
     ) -> Result<(), Failure> {
         let Editor(command) = self;
-        // Some editors use Ctrl-C, so the shell must survive it.
+        // Some editors use Ctrl-C as a command, so `trap : INT` keeps the shell from exiting on it.
         let mut script = format!("trap : INT; {command} \"$@\"");
         if SharedStdin::is_repl_script() {
             // The editor must not consume the remaining lines of a `repl` script.
@@ -52,14 +52,14 @@ impl Editor {
         }
 
         // After the script, `sh -c` takes the value of `$0`, and then the arguments for `"$@"`.
-        let shell = Program::new(
+        let shell_program = Program::new(
             "/bin/sh",
             &["-c".into(), script.into(), "sh".into(), file.into()],
         );
         let env_variables = [];
         // In a process group of its own, the editor could not read from the terminal.
         let as_process_group = false;
-        match shell
+        match shell_program
             .run_forwarding_signals(env_variables, interrupts, as_process_group)
             .await?
         {

@@ -5,23 +5,25 @@
 
 use clap::{Arg, Command};
 
-const WRITE_OUT: &str = "write_out";
-const SHORT: char = 'o';
-const LONG: &str = "output";
+const WRITE_OUT_ID: &str = "write_out";
+const SHORT_ALIAS: char = 'o';
+const LONG_ALIAS: &str = "output";
 
 /// Adds the aliases if `flag` is `--write-out`.
 pub(super) fn add(flag: Arg) -> Arg {
-    if flag.get_id() != WRITE_OUT {
+    if flag.get_id() != WRITE_OUT_ID {
         return flag;
     }
-    flag.visible_short_alias(SHORT).visible_alias(LONG)
+    flag.visible_short_alias(SHORT_ALIAS)
+        .visible_alias(LONG_ALIAS)
 }
 
 /// Reverses [`add`].
 pub(crate) fn remove(flag: Arg) -> Arg {
-    if flag.get_id() != WRITE_OUT {
+    if flag.get_id() != WRITE_OUT_ID {
         return flag;
     }
+    // In clap, `None` clears the aliases.
     flag.short_alias(None).alias(None)
 }
 
@@ -30,12 +32,15 @@ pub(crate) fn remove(flag: Arg) -> Arg {
 pub(crate) fn split_into_flag(command: Command) -> Command {
     let write_out = command
         .get_arguments()
-        .find(|flag| flag.get_id() == WRITE_OUT && flag.get_all_aliases().is_some());
+        .find(|flag| flag.get_id() == WRITE_OUT_ID && flag.get_all_aliases().is_some());
     let Some(write_out) = write_out.cloned() else {
         return command;
     };
 
-    let output = remove(write_out).id(LONG).short(SHORT).long(LONG);
+    let output = remove(write_out)
+        .id(LONG_ALIAS)
+        .short(SHORT_ALIAS)
+        .long(LONG_ALIAS);
     command
         .mut_args(remove)
         .arg(output.help("The same as --write-out"))
@@ -50,9 +55,8 @@ mod tests {
     fn parse_format(line: &str) -> Result<Option<WriteOut>, clap::Error> {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
         let version = "1";
-        Ok(Cli::read(words[0].to_str().unwrap(), version, &words)?
-            .global
-            .write_out)
+        let program = words[0].to_str().unwrap();
+        Ok(Cli::read(program, version, &words)?.global.write_out)
     }
 
     #[test]

@@ -12,8 +12,8 @@ pub fn completion(shell: Shell, command: Command) -> Vec<u8> {
     let name = command.get_name().to_owned();
     match shell {
         Shell::Bash => bash_script(command, &name),
-        // The script skips flags to find the subcommand, but does not recognize their aliases
-        // there. So the alias for the output format becomes a flag of its own.
+        // The fish script skips flags to find the subcommand, but does not recognize their aliases.
+        // `-o` and `--output`, the aliases of `--write-out`, therefore become a separate flag.
         Shell::Fish => generate(shell, output_alias::split_into_flag(command), &name),
         Shell::Zsh => generate(shell, with_escaped_colons(command), &name),
         _ => generate(shell, command, &name),
@@ -21,8 +21,8 @@ pub fn completion(shell: Shell, command: Command) -> Vec<u8> {
 }
 
 /// clap_complete escapes a hyphen in the program's name in two different ways, so that no
-/// subcommand matches (clap-rs/clap#6421). The real name therefore appears only where the script
-/// registers itself.
+/// subcommand matches (clap-rs/clap#6421). The script is therefore generated for a name without
+/// hyphens, and the real name is restored in the `complete` commands that register it with bash.
 fn bash_script(command: Command, name: &str) -> Vec<u8> {
     let identifier = name.replace('-', "_");
     let script = generate(Shell::Bash, command, &identifier);

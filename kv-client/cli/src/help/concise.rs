@@ -1,9 +1,9 @@
 //! The help for the terminal: one line per option, and global options only in the program's own
 //! help.
 //!
-//! clap spends three or more lines on every option as soon as a command has any long help text. So
-//! these texts are removed here. They remain in the man pages and the reference, and `help options`
-//! prints those that all commands share.
+//! clap uses three or more lines for every option as soon as a command has any long help text, so
+//! this module removes the long texts. They remain in the man pages and the reference, and
+//! `help options` prints those of the global options.
 
 use clap::{Arg, Command, builder::Resettable::Reset};
 
@@ -28,11 +28,11 @@ pub fn with_concise_help(program: Command) -> Command {
     let name = program.get_name().to_owned();
     // A program that is only a client has the global options itself. In one that also runs servers,
     // only the client's commands have them.
-    let is_client = has_client_options(&program);
+    let is_client_only = has_client_options(&program);
 
     let footer = replace_program_name(COMMAND_FOOTER, &name);
     let program = program.after_long_help(Reset).mut_subcommands(|command| {
-        if is_client || has_client_options(&command) {
+        if is_client_only || has_client_options(&command) {
             shorten_command(command, &footer)
         } else {
             command
@@ -40,7 +40,7 @@ pub fn with_concise_help(program: Command) -> Command {
     });
 
     let after_help = replace_program_name(&format!("{EXAMPLES}\n\n{PROGRAM_FOOTER}"), &name);
-    if !is_client {
+    if !is_client_only {
         return program.after_help(after_help);
     }
 
@@ -51,7 +51,7 @@ pub fn with_concise_help(program: Command) -> Command {
         .after_help(format!("{options}\n{after_help}"))
 }
 
-/// The answer to `help options`. Like all of clap's help, it is returned as an error.
+/// The output of `help options`. Like all of clap's help, it is returned as an error.
 pub(super) fn options_help(program: &str) -> Option<clap::Error> {
     Command::new("options")
         .args(Cli::parser(program).get_arguments())
@@ -90,7 +90,8 @@ fn render_global_options(program: &Command) -> String {
 }
 
 fn shorten_command(mut command: Command, footer: &str) -> Command {
-    // The summary must stay short, because the parent command lists it.
+    // The long description moves to `before_help`. It cannot replace the one-line summary, which
+    // the parent command lists.
     if let Some(description) = command.get_long_about().cloned() {
         command = command
             .long_about(Reset)
@@ -98,7 +99,7 @@ fn shorten_command(mut command: Command, footer: &str) -> Command {
             .help_template(DESCRIPTION_TEMPLATE);
     }
 
-    // The footer replaces the exit codes, which `Cli::parser` has appended to the notes.
+    // The footer replaces the exit codes, which `Cli::parser` has appended to `after_help`.
     if let Some(notes) = command.get_after_help().map(ToString::to_string) {
         let command_notes = notes.trim_end_matches(EXIT_CODES_SHORT).trim_end();
         let after_help = format!("{command_notes}\n\n{footer}");
@@ -120,12 +121,13 @@ fn shorten_option(option: Arg) -> Arg {
     let option = option.long_help(Reset);
     let mut values = option.get_possible_values();
     values.retain(|value| !value.is_hide_set());
-    if option.is_hide_possible_values_set() || values.iter().all(|value| value.get_help().is_none())
-    {
+    let has_value_descriptions = values.iter().any(|value| value.get_help().is_some());
+    if option.is_hide_possible_values_set() || !has_value_descriptions {
         return option;
     }
 
-    // Values such as `l` and `s` mean nothing without their descriptions.
+    // clap describes possible values only in the long help. Values such as `l` and `s` of
+    // `--consistency` need their descriptions, so these are appended to the short help.
     let mut help = option
         .get_help()
         .map(ToString::to_string)

@@ -33,7 +33,7 @@ pub fn with_safe_suggestions(mut error: Error, program: &Command, words: &[OsStr
             }
             suggest_command(&mut error, &selected, &typed.to_lowercase());
         }
-        ErrorKind::UnknownArgument => remove_dangerous_flags(&mut error, &selected),
+        ErrorKind::UnknownArgument => remove_dangerous_flag_suggestions(&mut error, &selected),
         ErrorKind::InvalidValue if !selected.is_safe() => {
             error.remove(ContextKind::SuggestedValue);
         }
@@ -73,6 +73,7 @@ impl<'a> SelectedCommand<'a> {
             } else if flags.iter().any(|flag| takes_next_word(flag, &word)) {
                 words.next();
             } else if !word.starts_with('-') {
+                // A positional argument or an unknown command ends the path.
                 break;
             }
         }
@@ -80,13 +81,13 @@ impl<'a> SelectedCommand<'a> {
     }
 
     /// Whether the command cannot destroy data, interrupt service or weaken security. A group of
-    /// commands is not safe, because the line may go on to name any of them.
+    /// commands is not safe, because the rest of the line may name any of them.
     fn is_safe(&self) -> bool {
         danger::is_safe_command(&self.path.join(" "))
     }
 
-    /// Whether the subcommand `name` is safe to suggest. A group of commands is, because on its own
-    /// it only prints its help.
+    /// Whether the subcommand `name` is safe to suggest. A group such as `member` always is,
+    /// because without a further subcommand it only prints its help.
     fn may_suggest(&self, name: &str) -> bool {
         let Some(command) = self.command.find_subcommand(name) else {
             return name == "help";
@@ -112,10 +113,12 @@ fn takes_next_word(flag: &Arg, word: &str) -> bool {
     is_named && flag.get_action().takes_values() && !flag.is_require_equals_set()
 }
 
+/// Replaces clap's suggestions for an unknown command with at most one: the help of a command with
+/// the same meaning, or else a safe command with a similar name.
 fn suggest_command(error: &mut Error, selected: &SelectedCommand<'_>, typed: &str) {
     error.remove(ContextKind::Suggested);
-    // clap sorts them by ascending similarity.
-    let similar = match error.remove(ContextKind::SuggestedSubcommand) {
+    // clap puts the most similar name last.
+    let clap_suggestions = match error.remove(ContextKind::SuggestedSubcommand) {
         Some(ContextValue::Strings(names)) => names,
         _ => Vec::new(),
     };
@@ -135,17 +138,19 @@ fn suggest_command(error: &mut Error, selected: &SelectedCommand<'_>, typed: &st
     }
 
     let suggestion = match closest {
-        // If this one is dangerous, the next best would only mislead.
+        // If the closest name is dangerous, nothing is suggested. A less similar one would mislead.
         Some(name) => selected.may_suggest(name).then(|| name.to_owned()),
-        None => similar.into_iter().rfind(|name| selected.may_suggest(name)),
+        None => clap_suggestions
+            .into_iter()
+            .rfind(|name| selected.may_suggest(name)),
     };
     if let Some(name) = suggestion {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(name));
     }
 }
 
-/// The subcommand that `typed` is very close to. clap misses swapped letters in short names, as in
-/// `gte`.
+/// The subcommand that has the same letters as `typed` in any order, or else a very similar name.
+/// clap misses swapped letters in short names, as in `gte`.
 fn closest_subcommand<'a>(parent: &'a Command, typed: &str) -> Option<&'a str> {
     let sorted_letters = |word: &str| {
         let mut letters: Vec<_> = word.chars().collect();
@@ -164,7 +169,7 @@ fn closest_subcommand<'a>(parent: &'a Command, typed: &str) -> Option<&'a str> {
         .or_else(|| settings::similar(typed, names()))
 }
 
-fn remove_dangerous_flags(error: &mut Error, selected: &SelectedCommand<'_>) {
+fn remove_dangerous_flag_suggestions(error: &mut Error, selected: &SelectedCommand<'_>) {
     let is_dangerous = |flag: &str| {
         danger::is_dangerous_flag(flag) || (danger::selects_more_keys(flag) && !selected.is_safe())
     };
@@ -183,15 +188,16 @@ fn remove_dangerous_flags(error: &mut Error, selected: &SelectedCommand<'_>) {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
     }
 
-    // The other tips name a subcommand's flag, or advise `--`. That would turn `del -r app` into
-    // the deletion of all keys from "-r" to "app". `put` needs the advice for values that begin
-    // with a hyphen.
+    // clap's other tips name a flag of a subcommand, or advise `--` before the unknown argument.
+    // With `--`, `del -r app` would delete all keys from "-r" to "app", so unsafe commands get no
+    // tips. `put` is the exception, because its values may begin with a hyphen.
     let tips = error
         .get(ContextKind::Suggested)
         .map(ToString::to_string)
         .unwrap_or_default();
     let allows_tips = selected.is_safe() || selected.path == ["put"];
-    if !allows_tips || tips.split([' ', '\'']).any(is_dangerous) {
+    let names_dangerous_flag = tips.split([' ', '\'']).any(is_dangerous);
+    if !allows_tips || names_dangerous_flag {
         error.remove(ContextKind::Suggested);
     }
 }

@@ -16,8 +16,8 @@ use crate::{
     values::parse_duration,
 };
 
-/// The preview names this many clients.
-const CLIENTS_SHOWN: usize = 10;
+/// The preview names at most this many clients.
+const CLIENTS_SHOWN_MAX: usize = 10;
 /// The default of `--idle-for`.
 const DEFAULT_IDLE_TIME: Duration = Duration::from_secs(30);
 /// Pause between two lines of progress.
@@ -44,14 +44,13 @@ pub(crate) struct LeasePruneArgs {
     yes: bool,
 }
 
-/// Like `parse_duration`, but also accepts zero.
 impl LeasePruneArgs {
-    /// The conditions that the preview and the revocation share.
-    fn selection(&self) -> PruneRequest {
+    /// A request with the conditions that the preview and the revocation share.
+    fn base_request(&self) -> PruneRequest {
         PruneRequest {
             idle_ms: self.idle_for.unwrap_or(DEFAULT_IDLE_TIME).as_millis() as u64,
-            // Unless the operator has named a client or a time, the leases of healthy clients
-            // must not be selected between two renewals.
+            // Healthy clients renew a lease before half of its TTL has passed. Their leases are
+            // therefore excluded, unless the operator has named a client or an idle time.
             idle_for_half_ttl: self.idle_for.is_none() && self.granted_by.is_none(),
             with_keys: self.with_keys,
             ..PruneRequest::default()
@@ -59,6 +58,7 @@ impl LeasePruneArgs {
     }
 }
 
+/// Like `parse_duration`, but also accepts zero.
 fn parse_idle_time(text: &str) -> Result<Duration, String> {
     match kv_process::duration::parse(text) {
         Some(time) if time.is_zero() => Ok(time),
@@ -69,7 +69,7 @@ fn parse_idle_time(text: &str) -> Result<Duration, String> {
 /// The leases that one request has selected.
 struct Page {
     ids: Vec<i64>,
-    /// The store's revision at the preview. A lease with a newer key is spared.
+    /// The store's revision at the preview. A lease is kept if one of its keys is newer.
     revision: i64,
     received_at: Instant,
 }
@@ -78,24 +78,24 @@ struct Page {
 #[derive(Default)]
 struct Preview {
     pages: Vec<Page>,
-    leases: u64,
-    keys: u64,
-    granted_by: BTreeMap<String, u64>,
-    /// The leases that were spared because they were granted or renewed recently.
-    recent: u64,
-    /// The leases that were spared because the member does not know who granted them.
-    unattributed: u64,
+    lease_count: u64,
+    key_count: u64,
+    leases_by_client: BTreeMap<String, u64>,
+    /// The number of leases that are kept because they were granted or renewed recently.
+    recently_used_count: u64,
+    /// The number of leases that are kept because the member does not know who granted them.
+    unattributed_count: u64,
 }
 
 impl Preview {
     async fn fetch(client: &Client, args: &LeasePruneArgs) -> Result<Preview, Error> {
         let mut request = PruneRequest {
             granted_by: args.granted_by.clone(),
-            ..args.selection()
+            ..args.base_request()
         };
 
         let mut preview = Preview::default();
-        let mut progress = Progress(Instant::now());
+        let mut progress = ProgressPrinter::new();
         loop {
             let report = prune_leases(client, &request).await?;
             request.from = report.next;
@@ -103,17 +103,17 @@ impl Preview {
             if request.from.is_none() {
                 return Ok(preview);
             }
-            progress.report(&format!("found {} leases so far", preview.leases));
+            progress.print_if_due(&format!("found {} leases so far", preview.lease_count));
         }
     }
 
     fn add(&mut self, report: PruneReport) {
-        self.leases += report.ids.len() as u64;
-        self.keys += report.keys;
-        self.recent += report.recent;
-        self.unattributed += report.unattributed;
+        self.lease_count += report.ids.len() as u64;
+        self.key_count += report.keys;
+        self.recently_used_count += report.recent;
+        self.unattributed_count += report.unattributed;
         for (client, count) in report.granted_by {
-            *self.granted_by.entry(client).or_default() += count;
+            *self.leases_by_client.entry(client).or_default() += count;
         }
 
         if !report.ids.is_empty() {
@@ -128,24 +128,24 @@ impl Preview {
     /// Returns the number of revoked leases.
     async fn revoke(&self, client: &Client, args: &LeasePruneArgs) -> Result<u64, Failure> {
         let mut revoked = 0;
-        let mut progress = Progress(Instant::now());
+        let mut progress = ProgressPrinter::new();
         for page in &self.pages {
-            let selection = args.selection();
+            let base_request = args.base_request();
             let preview_age_ms = page.received_at.elapsed().as_millis() as u64;
             let request = PruneRequest {
                 // A lease that was renewed or granted again since its preview is in use.
-                idle_ms: selection.idle_ms.max(preview_age_ms),
+                idle_ms: base_request.idle_ms.max(preview_age_ms),
                 revoke: Some(page.ids.clone()),
                 previewed: page.revision,
-                ..selection
+                ..base_request
             };
 
             let report = prune_leases(client, &request).await;
             revoked += report
-                .map_err(|error| failure_after(revoked, error))?
+                .map_err(|error| revocation_failure(revoked, error))?
                 .ids
                 .len() as u64;
-            progress.report(&format!("revoked {revoked} of {} leases", self.leases));
+            progress.print_if_due(&format!("revoked {revoked} of {} leases", self.lease_count));
         }
         Ok(revoked)
     }
@@ -153,65 +153,74 @@ impl Preview {
     fn to_text(&self) -> String {
         let mut text = format!(
             "found {} unused leases with {} keys\n",
-            self.leases, self.keys
+            self.lease_count, self.key_count
         );
 
-        let mut clients: Vec<_> = self.granted_by.iter().collect();
+        let mut clients: Vec<_> = self.leases_by_client.iter().collect();
         clients.sort_by_key(|(_, count)| Reverse(**count));
-        for (client, count) in clients.iter().take(CLIENTS_SHOWN) {
+        for (client, count) in clients.iter().take(CLIENTS_SHOWN_MAX) {
             text += &format!("  {count} granted by {}\n", Plain(client));
         }
-        if clients.len() > CLIENTS_SHOWN {
+        if clients.len() > CLIENTS_SHOWN_MAX {
             text += &format!(
                 "  the rest by {} other clients\n",
-                clients.len() - CLIENTS_SHOWN
+                clients.len() - CLIENTS_SHOWN_MAX
             );
         }
 
-        if self.recent > 0 {
+        if self.recently_used_count > 0 {
             text += &format!(
                 "keeping {} that were granted or renewed recently; --idle-for 0 includes them\n",
-                self.recent
+                self.recently_used_count
             );
         }
-        if self.unattributed > 0 {
+        if self.unattributed_count > 0 {
             text += &format!(
                 "keeping {} of unknown clients; omit --granted-by to include them\n",
-                self.unattributed
+                self.unattributed_count
             );
         }
         text
     }
 
     fn to_json(&self, revoked: u64) -> Json {
-        let clients = self.granted_by.iter().map(|(client, &count)| {
+        let clients = self.leases_by_client.iter().map(|(client, &count)| {
             json::object([("client", client.as_str().into()), ("leases", count.into())])
         });
         json::object([
-            ("leases", self.leases.into()),
-            ("keys", self.keys.into()),
+            ("leases", self.lease_count.into()),
+            ("keys", self.key_count.into()),
             ("granted_by", clients.collect()),
-            ("recent", self.recent.into()),
-            ("unattributed", self.unattributed.into()),
+            ("recent", self.recently_used_count.into()),
+            ("unattributed", self.unattributed_count.into()),
             ("revoked", revoked.into()),
         ])
     }
 }
 
-/// When progress was last printed.
-struct Progress(Instant);
+/// Prints at most one line per [`PROGRESS_INTERVAL`].
+struct ProgressPrinter {
+    last_printed_at: Instant,
+}
 
-impl Progress {
-    fn report(&mut self, line: &str) {
-        if self.0.elapsed() >= PROGRESS_INTERVAL {
+impl ProgressPrinter {
+    fn new() -> ProgressPrinter {
+        ProgressPrinter {
+            last_printed_at: Instant::now(),
+        }
+    }
+
+    fn print_if_due(&mut self, line: &str) {
+        if self.last_printed_at.elapsed() >= PROGRESS_INTERVAL {
             errln!("{line}");
-            self.0 = Instant::now();
+            self.last_printed_at = Instant::now();
         }
     }
 }
 
-/// The usual hints say that nothing was changed, which is only true of the last request.
-fn failure_after(revoked: u64, error: Error) -> Failure {
+/// The failure for an error that occurs after `revoked` leases have been revoked. It replaces the
+/// usual hint that nothing was changed, which is only true of the last request.
+fn revocation_failure(revoked: u64, error: Error) -> Failure {
     let mut failure = Failure::from(error);
     if revoked > 0 {
         failure.hint =
@@ -223,7 +232,7 @@ fn failure_after(revoked: u64, error: Error) -> Failure {
 impl Session {
     pub(crate) async fn lease_prune(&self, args: &LeasePruneArgs) -> CommandResult {
         let preview = Box::pin(Preview::fetch(&self.client, args)).await?;
-        if args.dry_run || preview.leases == 0 {
+        if args.dry_run || preview.lease_count == 0 {
             let revoked = 0;
             return self.show(OutputFormats::new(
                 || preview.to_json(revoked),
@@ -240,10 +249,10 @@ impl Session {
         }
 
         let revoked = Box::pin(preview.revoke(&self.client, args)).await?;
-        if revoked < preview.leases {
+        if revoked < preview.lease_count {
             errln!(
                 "note: {} leases have ended, or were used or renewed, since the preview; a new leader renews all leases",
-                preview.leases - revoked
+                preview.lease_count - revoked
             );
         }
         self.show(OutputFormats::new(

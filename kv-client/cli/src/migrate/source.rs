@@ -25,10 +25,17 @@ pub(super) struct SourceCluster {
     client: Client,
     config: Config,
     cluster_id: u64,
-    /// The member for which the alarms are raised that stop writes.
-    member_id: u64,
-    /// TTLs of leases, which never change.
-    ttls_s: BTreeMap<i64, i64>,
+    /// An alarm must name a member. Those that stop writes name this one.
+    alarm_member_id: u64,
+    /// The granted TTLs by lease ID. They can be cached, because they never change.
+    cached_ttls_s: BTreeMap<i64, i64>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) struct AuthStatus {
+    pub(super) is_enabled: bool,
+    /// Increases with each change to users or roles.
+    pub(super) revision: u64,
 }
 
 impl SourceCluster {
@@ -39,10 +46,12 @@ impl SourceCluster {
         user: Option<&str>,
     ) -> Result<SourceCluster, Failure> {
         let config = global.config();
+        // `Credentials::new` takes the password from `user`.
+        let separate_password = None;
         let config = Config {
             endpoints: endpoints.to_vec(),
             credentials: user
-                .map(|user| Credentials::new(user, None))
+                .map(|user| Credentials::new(user, separate_password))
                 .or(config.credentials.clone()),
             ..config
         };
@@ -57,8 +66,8 @@ impl SourceCluster {
             client,
             config,
             cluster_id: response.header.map_or(0, |header| header.cluster_id),
-            member_id: response.members.first().map_or(0, |member| member.id),
-            ttls_s: BTreeMap::new(),
+            alarm_member_id: response.members.first().map_or(0, |member| member.id),
+            cached_ttls_s: BTreeMap::new(),
         })
     }
 
@@ -70,7 +79,7 @@ impl SourceCluster {
         self.config.credentials.clone()
     }
 
-    /// The current revision.
+    /// The current revision, from the header of a read of an arbitrary key.
     pub(super) async fn revision(&self) -> Result<i64, Failure> {
         let request = RangeRequest {
             key: "\0".into(),
@@ -117,16 +126,16 @@ impl SourceCluster {
         Ok(self.client.watch(request).await?)
     }
 
-    /// The compacted revision, if it is later than `known_revision`. A read of any key at that
-    /// revision shows whether it is. At least revision 1 is read, because 0 selects the current
-    /// one.
+    /// The revision at which etcd has compacted, if it is later than `known_revision`.
     pub(super) async fn newer_compacted_revision(
         &self,
         known_revision: i64,
     ) -> Result<Option<i64>, Failure> {
+        // A read fails if its revision is compacted. Revision 0 would select the current one.
+        let probed_revision = known_revision.max(1);
         let read = RangeRequest {
             key: "\0".into(),
-            revision: known_revision.max(1),
+            revision: probed_revision,
             count_only: true,
             ..RangeRequest::default()
         };
@@ -140,15 +149,15 @@ impl SourceCluster {
         // watch does.
         let watch = WatchCreateRequest {
             key: "\0".into(),
-            start_revision: known_revision.max(1),
+            start_revision: probed_revision,
             ..WatchCreateRequest::default()
         };
-        let first = match self.client.watch(watch).await {
+        let first_item = match self.client.watch(watch).await {
             Ok(watch) => std::pin::pin!(watch.into_stream()).next().await,
             Err(error) => Some(Err(error)),
         };
 
-        match first {
+        match first_item {
             Some(Err(Error::Compacted { revision })) => Ok(Some(revision)),
             Some(Err(error)) => Err(error.into()),
             _ => Ok(None),
@@ -162,7 +171,7 @@ impl SourceCluster {
         let uncached_ids: Vec<i64> = ids
             .iter()
             .copied()
-            .filter(|id| !self.ttls_s.contains_key(id))
+            .filter(|id| !self.cached_ttls_s.contains_key(id))
             .collect();
 
         let client = &self.client;
@@ -177,20 +186,22 @@ impl SourceCluster {
             .await?;
 
         // A lease that has ended since has no TTL.
-        self.ttls_s
+        self.cached_ttls_s
             .extend(fetched_ttls.into_iter().filter(|(_, ttl_s)| *ttl_s > 0));
 
         let ttls = ids
             .into_iter()
-            .filter_map(|id| Some((id, *self.ttls_s.get(&id)?)));
+            .filter_map(|id| Some((id, *self.cached_ttls_s.get(&id)?)));
         Ok(ttls.collect())
     }
 
-    /// Whether authentication is enabled, and the revision of users and roles; `None` before etcd
-    /// 3.5, which does not tell.
-    pub(super) async fn auth_status(&self) -> Result<Option<(bool, u64)>, Failure> {
+    /// Returns `None` for etcd before 3.5, which lacks this call.
+    pub(super) async fn auth_status(&self) -> Result<Option<AuthStatus>, Failure> {
         match self.client.auth_status().await {
-            Ok(status) => Ok(Some((status.enabled, status.auth_revision))),
+            Ok(status) => Ok(Some(AuthStatus {
+                is_enabled: status.enabled,
+                revision: status.auth_revision,
+            })),
             Err(Error::Rejected {
                 code: Code::Unimplemented,
                 ..
@@ -220,7 +231,7 @@ impl SourceCluster {
     /// Until etcd 3.5, a later NOSPACE would take the place of CORRUPT, so NOSPACE is raised first.
     pub(super) async fn stop_writes(&self) -> Result<i64, Failure> {
         for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
-            self.change_alarm(AlarmAction::Activate, alarm, self.member_id)
+            self.change_alarm(AlarmAction::Activate, alarm, self.alarm_member_id)
                 .await?;
         }
         self.revision().await
@@ -248,8 +259,8 @@ impl SourceCluster {
     }
 
     async fn disarm_alarms(&self) -> Result<(), Failure> {
-        let active = self.client.alarm(AlarmRequest::default()).await?.alarms;
-        let member_ids = members_to_disarm(&active, self.member_id);
+        let active_alarms = self.client.alarm(AlarmRequest::default()).await?.alarms;
+        let member_ids = members_to_disarm(&active_alarms, self.alarm_member_id);
         for alarm in [AlarmType::Corrupt, AlarmType::Nospace] {
             for member_id in &member_ids {
                 self.change_alarm(AlarmAction::Deactivate, alarm, *member_id)
@@ -274,8 +285,8 @@ impl SourceCluster {
         match self.client.alarm(request).await {
             // The request is idempotent, so retry it. If the retry fails, the first attempt may
             // still have been executed.
-            Err(unknown @ Error::OutcomeUnknown { .. }) => {
-                self.client.alarm(request).await.or(Err(unknown))?
+            Err(first_error @ Error::OutcomeUnknown { .. }) => {
+                self.client.alarm(request).await.or(Err(first_error))?
             }
             result => result?,
         };
@@ -286,10 +297,11 @@ impl SourceCluster {
 /// The members for which a cutover may have raised alarms. This run uses `current_id`, but an
 /// earlier one may have seen another member list.
 ///
-/// A cutover raises NOSPACE first and disarms it last, so CORRUPT alone was raised by etcd. If a
-/// member really lacks space, etcd raises NOSPACE again.
-fn members_to_disarm(active: &[AlarmMember], current_id: u64) -> BTreeSet<u64> {
-    active
+/// A cutover raises NOSPACE first and disarms it last. A CORRUPT alarm without NOSPACE was
+/// therefore raised by etcd itself, and must stay. Disarming a genuine NOSPACE is harmless, because
+/// etcd raises it again.
+fn members_to_disarm(active_alarms: &[AlarmMember], current_id: u64) -> BTreeSet<u64> {
+    active_alarms
         .iter()
         .filter(|alarm| alarm.alarm() == AlarmType::Nospace)
         .map(|alarm| alarm.member_id)
@@ -337,7 +349,7 @@ mod tests {
     #[test]
     fn alarms_of_earlier_cutovers_are_disarmed_but_real_corruption_is_not() {
         let [current, earlier, corrupted] = [1, 2, 3];
-        let active = [
+        let active_alarms = [
             (earlier, AlarmType::Nospace),
             (earlier, AlarmType::Corrupt),
             (corrupted, AlarmType::Corrupt),
@@ -348,7 +360,7 @@ mod tests {
         });
 
         assert_eq!(
-            members_to_disarm(&active, current),
+            members_to_disarm(&active_alarms, current),
             BTreeSet::from([current, earlier])
         );
     }

@@ -10,6 +10,8 @@ use super::{RangeView, format_range, format_txn, kv_table, status_lines, status_
 use crate::json;
 use crate::text::Notation;
 
+const NO_LEASE: i64 = 0;
+
 fn kv(key: &'static [u8], value: &'static [u8], lease: i64) -> KeyValue {
     let key = key.into();
     let value = value.into();
@@ -33,9 +35,10 @@ fn header() -> Option<ResponseHeader> {
 }
 
 fn sample_range_response() -> RangeResponse {
+    let lease_id = 0x1234_abcd;
     let kvs = vec![
-        kv("grüße".as_bytes(), b"two\nlines", 0),
-        kv(b"\xff", b"\x00\x01", 0x1234_abcd),
+        kv("grüße".as_bytes(), b"two\nlines", NO_LEASE),
+        kv(b"\xff", b"\x00\x01", lease_id),
     ];
     RangeResponse {
         header: header(),
@@ -95,6 +98,7 @@ fn txn_is_formatted_as_lines_and_json() {
         succeeded: true,
         responses,
     };
+    // There is one view per operation. The second prints the range without its values.
     let views = [
         RangeView::default(),
         RangeView {
@@ -108,6 +112,7 @@ fn txn_is_formatted_as_lines_and_json() {
         "SUCCESS\n\nOK\n\ngrüße\nbase64:/w==\n"
     );
 
+    // JSON omits `succeeded` if it is false, but keeps an empty header.
     let responses = vec![op(Response::ResponsePut(PutResponse {
         header: Some(ResponseHeader::default()),
         prev_kv: None,
@@ -153,8 +158,7 @@ fn status_shows_the_error_of_an_unreachable_endpoint() {
     127.0.0.1:2, , , , , , , , , connection refused
     "###);
 
-    let [first, second] = statuses;
-    let json_statuses = [first, second]
+    let json_statuses = statuses
         .iter()
         .map(|(endpoint, response)| json::status(endpoint, response))
         .collect();

@@ -1,15 +1,12 @@
 //! Decides which endpoints belong to the same cluster. No I/O.
 //!
 //! The cluster ID is not enough: a cluster that starts again on empty or restored disks has the
-//! same one. Leaders, members and lineages change while one cluster runs, so differences in them
-//! prove nothing. Two observations do:
+//! same one. Leaders, members and the ID of the revision history can all change within one cluster,
+//! so differences in them prove nothing. Two rules do tell clusters apart:
 //!
-//! - Each leader draws an ID for its term, and one cluster has only one leader in a term.
+//! - Each leader draws a random ID for its term, and one cluster has only one leader in a term.
 //! - Once a leader is elected, no member of its cluster serves a linearizable read in an earlier
 //!   term.
-//!
-//! A *lineage* is one continuous sequence of revisions, with a random ID. A restore or a forced
-//! promotion starts a new one. A `Finding` is a problem that `quorate status` reports.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +58,8 @@ impl EndpointIdentity {
     }
 }
 
-/// The finding for endpoints that belong to more than one cluster.
+/// Groups the endpoints by cluster. If there are several, returns the problem for `status` to
+/// report.
 pub(super) fn detect_multiple_clusters<'a>(
     identities: impl IntoIterator<Item = &'a EndpointIdentity>,
 ) -> Option<Finding> {
@@ -94,7 +92,7 @@ pub(super) fn detect_multiple_clusters<'a>(
     Some(finding)
 }
 
-/// `a:2379 and b:2379: cluster 5f, at revision 12, with a leader`
+/// A line such as `a:2379 and b:2379: cluster 5f, at revision 12, with a leader`.
 fn describe_cluster(
     cluster: &[&EndpointIdentity],
     all_clusters: &[Vec<&EndpointIdentity>],
@@ -115,7 +113,7 @@ fn describe_cluster(
         .filter(|other| other[0].cluster_id == id)
         .count()
         > 1;
-    let history = if is_id_shared {
+    let shared_id_note = if is_id_shared {
         " (same ID, separate history)"
     } else {
         ""
@@ -130,7 +128,7 @@ fn describe_cluster(
     };
 
     format!(
-        "{}: cluster {id:x}{history}, at revision {revision}, {state}",
+        "{}: cluster {id:x}{shared_id_note}, at revision {revision}, {state}",
         words::list(&endpoints)
     )
 }
@@ -138,6 +136,8 @@ fn describe_cluster(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const NO_SERVING_TERM: Option<u64> = None;
 
     fn member(term_ids: &[(u64, u64)], serving_term: Option<u64>) -> EndpointIdentity {
         EndpointIdentity {
@@ -149,19 +149,28 @@ mod tests {
 
     #[test]
     fn only_evidence_separates_endpoints_with_the_same_cluster_id() {
-        // Each pair is a term and its ID. Of the last two cases, the first has another ID for term
-        // 2, and the second still serves reads in term 2 although `current` has reached term 4.
-        let current = member(&[(2, 7), (4, 8)], None);
+        // Each pair is a term and its ID.
+        let current = member(&[(2, 7), (4, 8)], NO_SERVING_TERM);
         for (case, other, is_separate) in [
-            ("a new member", member(&[], None), false),
-            ("a lagging member", member(&[(1, 6)], None), false),
-            ("a deposed leader", member(&[(2, 7), (3, 9)], None), false),
+            ("a new member", member(&[], NO_SERVING_TERM), false),
+            (
+                "a lagging member",
+                member(&[(1, 6)], NO_SERVING_TERM),
+                false,
+            ),
+            (
+                "a deposed leader",
+                member(&[(2, 7), (3, 9)], NO_SERVING_TERM),
+                false,
+            ),
             (
                 "asked before an election",
                 member(&[(2, 7)], Some(4)),
                 false,
             ),
-            ("a wiped twin", member(&[(2, 9)], None), true),
+            // Restarted on empty disks, it has drawn another ID for term 2.
+            ("a wiped twin", member(&[(2, 9)], NO_SERVING_TERM), true),
+            // It still serves reads in term 2, although `current` has reached term 4.
             ("the original of a copy", member(&[(2, 7)], Some(2)), true),
         ] {
             assert_eq!(

@@ -1,9 +1,8 @@
 //! Asks each endpoint which cluster it belongs to. Only the client can find faults in its list of
 //! endpoints.
 //!
-//! A `Finding` is a problem that `status` reports, and the diagnosis is the list of them. Each
-//! leader draws a random ID for its term, which tells apart clusters that have the same cluster ID.
-//! A standby is a cluster that replicates another one.
+//! Each fault becomes a `Finding`, a problem that `status` reports. Clusters with the same cluster
+//! ID are told apart by the random ID that each leader draws for its term.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,8 +15,10 @@ use tonic::Code;
 use super::identity::{EndpointIdentity, detect_multiple_clusters};
 use crate::{commands::Session, endpoints::error_reason, hints::connection_hint};
 
-/// Keeps a failed endpoint from delaying the diagnosis.
+/// Keeps a failed endpoint from delaying the output of `status`.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A probe's timeout can only shorten the command timeout, so this value leaves that unchanged.
+const FULL_TIMEOUT: Duration = Duration::MAX;
 
 const UNVERIFIED_HINT: &str =
     "it may belong to another cluster; run status with only this endpoint";
@@ -60,14 +61,14 @@ impl<'a> EndpointSurvey<'a> {
         EndpointSurvey { session, probes }
     }
 
-    /// Compares the endpoints. If the cluster `looks_healthy`, each must show that it belongs to
-    /// it, and gets the whole timeout for that. Otherwise the cluster's own findings explain why
-    /// some cannot.
+    /// Compares the endpoints. If the cluster `looks_healthy`, slow endpoints get the full command
+    /// timeout, and each one that cannot be verified is reported. Otherwise only connection errors
+    /// are reported, because the cluster's own findings explain the others.
     pub(super) async fn finish(mut self, looks_healthy: bool) -> EndpointFaults {
         if looks_healthy {
             self.retry_slow_endpoints().await;
         }
-        self.check_terms(looks_healthy).await;
+        self.verify_lagging_endpoints(looks_healthy).await;
 
         let multiple_clusters = detect_multiple_clusters(self.identities());
         // Errors other than a failed connection are reported only if no other finding explains
@@ -98,22 +99,22 @@ impl<'a> EndpointSurvey<'a> {
         let slow = self.probes.iter_mut().filter(|probe| probe.may_be_slow());
 
         join_all(slow.map(|probe| async move {
-            *probe = EndpointProbe::run(session, probe.endpoint, Duration::MAX).await;
+            *probe = EndpointProbe::run(session, probe.endpoint, FULL_TIMEOUT).await;
         }))
         .await;
     }
 
     /// An endpoint without the latest term either lags, or belongs to another cluster. A
     /// linearizable read shows which.
-    async fn check_terms(&mut self, looks_healthy: bool) {
+    async fn verify_lagging_endpoints(&mut self, looks_healthy: bool) {
         let session = self.session;
         let timeout = if looks_healthy {
-            Duration::MAX
+            FULL_TIMEOUT
         } else {
             SHORT_TIMEOUT
         };
 
-        let terms: Vec<_> = self
+        let last_terms: Vec<_> = self
             .identities()
             .map(|identity| (identity.cluster_id, identity.last_term()))
             .collect();
@@ -124,7 +125,8 @@ impl<'a> EndpointSurvey<'a> {
             if !identity.has_leader {
                 return looks_healthy && !has_multiple_clusters;
             }
-            terms
+            // Another endpoint with the same cluster ID has a later term.
+            last_terms
                 .iter()
                 .any(|(id, term)| *id == identity.cluster_id && *term > identity.last_term())
         };
@@ -151,8 +153,7 @@ impl<'a> EndpointProbe<'a> {
         probe
     }
 
-    /// Each endpoint gets its own client, because a token is valid in only one cluster. `timeout`
-    /// can only shorten the command timeout, so `Duration::MAX` leaves it unchanged.
+    /// Each endpoint gets its own client, because a token is valid in only one cluster.
     fn connect(&self, session: &Session, timeout: Duration) -> Result<Client, Error> {
         // This kind of client can log in without a leader.
         session.global.connect_for_diagnosis(Config {
@@ -162,7 +163,8 @@ impl<'a> EndpointProbe<'a> {
         })
     }
 
-    /// Keeps the cluster ID even if the later requests fail.
+    /// Fills in `self.identity`. The part from the endpoint's status, including the cluster ID, is
+    /// kept even if the later requests fail.
     async fn identify(&mut self, session: &Session, timeout: Duration) -> Result<(), Error> {
         let client = self.connect(session, timeout)?;
         let status = client.status(self.endpoint).await?;
@@ -215,10 +217,16 @@ impl<'a> EndpointProbe<'a> {
 
     /// Whether the probe got no answer in time, without a known cause such as a refused connection.
     fn may_be_slow(&self) -> bool {
-        matches!(&self.error, Some(Error::Timeout { message } | Error::NoQuorum { message }) if connection_hint(message).is_none())
+        match &self.error {
+            Some(Error::Timeout { message } | Error::NoQuorum { message }) => {
+                connection_hint(message).is_none()
+            }
+            _ => false,
+        }
     }
 
-    /// Errors other than a failed connection are reported only with a `fallback_hint`.
+    /// The endpoint and the finding about its error, if it has one. Errors other than a failed
+    /// connection are reported only with a `fallback_hint`.
     fn finding(&self, fallback_hint: Option<&'static str>) -> Option<(String, Finding)> {
         let endpoint = self.endpoint;
         let cause = error_reason(endpoint, self.error.as_ref()?);
@@ -233,12 +241,14 @@ impl<'a> EndpointProbe<'a> {
     }
 }
 
-/// Reads a member's log summary, which lists each term as `[term, first index, ID or 0, revision]`.
+/// The ID of each term in a member's log, from the document `v1/cluster/evidence`.
 fn term_ids(evidence: &Value, member_id: u64) -> BTreeMap<u64, u64> {
+    // `seen` holds the member's own observations.
     let summary = &evidence["evidence"][format!("{member_id:x}")]["seen"]["log"]["log"];
+    // Each entry is `[term, first index, ID, revision]`, with the ID 0 if the term has none.
     let terms = summary["terms"].as_array().into_iter().flatten();
     terms
-        .filter_map(|term| term[0].as_u64().zip(term[2].as_u64()))
+        .filter_map(|entry| entry[0].as_u64().zip(entry[2].as_u64()))
         .filter(|(_, id)| *id != 0)
         .collect()
 }

@@ -25,7 +25,7 @@ const FIRST_VERSION: u64 = 1;
 /// In a comparison, the revision of a key that does not exist.
 const ABSENT_REVISION: i64 = 0;
 
-/// What a client knows of a pod.
+/// The state of a pod when its client last read or wrote it.
 #[derive(Clone, Copy)]
 pub(super) struct CachedPod {
     pub(super) number: u64,
@@ -47,7 +47,7 @@ impl CachedPod {
     }
 }
 
-/// The state shared by the clients of one phase.
+/// Writes pods, and holds the counters that all clients share during one phase of the benchmark.
 pub(super) struct PodWriter {
     pub(super) pods: Arc<PodGenerator>,
     pub(super) auth: Auth,
@@ -62,19 +62,27 @@ pub(super) struct PodWriter {
 }
 
 impl PodWriter {
-    /// Creates pods, starting with this number. All clients stop if one pod cannot be created.
+    /// Creates pods with numbers from `first_number` on. All clients stop if one pod cannot be
+    /// created.
     pub(super) async fn create(
         self: Arc<Self>,
         connection: Arc<Connection>,
         first_number: u64,
     ) -> LoadResults {
         let mut results = LoadResults::new();
-        'pods: while let Some((number, due)) = self.pacer.next().await {
+        'pods: while let Some((number, scheduled_at)) = self.pacer.next().await {
             for _ in 0..CREATE_ATTEMPTS {
                 let (key, value) = self.pods.generate(first_number + number, FIRST_VERSION);
                 // Any response is enough: if the comparison has failed, the pod already exists.
                 if self
-                    .write(&connection, key, value, ABSENT_REVISION, due, &mut results)
+                    .write(
+                        &connection,
+                        key,
+                        value,
+                        ABSENT_REVISION,
+                        scheduled_at,
+                        &mut results,
+                    )
                     .await
                     .is_some()
                 {
@@ -88,21 +96,28 @@ impl PodWriter {
         results
     }
 
-    /// Updates these pods, which no other client does. So a conflict follows only from a write with
-    /// an unknown outcome.
+    /// Updates random pods of `assigned_pods`. No other client writes them, so a conflict occurs
+    /// only after a write with an unknown outcome.
     pub(super) async fn update(
         self: Arc<Self>,
         connection: Arc<Connection>,
         mut assigned_pods: Vec<CachedPod>,
     ) -> LoadResults {
         let mut results = LoadResults::new();
-        while let Some((_, due)) = self.pacer.next().await {
+        while let Some((_, scheduled_at)) = self.pacer.next().await {
             let index = rand::random_range(0..assigned_pods.len());
             let pod = &mut assigned_pods[index];
             let (key, value) = self.pods.generate(pod.number, pod.version + 1);
 
             match self
-                .write(&connection, key, value, pod.mod_revision, due, &mut results)
+                .write(
+                    &connection,
+                    key,
+                    value,
+                    pod.mod_revision,
+                    scheduled_at,
+                    &mut results,
+                )
                 .await
             {
                 Some(response) if response.succeeded => {
@@ -122,15 +137,15 @@ impl PodWriter {
         results
     }
 
-    /// Sends one transaction, and counts it. Returns `None` after an error or a timeout, but the
-    /// response if only the comparison has failed.
+    /// Sends one conditional put, and records its latency since `scheduled_at`. Returns `None`
+    /// after an error or a timeout. A failed comparison is not an error.
     async fn write(
         &self,
         connection: &Connection,
         key: Bytes,
         value: Bytes,
         mod_revision: i64,
-        due: Instant,
+        scheduled_at: Instant,
         results: &mut LoadResults,
     ) -> Option<TxnResponse> {
         let bytes = value.len() as u64;
@@ -145,7 +160,7 @@ impl PodWriter {
 
         self.completed.fetch_add(1, Relaxed);
         if response.succeeded {
-            results.writes.record(due.elapsed());
+            results.writes.record(scheduled_at.elapsed());
             self.written_bytes.fetch_add(bytes, Relaxed);
             self.latest_revision
                 .fetch_max(response_revision(&response), Relaxed);
@@ -179,13 +194,13 @@ fn response_revision(response: &TxnResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// A write if the key has this revision. Otherwise an update reads the key, and a creation does
-/// nothing.
+/// A transaction that writes the key if it was last modified at `mod_revision`. If the comparison
+/// fails, it reads the key, unless `mod_revision` is [`ABSENT_REVISION`].
 fn conditional_put(key: Bytes, value: Bytes, mod_revision: i64) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),
     };
-    let read = (mod_revision > 0).then(|| RangeRequest {
+    let read = (mod_revision > ABSENT_REVISION).then(|| RangeRequest {
         key: key.clone(),
         ..Default::default()
     });

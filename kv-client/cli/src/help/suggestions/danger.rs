@@ -1,6 +1,6 @@
 //! Which commands and flags can destroy data, interrupt service or weaken security.
 
-/// Listing the safe commands means that a new one is not suggested until somebody has judged it.
+/// This is an allowlist, so a new command is not suggested until it has been added here.
 const SAFE_COMMANDS: &str = "\
     get, ls, edit, watch, history, export, lock, elect, status, top, health, services, repl, completion, \
     version, demo, node, balancer, web, announce, certs, alarm list, archive list, archive verify, \

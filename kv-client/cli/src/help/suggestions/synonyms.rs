@@ -2,8 +2,8 @@
 
 use clap::Command;
 
-/// Words that users type, and the commands with the same meaning. Of those, the first one that
-/// exists below the parent command applies.
+/// Each entry has words that users type, separated by spaces, and the commands with the same
+/// meaning. The first of these commands that exists below the parent command is suggested.
 const SYNONYMS: [(&str, &[&str]); 15] = [
     (
         "remove rm rmdir del delete erase unset unlink drop",
@@ -31,7 +31,8 @@ const SYNONYMS: [(&str, &[&str]); 15] = [
     ("renew", &["lease keep-alive", "keep-alive"]),
 ];
 
-/// The command below `parent` that `typed` means, with its path from there.
+/// Finds the command below `parent` for which `typed` is a synonym. Also returns its path relative
+/// to `parent`, such as `member list`.
 pub(super) fn find_equivalent<'a>(
     parent: &'a Command,
     typed: &str,

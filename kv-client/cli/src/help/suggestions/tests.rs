@@ -5,21 +5,21 @@ use std::ffi::OsString;
 use crate::args::Cli;
 use crate::repl::{CommandInterpreter, ParsedLine};
 
-/// The error for a line on the command line, and at the prompt.
+/// The two errors for `line`: as arguments of the program, and as input at the prompt.
 fn parse_errors(line: &str) -> [String; 2] {
-    let words: Vec<_> = ["q"]
+    let (program, version) = ("q", "1");
+    let words: Vec<_> = [program]
         .into_iter()
         .chain(line.split(' '))
         .map(OsString::from)
         .collect();
-    // `role` is also the name of a command, which the value of a flag must not be taken for.
-    let ParsedLine::Usage(prompt_error) =
-        CommandInterpreter::new(vec!["--user".into(), "role".into()]).parse_line(line)
+    // The user is named `role` to check that the value of a flag is not mistaken for a command.
+    let global_flags = vec!["--user".into(), "role".into()];
+    let ParsedLine::Usage(prompt_error) = CommandInterpreter::new(global_flags).parse_line(line)
     else {
         panic!("the prompt accepts {line}");
     };
 
-    let (program, version) = ("q", "1");
     [
         Cli::read(program, version, &words).unwrap_err().to_string(),
         prompt_error.to_string(),
