@@ -41,7 +41,8 @@ fn write_queued_batches(wal: &Wal) {
     while wal.drive() == Driven::Worked {}
 }
 
-/// Opens a log with the segments in the input, first unchanged and then with corrected checksums.
+/// The fuzz target. It opens a log with the segments in the input, first unchanged and then with
+/// corrected checksums.
 ///
 /// The input consists of the used parts of the segments, one after another. Each begins with the
 /// magic bytes of its header.
@@ -101,7 +102,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
     type Workload = fn(&Wal, &dyn Fn(u64, u64, usize) -> Entry);
     let workloads: [Workload; 5] = [
+        // An empty log.
         |_, _| {},
+        // A vote, entries, a committed mark and a truncation.
         |wal, entry| {
             wal.save_vote(Bytes::from_static(b"vote"), |_| {});
             wal.append(
@@ -115,10 +118,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
             wal.truncate_after(Some(3), |_| {});
             wal.append(vec![entry(2, 4, 0)], |_| {});
         },
+        // Several segments, and a purge.
         |wal, entry| {
             wal.append((0..12).map(|index| entry(1, index, 1500)).collect(), |_| {});
             wal.purge(Position::new(1, 8), |_| {});
         },
+        // A purge beyond the last entry, and a truncation of all entries.
         |wal, entry| {
             wal.append((7..9).map(|index| entry(1, index, 9)).collect(), |_| {});
             wal.purge(Position::new(3, 40), |_| {});
@@ -198,13 +203,15 @@ fn fix_checksums(file: &mut [u8]) {
     let seed = segment_checksum_seed(LOG_ID, read_u32_or_one(file, SEGMENT_NUMBER_OFFSET));
     let mut offset = start;
     while let Some(payload_bytes) = format::payload_bytes(&file[offset..]) {
-        let Some(end) = offset
+        let Some(payload_end) = offset
             .checked_add(RECORD_HEADER_BYTES as usize + payload_bytes as usize)
             .filter(|end| *end <= file.len())
         else {
             break;
         };
-        let end = (offset + encoded_bytes(payload_bytes) as usize).clamp(end, file.len());
+        // The checksum also covers the padding after the payload, as far as the file contains it.
+        let padded_end = offset + encoded_bytes(payload_bytes) as usize;
+        let end = padded_end.clamp(payload_end, file.len());
         format::set_record_checksum(seed, offset as u32, &mut file[offset..end]);
         offset = end;
     }
@@ -318,7 +325,8 @@ mod tests {
     use super::*;
     use crate::format::{RecordKind, SegmentHeader};
 
-    /// Runs the fuzz target as a property test.
+    /// Runs the fuzz target as a property test (its "twin"), so that it is exercised without a
+    /// fuzzer.
     #[test]
     fn twin() {
         quorate_fuzzing::run_as_property_test("wal", seeds(), segments);
@@ -361,7 +369,9 @@ mod tests {
             is_recycled: false,
         };
         let rejection_reason = |header: &SegmentHeader, records: &[(RecordKind, &[u8])]| {
-            let disk = disk_from_input(&single_segment_input(header, records), true);
+            let input = single_segment_input(header, records);
+            let should_fix_checksums = true;
+            let disk = disk_from_input(&input, should_fix_checksums);
             let text = Wal::open(disk.mount(), options())
                 .map(|_| ())
                 .unwrap_err()
@@ -381,7 +391,8 @@ mod tests {
             rejection_reason(&header, &[(RecordKind::Purge, &out_of_range)]),
             "a purge without a position"
         );
-        for invalid_position in [&out_of_range[..], &first[..9]] {
+        let incomplete_position = &first[..9];
+        for invalid_position in [&out_of_range[..], incomplete_position] {
             assert_eq!(
                 rejection_reason(
                     &header,

@@ -1,8 +1,8 @@
-//! Errors of real files, for the status of the node that owns them.
+//! A list of recent file errors, called incidents, which a node reports in its status.
 //!
 //! Many operations may fail without consequences, such as the removal of a spare file, so their
 //! errors reach no caller. But they are often the first sign of a failing disk. They happen in
-//! destructors and on threads that know no node, so the list belongs to the process.
+//! destructors and on threads that have no reference to a node, so the list is global.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-/// Maximum number of incidents kept. Older ones are dropped, because a program without a node never
-/// calls `take_latest` to empty the list.
+/// Maximum number of incidents kept. Older ones are dropped, because a program that runs no node
+/// never calls `take_latest` to empty the list.
 const INCIDENTS_MAX: usize = 64;
 
+/// The path and the message of each incident, oldest first.
 static INCIDENTS: Mutex<VecDeque<(PathBuf, String)>> = Mutex::new(VecDeque::new());
 
 /// Logs and records a file error that is not fatal to the caller.
@@ -45,7 +46,7 @@ pub fn record_if_failed<T>(path: &Path, verb: &str, result: io::Result<T>) -> io
     })
 }
 
-/// Like [`Path::exists`], which takes any error for "no", but also records the error.
+/// Like [`Path::exists`], which returns `false` on any error, but also records the error.
 pub fn exists(path: &Path) -> bool {
     record_if_failed(path, "examine", path.try_exists()).unwrap_or(false)
 }

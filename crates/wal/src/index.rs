@@ -1,7 +1,7 @@
 //! The entries of the log and their locations.
 //!
-//! Each entry has a slot of 24 bytes. A running log and the replay use the same rules, so they
-//! cannot disagree.
+//! Each entry has a slot of 24 bytes. A running log and the replay of its records at startup both
+//! update the index through this module, so they cannot disagree.
 
 use std::collections::VecDeque;
 
@@ -10,8 +10,8 @@ use crate::types::{Location, Position};
 /// Whether an entry is on disk, and where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Durability {
-    /// Not yet on disk. The ticket distinguishes it from an entry that gets the same index after a
-    /// truncation.
+    /// Not yet on disk. The ticket is a serial number that distinguishes this entry from one that
+    /// gets the same index after a truncation.
     Pending { ticket: u64 },
     /// On disk.
     OnDisk(Location),
@@ -199,8 +199,9 @@ impl LogIndex {
         }
     }
 
-    /// For replay only: replaces the last purged position, even with an earlier one. The replay
-    /// assumes this position at first, and corrects it as it reads truncations and purges.
+    /// Replaces the last purged position, even with an earlier one. Only the replay at startup uses
+    /// this: it begins with a provisional position, and corrects it as it reads truncations and
+    /// purges.
     pub(crate) fn override_purged_position(&mut self, purged: Option<Position>) {
         let is_contiguous = purged.is_some_and(|purged| purged.index + 1 == self.first_index);
         assert!(
@@ -268,7 +269,8 @@ mod tests {
                 offset: 4096,
                 payload_bytes: 100,
             };
-            index.mark_durable(i, i, location);
+            let ticket = i;
+            index.mark_durable(i, ticket, location);
         }
 
         for (bytes, last) in [
@@ -310,10 +312,11 @@ mod tests {
             payload_bytes: 1,
         };
 
-        index.mark_durable(1, 1, location);
+        let (stale_ticket, current_ticket) = (1, 9);
+        index.mark_durable(1, stale_ticket, location);
         assert_eq!(index.durability(1), Some(Durability::Pending { ticket: 9 }));
 
-        index.mark_durable(1, 9, location);
+        index.mark_durable(1, current_ticket, location);
         assert_eq!(index.durability(1), Some(Durability::OnDisk(location)));
     }
 }

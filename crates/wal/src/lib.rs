@@ -1,15 +1,15 @@
 //! The write-ahead log of a node: Raft's entries and vote on disk.
 //!
 //! A [`Wal`] is a directory of segment files. One writer appends records to them in the order of
-//! the requests: entries, votes, committed marks, truncations and purges. Requests that arrive
-//! while the disk syncs form the next batch, which needs a single sync (group commit). The file of
-//! a purged segment is recycled for a new one.
+//! the requests: entries, votes, committed marks (how far the log is committed), truncations and
+//! purges. Requests that arrive while the disk syncs form the next batch, which needs a single sync
+//! (group commit). The file of a purged segment is recycled for a new one.
 //!
 //! Guarantees:
 //! - Acknowledged requests survive a crash of the process or a power cut. The recovered log is
-//!   exactly the result of the first requests, up to some point.
+//!   exactly the result of a prefix of the requests.
 //! - Damage to acknowledged records is detected, never served. `recovery` describes the one
-//!   exception: the last batches before a crash, if nothing is left that proves them durable.
+//!   exception: the last batches before a crash, if no surviving record proves them durable.
 //! - A full disk loses nothing: the writer waits for space.
 //! - After a failed sync, no request is acknowledged any more.
 //!
@@ -97,10 +97,10 @@ pub mod internals {
     pub use crate::newest_segment::NewestSegmentTracker;
     pub use crate::salvage::repair::{RewriteError, RewritePlan};
     pub use crate::salvage::{SalvagedLog, log_id, salvage, salvage_with_id};
-    // The watermark records how far the log is durable.
+    // The watermark is a separate file that records how far the log is durable.
     pub use crate::wal::open_with_watermark;
 
-    /// Errors of real files, for the status of a node.
+    /// A list of recent file errors, which a node reports in its status.
     pub mod incidents {
         pub use crate::incidents::{exists, record, record_if_failed, take_latest, warn};
     }

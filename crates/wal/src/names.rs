@@ -10,7 +10,7 @@ pub(crate) fn file_name(segment: u32) -> String {
 }
 
 /// Number of the segment with this name; `None` for other files.
-pub(crate) fn parse_name(name: &str) -> Option<u32> {
+pub(crate) fn parse_segment_number(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(".wal")?;
     let number = digits.parse().ok()?;
     (file_name(number) == name).then_some(number)
@@ -23,7 +23,7 @@ mod tests {
     #[test]
     fn names_sort_as_numbers_and_others_are_ignored() {
         assert!(file_name(9) < file_name(10));
-        assert_eq!(parse_name(&file_name(u32::MAX)), Some(u32::MAX));
+        assert_eq!(parse_segment_number(&file_name(u32::MAX)), Some(u32::MAX));
 
         for name in [
             "1.wal",
@@ -32,7 +32,7 @@ mod tests {
             "0000000001.wal.bak",
             SPARE_NAMES[1],
         ] {
-            assert_eq!(parse_name(name), None, "{name}");
+            assert_eq!(parse_segment_number(name), None, "{name}");
         }
     }
 }

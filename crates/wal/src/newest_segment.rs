@@ -1,15 +1,16 @@
 //! Records the number of the newest segment. Its loss would otherwise go unnoticed, because the
 //! earlier segments form a valid log.
 //!
-//! The marker is the name of an empty file. It names only segments whose names are durable, and may
-//! lag behind, as it does after a crash or an earlier release. So it needs no sync, and an error is
-//! no reason to stop the log.
+//! The number is stored in the name of an empty marker file, such as `newest-7`. The marker is
+//! updated after the directory is synced, so it never refers to a segment that a crash could
+//! remove. It may lag behind, as it does after a crash or after an earlier release has written the
+//! log. So it needs no sync, and a failure to update it does not stop the log.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskFile};
-use crate::names::parse_name;
+use crate::names::parse_segment_number;
 
 const MARKER_PREFIX: &str = "newest-";
 
@@ -27,7 +28,10 @@ pub struct NewestSegmentTracker<D>(pub D);
 impl<D: Disk> NewestSegmentTracker<D> {
     fn update_marker(&self) -> io::Result<()> {
         let names = self.0.list()?;
-        let newest = names.iter().filter_map(|name| parse_name(name)).max();
+        let newest = names
+            .iter()
+            .filter_map(|name| parse_segment_number(name))
+            .max();
         // Segment 1 needs no marker: if the only segment is lost, the whole log is missing.
         let Some(newest) = newest.filter(|newest| *newest > 1) else {
             return Ok(());

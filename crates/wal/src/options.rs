@@ -96,8 +96,8 @@ impl fmt::Debug for Options {
 }
 
 impl Options {
-    /// Segment size as stored on disk. `validate` has limited it to 32 bits.
-    pub(crate) fn segment_size(&self) -> u32 {
+    /// `segment_bytes` in the type of the segment header. `validate` has checked that it fits.
+    pub(crate) fn segment_bytes_u32(&self) -> u32 {
         self.segment_bytes as u32
     }
 
@@ -122,6 +122,7 @@ impl Options {
             ));
         }
 
+        // The bytes that a segment with a single entry needs besides the payload.
         let overhead = HEADER_BLOCK_BYTES + encoded_bytes(entry_payload_bytes(0));
         if self.max_record_bytes as u64 > MAX_SEGMENT_BYTES - u64::from(overhead) {
             return reject(format!(
@@ -169,8 +170,8 @@ pub struct Torn {
     pub segment: String,
     /// Byte offset at which it began.
     pub offset: u64,
-    /// Bytes from there to the last one that was not zero. In a recycled segment, this includes
-    /// what was left from its earlier use.
+    /// Its length, from `offset` to the last byte that was not zero. In a recycled segment, this
+    /// includes old records from the file's earlier use.
     pub bytes: u64,
 }
 
@@ -199,8 +200,8 @@ pub struct Stats {
     pub cached_bytes: usize,
     /// For how long the writer has been waiting for disk space.
     pub stalled_for: Option<Duration>,
-    /// The next segment could not be allocated: the disk is almost full, although writes may still
-    /// succeed. Also set while the writer is stalled.
+    /// Whether the disk has no room for the next segment, which is allocated ahead of time. Writes
+    /// to the current segment may still succeed. Also set while the writer waits for disk space.
     pub no_room_ahead: bool,
     /// Why the log no longer accepts writes.
     pub failed: Option<String>,

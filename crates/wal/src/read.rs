@@ -47,7 +47,7 @@ impl ReadPlan {
             cached: Vec::new(),
         };
 
-        let mut taken_bytes = 0usize;
+        let mut planned_bytes = 0usize;
         for index in range.start.max(available.start)..range.end.min(available.end) {
             let (Some(position), Some(durability)) =
                 (state.index.position(index), state.index.durability(index))
@@ -63,12 +63,12 @@ impl ReadPlan {
                     unreachable!("an entry not yet on disk stays in the cache")
                 }
             };
-            if taken_bytes > 0 && taken_bytes + bytes > max_bytes {
+            if planned_bytes > 0 && planned_bytes + bytes > max_bytes {
                 break;
             }
 
             // An empty entry counts as one byte, so that only the first entry can exceed the limit.
-            taken_bytes += bytes.max(1);
+            planned_bytes += bytes.max(1);
             match (cached, durability) {
                 (Some(entry), _) => plan.cached.push(entry.clone()),
                 (None, Durability::OnDisk(location)) => {
@@ -85,9 +85,10 @@ impl ReadPlan {
         let mut entries = Vec::with_capacity(self.on_disk.len() + self.cached.len());
         let mut rest = &self.on_disk[..];
         while let Some(first) = rest.first() {
-            let end = first.location.offset + ADJACENT_READ_BYTES;
+            let read_limit = first.location.offset + ADJACENT_READ_BYTES;
             let adjacent = rest[1..].iter().take_while(|next| {
-                next.location.segment == first.location.segment && record_end(next.location) <= end
+                next.location.segment == first.location.segment
+                    && record_end(next.location) <= read_limit
             });
             let count = 1 + adjacent.count();
             read_adjacent(&rest[..count], log_id, &mut entries)?;

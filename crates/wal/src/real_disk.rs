@@ -22,8 +22,8 @@ use crate::incidents::record_if_failed;
 /// on macOS.
 const UNSUPPORTED_ERRORS: [Errno; 3] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
 /// How much of a removed file is freed at once, and the pause after it. With the mount option
-/// `discard`, the disk is notified of every free block and does nothing else meanwhile: for 50 to
-/// 100 ms after a segment of 64 MiB.
+/// `discard`, the disk is notified of every freed block and does nothing else meanwhile. Freeing a
+/// segment of 64 MiB at once would block it for 50 to 100 ms.
 const RECLAIM_STEP_BYTES: u64 = 4 << 20;
 const RECLAIM_PAUSE: Duration = Duration::from_millis(50);
 /// If more removed files than this are waiting, they are freed without pauses. Otherwise a log that
@@ -79,12 +79,12 @@ impl RealDisk {
     fn open_file(&self, name: &str, options: &mut OpenOptions) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.directory.join(name);
         let file = record_if_failed(&path, "open", options.read(true).open(&path))?;
-        let had_link = self.is_writable
+        let can_detect_deletion = self.is_writable
             && record_if_failed(&path, "examine", file.metadata())
                 .is_ok_and(|metadata| metadata.nlink() > 0);
 
         Ok(Arc::new(RealFile {
-            had_link,
+            can_detect_deletion,
             file,
             path,
             reclaimer: Arc::clone(&self.reclaimer),
@@ -187,10 +187,9 @@ struct RealFile {
     file: File,
     /// The path under which the file was opened.
     path: PathBuf,
-    /// Whether the file had a link when it was opened for writing. Only then does a link count of
-    /// zero show that it has been deleted, because some file systems do not count links. Always
-    /// `false` for a read-only file.
-    had_link: bool,
+    /// Whether a link count of zero shows that the file has been deleted. Some file systems always
+    /// report zero, so the count is checked when the file is opened. `false` for a read-only file.
+    can_detect_deletion: bool,
     reclaimer: Arc<SpaceReclaimer>,
 }
 
@@ -227,7 +226,7 @@ impl Drop for RealFile {
         let is_removed_and_large = self
             .metadata()
             .is_ok_and(|metadata| metadata.nlink() == 0 && metadata.len() > RECLAIM_STEP_BYTES);
-        if self.had_link
+        if self.can_detect_deletion
             && is_removed_and_large
             && let Ok(file) = self.file.try_clone()
         {
@@ -279,20 +278,20 @@ impl DiskFile for RealFile {
     }
 
     fn clear(&self, range: Range<u64>) -> io::Result<()> {
-        // Page by page: Linux caches a larger write as one unit, which each record would then make
-        // dirty as a whole.
+        // The zeros are written page by page. Linux caches a larger write as one unit, and each
+        // record written into it later would mark the whole unit dirty.
         const ZEROS: &[u8] = &[0; PAGE_BYTES as usize];
         let mut offset = range.start;
         while offset < range.end {
-            let end = (offset + 1)
-                .next_multiple_of(ZEROS.len() as u64)
-                .min(range.end);
+            let next_page_start = (offset + 1).next_multiple_of(ZEROS.len() as u64);
+            let end = next_page_start.min(range.end);
             self.write_all_at(&ZEROS[..(end - offset) as usize], offset)?;
             offset = end;
         }
         Ok(())
     }
 
+    /// Drops the file from the page cache, from `offset` to its end.
     #[cfg(target_os = "linux")]
     fn evict_from(&self, offset: u64) {
         if let Err(error) =
@@ -309,7 +308,7 @@ impl DiskFile for RealFile {
         record_if_failed(&self.path, "sync", self.file.sync_data())?;
 
         // A deleted file is lost when this process ends, and acknowledged entries with it.
-        if self.had_link && self.link_count()? == 0 {
+        if self.can_detect_deletion && self.link_count()? == 0 {
             return Err(io::Error::new(
                 ErrorKind::NotFound,
                 "the file has been deleted",
@@ -328,7 +327,7 @@ mod tests {
     const FILE_BYTES: u64 = 4 * RECLAIM_STEP_BYTES + 1;
 
     /// Whether an open file in `dir` has no links once it is deleted. On fuse-overlayfs, a storage
-    /// driver of Docker and Podman, it keeps one.
+    /// driver of Docker and Podman, it keeps one. The test then skips the checks that depend on it.
     fn reports_deletions(dir: &Path) -> bool {
         let need = quorate_needs::Need {
             what: "a file system that reports the deletion of an open file",

@@ -14,24 +14,21 @@
 //!   nothing proves that the sync of this batch returned. It is overwritten with zeros before
 //!   anything is appended, so that it cannot reappear.
 //!
-//! Damage to the last batches can take these proofs with it, so a log that ends before its
-//! `watermark` is damaged too. That leaves one kind of damage unnoticed: the loss of batches that
-//! no mark and no watermark covers any more. They are removed like a torn write, and reported as
-//! [`Torn`] unless they have become zeros. Deletion of a segment is noticed, that of the newest
-//! with the help of `newest_segment`. Damaged entries are never served: every record is verified
-//! again when it is read.
+//! Damage to the last batches can also destroy these proofs. So a separate file, the watermark,
+//! records how far the log is durable, and a log that ends before it is damaged too. One kind of
+//! damage remains undetected: the loss of batches that neither a durability mark nor the watermark
+//! covers. They are removed like a torn write, and reported as [`Torn`] unless they have become
+//! zeros. A deleted segment is detected, even the newest, whose number is recorded in the name of a
+//! marker file. Damaged entries are never served: every record is verified again when it is read.
 //!
-//! These recovery rules also hold for a recycled segment, whose old records fail their checksums.
-//! Parts of a torn write may lie anywhere among them, so all of them are overwritten with zeros
-//! too. That is reported as [`Torn`] only if the zeros that the writer puts after its records are
-//! missing, or a whole record of this segment follows.
+//! These rules also hold for a recycled segment, which reuses the file of a purged one and whose
+//! old records fail their checksums. Parts of a torn write may lie anywhere among them, so all of
+//! them are overwritten with zeros too. That is reported as [`Torn`] only if the zeros that the
+//! writer puts after its records are missing, or a whole record of this segment follows.
 //!
 //! After a crash of the process alone, the page cache may contain data that is not on disk yet.
 //! After a failed sync, it may even treat pages as clean that never reached the disk. So the last
 //! batch is written and synced again before it counts as durable.
-//!
-//! The watermark is a separate file that records how far the log is durable. A spare is a file
-//! prepared to become a segment; a recycled segment reuses the file of a purged one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,7 +41,7 @@ use crate::format::{
     SegmentHeader, contains_fake_record, encoded_bytes, segment_checksum_seed,
 };
 use crate::index::LogIndex;
-use crate::names::{SPARE_NAMES, file_name, parse_name};
+use crate::names::{SPARE_NAMES, file_name, parse_segment_number};
 use crate::newest_segment::find_newest_marker;
 use crate::options::{MAX_SEGMENT_BYTES, Options, Recovery, Torn};
 use crate::replay::LogReplay;
@@ -55,13 +52,16 @@ use crate::watermark::{self, Watermark};
 /// How much is rewritten or overwritten with zeros at once.
 const REPAIR_BLOCK_BYTES: u32 = 1 << 20;
 
+/// The offset at which an error that concerns a whole segment is reported.
+const SEGMENT_START: u64 = 0;
+
 /// The end of the last segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogEnd {
     /// Where the next record goes.
-    pub(crate) written: u32,
+    pub(crate) write_offset: u32,
     /// Everything before this is durable.
-    pub(crate) durable: u32,
+    pub(crate) durable_offset: u32,
     /// Whether the last record is a durability mark, so that no other is needed.
     pub(crate) has_durability_mark: bool,
 }
@@ -100,6 +100,7 @@ pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<RecoveredLog
         }
     };
 
+    // Spares are files prepared to become segments. They are not reused after a restart.
     for name in names
         .iter()
         .filter(|name| SPARE_NAMES.contains(&name.as_str()))
@@ -133,19 +134,28 @@ fn remove_stale_markers(disk: &dyn Disk, names: &[String]) -> Result<(), OpenErr
 
 /// The numbers of the segments in ascending order. Fails if a segment is missing.
 fn segment_numbers(names: &[String]) -> Result<Vec<u32>, OpenError> {
-    let mut numbers: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
+    let mut numbers: Vec<u32> = names
+        .iter()
+        .filter_map(|name| parse_segment_number(name))
+        .collect();
     numbers.sort_unstable();
 
     for pair in numbers.windows(2) {
         if pair[0] + 1 != pair[1] {
-            return Err(OpenError::damaged(pair[0] + 1, 0, "the segment is missing"));
+            return Err(OpenError::damaged(
+                pair[0] + 1,
+                SEGMENT_START,
+                "the segment is missing",
+            ));
         }
     }
 
     match (numbers.last(), find_newest_marker(names)) {
-        (Some(last), Some((newest, _))) if *last < newest => {
-            Err(OpenError::damaged(newest, 0, "the segment is missing"))
-        }
+        (Some(last), Some((newest, _))) if *last < newest => Err(OpenError::damaged(
+            newest,
+            SEGMENT_START,
+            "the segment is missing",
+        )),
         _ => Ok(numbers),
     }
 }
@@ -155,27 +165,29 @@ fn create_log(disk: &dyn Disk, options: &Options) -> Result<RecoveredLog, OpenEr
     let header = SegmentHeader {
         log_id: options.log_id,
         segment: 1,
-        segment_bytes: options.segment_size(),
+        segment_bytes: options.segment_bytes_u32(),
         previous_end: 0,
         state: LogState::default(),
         is_recycled: false,
     };
 
     let mut spares = SparePool::new(header.segment_bytes);
-    let first = spares.activate(disk, header).map_err(|error| match error {
-        WriteError::Full(source) | WriteError::Fatal(source) => OpenError::Io {
-            what: "creating the first segment".to_string(),
-            source,
-        },
-    })?;
+    let first = spares
+        .create_segment(disk, header)
+        .map_err(|error| match error {
+            WriteError::Full(source) | WriteError::Fatal(source) => OpenError::Io {
+                what: "creating the first segment".to_string(),
+                source,
+            },
+        })?;
 
     Ok(RecoveredLog {
         index: LogIndex::default(),
         state: LogState::default(),
         segments: VecDeque::from([first]),
         end: LogEnd {
-            written: HEADER_BLOCK_BYTES,
-            durable: HEADER_BLOCK_BYTES,
+            write_offset: HEADER_BLOCK_BYTES,
+            durable_offset: HEADER_BLOCK_BYTES,
             has_durability_mark: false,
         },
         report: Recovery {
@@ -198,13 +210,14 @@ fn read_log(
         opened.push(open_segment(disk, options, *number)?);
     }
 
-    let mut replay = LogReplay::starting_at(&opened[0].1.state);
+    let (_, oldest_header) = &opened[0];
+    let mut replay = LogReplay::starting_at(&oldest_header.state);
     let mut segments = VecDeque::with_capacity(opened.len());
     let mut tail = None;
     for (i, (file, header)) in opened.iter().enumerate() {
         if i > 0 && !replay.matches_header(&header.state) {
             let reason = "the segment does not continue the one before it";
-            return Err(OpenError::damaged(header.segment, 0, reason));
+            return Err(OpenError::damaged(header.segment, SEGMENT_START, reason));
         }
 
         let known_end = opened.get(i + 1).map(|(_, next)| next.previous_end);
@@ -245,12 +258,12 @@ fn read_log(
 
     let (index, state) = replay
         .finish()
-        .map_err(|error| OpenError::damaged(numbers[0], 0, error.to_string()))?;
+        .map_err(|error| OpenError::damaged(numbers[0], SEGMENT_START, error.to_string()))?;
     repair_tail(last_file.as_ref(), tail).map_err(OpenError::io("repairing the end of the log"))?;
 
     let end = LogEnd {
-        written: tail.end,
-        durable: tail.end,
+        write_offset: tail.end,
+        durable_offset: tail.end,
         has_durability_mark: tail.has_durability_mark,
     };
     Ok(RecoveredLog {
@@ -269,7 +282,7 @@ fn open_segment(
     number: u32,
 ) -> Result<(Arc<dyn DiskFile>, SegmentHeader), OpenError> {
     let name = file_name(number);
-    let damaged = |reason: &str| OpenError::damaged(number, 0, reason);
+    let damaged = |reason: &str| OpenError::damaged(number, SEGMENT_START, reason);
 
     let file = disk
         .open(&name)
@@ -337,7 +350,7 @@ struct SegmentTail {
     /// End of the last whole record.
     end: u32,
     /// Offset up to which the segment was durable, according to the last record.
-    durable: u32,
+    durable_offset: u32,
     /// End of the last byte after `end` that is not zero.
     nonzero_end: u32,
     /// Whether something was written after `end`, since the file became this segment.
@@ -351,7 +364,8 @@ struct SegmentSummary {
     tail: SegmentTail,
     /// The largest index of an entry in the segment. `None` if it has no entries.
     max_index: Option<u64>,
-    /// Whether a payload contains bytes that look like a record header.
+    /// Whether a payload contains bytes that look like a record header. The file must then not be
+    /// recycled, because they could be mistaken for a record of the new segment.
     has_fake_record: bool,
 }
 
@@ -371,7 +385,7 @@ fn replay_segment(
     let start = HEADER_BLOCK_BYTES;
     let mut tail = SegmentTail {
         end: start,
-        durable: start,
+        durable_offset: start,
         nonzero_end: start,
         is_torn: false,
         has_durability_mark: false,
@@ -388,7 +402,7 @@ fn replay_segment(
                 let trailing = scanner
                     .scan_trailing(tail.end, replay.next_sequence())
                     .map_err(read_error())?;
-                if let Some(proof_offset) = trailing.proof_offset {
+                if let Some(proof_offset) = trailing.durability_proof_offset {
                     let reason = format!(
                         "{reason}, but according to the record at byte {proof_offset} it was durable"
                     );
@@ -406,11 +420,11 @@ fn replay_segment(
             }
         };
         // The durable offset never decreases, and never lies beyond the record that states it.
-        if record.durable < tail.durable || record.durable > tail.end {
+        if record.durable < tail.durable_offset || record.durable > tail.end {
             return Err(damaged(tail.end, "a record contradicts the ones before it"));
         }
 
-        tail.durable = record.durable;
+        tail.durable_offset = record.durable;
         tail.has_durability_mark = record.kind == crate::format::RecordKind::Durable;
         let payload_bytes = record.payload.len() as u32;
         let entry_index = replay
@@ -432,7 +446,7 @@ fn replay_segment(
 /// with zeros.
 fn repair_tail(file: &dyn DiskFile, tail: SegmentTail) -> std::io::Result<()> {
     let mut block = Vec::new();
-    let mut offset = tail.durable;
+    let mut offset = tail.durable_offset;
     while offset < tail.end {
         let count = REPAIR_BLOCK_BYTES.min(tail.end - offset);
         block.resize(count as usize, 0);
@@ -450,14 +464,18 @@ fn repair_tail(file: &dyn DiskFile, tail: SegmentTail) -> std::io::Result<()> {
     }
 
     file.sync_data()?;
+    // Drop the unused part of the segment from the page cache.
     file.evict_from(u64::from(tail.end));
     Ok(())
 }
 
 /// Whether all entries of the oldest segment are purged. Never true for the only segment.
-pub(crate) fn is_oldest_segment_purged(segments: &VecDeque<Segment>, purged: Option<u64>) -> bool {
+pub(crate) fn is_oldest_segment_purged(
+    segments: &VecDeque<Segment>,
+    purged_index: Option<u64>,
+) -> bool {
     segments.len() > 1
         && segments[0]
             .max_index
-            .is_none_or(|max| purged.is_some_and(|upto| max <= upto))
+            .is_none_or(|max| purged_index.is_some_and(|upto| max <= upto))
 }

@@ -39,8 +39,9 @@ pub(crate) enum ReplayError {
 
 /// A log that is being replayed.
 pub(crate) struct LogReplay {
-    /// `index.purged()` is the assumed purge: the last position before the oldest segment. It stays
-    /// ahead of `state.purged`, the purge that the records confirm, until that catches up.
+    /// The entries so far. `index.purged()` is the position up to which the log is assumed to be
+    /// purged, at first the last one before the oldest segment. `state.purged` is the position that
+    /// purge records have confirmed, and may be lower until the replay ends.
     index: LogIndex,
     /// State according to the records, except for `last`, which is not updated.
     state: LogState,
@@ -97,8 +98,10 @@ impl LogReplay {
             RecordKind::Entry => {
                 return self.append_entry(segment, offset, record.payload).map(Some);
             }
-            RecordKind::Vote => self.state.vote = Some(parse_state(record.payload)?),
-            RecordKind::Committed => self.state.committed = Some(parse_state(record.payload)?),
+            RecordKind::Vote => self.state.vote = Some(parse_vote_or_committed(record.payload)?),
+            RecordKind::Committed => {
+                self.state.committed = Some(parse_vote_or_committed(record.payload)?)
+            }
             // A truncation without a position removes all entries.
             RecordKind::Truncate if record.payload.is_empty() => self.truncate(None),
             RecordKind::Truncate => {
@@ -109,6 +112,7 @@ impl LogReplay {
                 let upto = parse_position(record.payload, "a purge")?;
                 self.purge(upto)?;
             }
+            // This record only states how far its segment is durable.
             RecordKind::Durable => {}
         }
         Ok(None)
@@ -141,10 +145,11 @@ impl LogReplay {
 
     fn truncate(&mut self, last: Option<Position>) {
         self.index.truncate_after(index_of(last));
-        let start = index_of(self.index.purged());
-        if start > index_of(self.state.purged) && index_of(last) < start {
-            // The truncation goes back to entries of deleted segments. The log continues from
-            // there.
+        let assumed_purged = index_of(self.index.purged());
+        let is_purge_unconfirmed = assumed_purged > index_of(self.state.purged);
+        if is_purge_unconfirmed && index_of(last) < assumed_purged {
+            // The truncation also removes entries that were in deleted segments, so the next entry
+            // follows `last` instead of the assumed position.
             self.index.override_purged_position(last);
         }
     }
@@ -153,9 +158,9 @@ impl LogReplay {
         self.state.purged = Some(upto);
         match self.index.purged() {
             // The purge ends in a deleted segment.
-            Some(start) if start.index > upto.index => Ok(()),
+            Some(assumed) if assumed.index > upto.index => Ok(()),
             // The purge confirms the assumed index, and supplies the term.
-            Some(start) if start.index == upto.index => {
+            Some(assumed) if assumed.index == upto.index => {
                 self.index.override_purged_position(Some(upto));
                 Ok(())
             }
@@ -168,11 +173,13 @@ impl LogReplay {
 
     /// Returns the replayed log. An error says what is missing.
     pub(crate) fn finish(self) -> Result<(LogIndex, LogState), ReplayError> {
-        let start = self.index.purged();
-        let purged = self.state.purged;
+        let assumed_purged = self.index.purged();
+        let confirmed_purged = self.state.purged;
         // Unless a record has confirmed the assumed purge, the earlier segments were lost.
-        if index_of(start) != index_of(purged) {
-            return Err(ReplayError::SegmentsMissing { upto: start });
+        if index_of(assumed_purged) != index_of(confirmed_purged) {
+            return Err(ReplayError::SegmentsMissing {
+                upto: assumed_purged,
+            });
         }
 
         let last = self.index.last();
@@ -185,8 +192,9 @@ fn parse_position(payload: &[u8], record_name: &'static str) -> Result<Position,
     decode_position(payload).ok_or(ReplayError::NoPosition(record_name))
 }
 
-/// A vote or a committed mark, which must fit into the header of the next segment.
-fn parse_state(payload: &[u8]) -> Result<Bytes, ReplayError> {
+/// A vote or a committed mark (how far the log is committed). Each must fit into the header of the
+/// next segment.
+fn parse_vote_or_committed(payload: &[u8]) -> Result<Bytes, ReplayError> {
     if payload.len() > MAX_STATE_BYTES {
         return Err(ReplayError::StateTooLong);
     }

@@ -42,10 +42,11 @@ impl ScannedRecord<'_> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TrailingData {
     /// Offset of an intact record which proves that the start of the search was durable.
-    pub(crate) proof_offset: Option<u32>,
+    pub(crate) durability_proof_offset: Option<u32>,
     /// Whether there is any whole record.
     pub(crate) has_records: bool,
-    /// Whether there are only zeros up to [`zeros_end`], as the writer leaves after its records.
+    /// Whether there are only zeros up to the next page boundary ([`zeros_end`]). The writer leaves
+    /// such zeros after its last record.
     pub(crate) begins_with_zeros: bool,
     /// End of the last byte that is not zero, or the start of the search if there is none.
     pub(crate) nonzero_end: u32,
@@ -117,16 +118,16 @@ impl<'a> SegmentScanner<'a> {
     /// Searches everything from `start`, where the record with the number `sequence` belongs, to
     /// the end of the segment.
     pub(crate) fn scan_trailing(&mut self, start: u32, sequence: u64) -> io::Result<TrailingData> {
-        let first = self.read_bytes(start, zeros_end(start).min(self.size) - start)?;
+        let rest_of_page = self.read_bytes(start, zeros_end(start).min(self.size) - start)?;
         let mut trailing = TrailingData {
-            proof_offset: None,
+            durability_proof_offset: None,
             has_records: false,
-            begins_with_zeros: nonzero_end(first).is_none(),
+            begins_with_zeros: nonzero_end(rest_of_page).is_none(),
             nonzero_end: start,
         };
 
         let mut block_start = start;
-        while block_start < self.size && trailing.proof_offset.is_none() {
+        while block_start < self.size && trailing.durability_proof_offset.is_none() {
             let count = WINDOW_BYTES.min(self.size - block_start);
             let block = self.read_bytes(block_start, count)?;
             if let Some(end) = nonzero_end(block) {
@@ -137,7 +138,7 @@ impl<'a> SegmentScanner<'a> {
                     };
                     trailing.has_records = true;
                     if record.durable > start {
-                        trailing.proof_offset = Some(offset);
+                        trailing.durability_proof_offset = Some(offset);
                         break;
                     }
                 }
@@ -152,18 +153,18 @@ impl<'a> SegmentScanner<'a> {
 /// segment is zeros.
 fn nonzero_end(block: &[u8]) -> Option<u32> {
     const PAGE_BYTES: usize = 4096;
-    let page = block
+    let page_index = block
         .chunks(PAGE_BYTES)
         .rposition(|page| *page != [0; PAGE_BYTES][..page.len()])?;
-    let last = block[page * PAGE_BYTES..]
+    let offset_in_page = block[page_index * PAGE_BYTES..]
         .iter()
         .take(PAGE_BYTES)
         .rposition(|byte| *byte != 0)?;
-    Some((page * PAGE_BYTES + last) as u32 + 1)
+    Some((page_index * PAGE_BYTES + offset_in_page) as u32 + 1)
 }
 
 /// Offsets in `block` at which a record may start, if the one at `start` has the number `sequence`.
-/// The old records of a recycled segment have lower numbers.
+/// This excludes the old records in a reused segment file, because they have lower numbers.
 fn candidate_offsets(block: &[u8], block_start: u32, start: u32, sequence: u64) -> Vec<u32> {
     assert!(
         block_start.is_multiple_of(8) && start >= HEADER_BLOCK_BYTES,
@@ -188,7 +189,7 @@ fn candidate_offsets(block: &[u8], block_start: u32, start: u32, sequence: u64) 
                     offsets.push(offset);
                 }
             }
-            // The fixed part continues in the next block, so the whole record must be checked.
+            // The header continues in the next block, so this offset cannot be ruled out here.
             None => offsets.push(offset),
         }
     }

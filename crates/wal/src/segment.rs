@@ -26,11 +26,11 @@ pub(crate) struct Segment {
     /// Largest index of any entry ever written to it. The segment can be deleted once the log is
     /// purged up to there. `None` if it has no entries.
     pub(crate) max_index: Option<u64>,
-    /// See [`SegmentHeader::is_recycled`].
+    /// Whether the file was another segment before, and so may still contain old records.
     pub(crate) is_recycled: bool,
-    /// Whether a payload in it [imitates a record](crate::format::contains_fake_record). Left over
-    /// in a recycled segment, that could pass for the proof of a lost write, and the log would not
-    /// open.
+    /// Whether a client's payload in it [looks like a record](crate::format::contains_fake_record).
+    /// If the file were recycled, recovery could take these bytes for a record that follows damage,
+    /// and refuse to open the log.
     pub(crate) has_fake_record: bool,
 }
 
@@ -94,12 +94,12 @@ impl SparePool {
         Ok(())
     }
 
-    /// Keeps a purged segment as a spare. Deletes it instead if there are enough, if it has another
-    /// size or a fake record, or if a reader still holds it and must find its entries there.
+    /// Keeps a purged segment as a spare. Deletes it instead if the pool is full, if it has another
+    /// size or a fake record, or if a reader still has it open and expects its entries there.
     pub(crate) fn recycle(&mut self, disk: &dyn Disk, segment: &Segment) -> io::Result<()> {
-        let is_reusable = segment.bytes == self.segment_bytes
-            && !segment.has_fake_record
-            && Arc::strong_count(&segment.file) == 1;
+        let has_readers = Arc::strong_count(&segment.file) > 1;
+        let is_reusable =
+            segment.bytes == self.segment_bytes && !segment.has_fake_record && !has_readers;
         if !is_reusable || self.ready.len() >= SPARE_NAMES.len() {
             return remove_segment(disk, segment.number);
         }
@@ -129,7 +129,8 @@ impl SparePool {
     /// Deletes the recycled spares, to free their space.
     pub(crate) fn remove_recycled(&mut self, disk: &dyn Disk) -> io::Result<()> {
         while self.ready.pop_if(|spare| spare.is_recycled).is_some() {
-            remove_spare(disk, SPARE_NAMES[self.ready.len()])?;
+            let popped_index = self.ready.len();
+            remove_spare(disk, SPARE_NAMES[popped_index])?;
         }
         Ok(())
     }
@@ -137,7 +138,7 @@ impl SparePool {
     /// Turns a spare, which is created if necessary, into the segment that `header` describes. The
     /// spare determines `is_recycled`, and may be larger. Can be called again after
     /// [`WriteError::Full`].
-    pub(crate) fn activate(
+    pub(crate) fn create_segment(
         &mut self,
         disk: &dyn Disk,
         mut header: SegmentHeader,
@@ -154,8 +155,8 @@ impl SparePool {
 
         let mut header_bytes = header.encode();
         if header.is_recycled {
-            // Zeros must follow the header, so that the old records do not seem to continue the
-            // log.
+            // A page of zeros must follow the header, so that the old records do not seem to
+            // continue the log.
             header_bytes.resize(zeros_end(HEADER_BLOCK_BYTES) as usize, 0);
         }
         file.write_all_at(&header_bytes, 0)

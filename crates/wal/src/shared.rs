@@ -1,7 +1,4 @@
 //! The thread that runs the writer, and what it shares with callers.
-//!
-//! Each `Writer::step` writes at most one batch. Its result, `Driven`, says whether it did, had
-//! nothing to do, found the disk full, or failed.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +22,8 @@ pub(crate) struct SharedLog {
 }
 
 impl SharedLog {
-    /// Runs the log's thread.
+    /// The main loop of the log's thread. Each step of the writer writes at most one batch. Its
+    /// outcome, a `Driven`, determines what the thread waits for before the next step.
     fn run(&self) {
         let is_draining = false;
         let _panic_guard = PanicGuard(self);
@@ -40,7 +38,9 @@ impl SharedLog {
 
             let mut state = self.state.lock();
             match (outcome, maintenance_due_at) {
+                // A batch was written, and more may be queued.
                 (Driven::Worked, _) => {}
+                // Wait for a request, or until maintenance is due.
                 (Driven::Idle, Some(due)) => {
                     while !state.has_work()
                         && !state.is_closing
@@ -48,14 +48,16 @@ impl SharedLog {
                     {
                     }
                 }
+                // Wait for a request, or until the log is closed.
                 (Driven::Idle | Driven::Failed, _) => {
                     while !state.has_work() && !state.is_closing {
                         self.wakeup.wait(&mut state);
                     }
                 }
                 (Driven::Full, _) => {
-                    // New requests do not end this wait, because the disk is still full.
-                    let retry_at = Instant::now() + self.options.full_retry;
+                    // The disk is full, so new requests do not end this wait.
+                    let retry_delay = self.options.full_retry;
+                    let retry_at = Instant::now() + retry_delay;
                     while !state.is_closing
                         && !self.wakeup.wait_until(&mut state, retry_at).timed_out()
                     {

@@ -2,8 +2,6 @@
 //!
 //! A request updates the log and is queued under the same lock, so that both happen in the same
 //! order. The writer takes batches from the front of the queue.
-//!
-//! A committed mark is a record that says how far Raft has committed the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -25,7 +23,8 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 struct QueuedRequest {
     records: Vec<Record>,
     bytes: usize,
-    /// `None` for a committed mark, which is written with the next request.
+    /// `None` for a committed mark (a record of how far Raft has committed the log). No caller
+    /// waits for such a mark, and it is written with the next request.
     callback: Option<Callback>,
 }
 
@@ -40,6 +39,7 @@ pub(crate) struct Batch {
 /// An entry of a batch, and where it was written.
 pub(crate) struct WrittenEntry {
     pub(crate) index: u64,
+    /// See [`SharedState::issue_ticket`].
     pub(crate) ticket: u64,
     pub(crate) location: Location,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Counters {
     pub(crate) syncs: u64,
     pub(crate) last_sync: Duration,
     /// Whether the disk is too full to allocate the next segment.
-    pub(crate) no_room_ahead: bool,
+    pub(crate) lacks_space_for_next_segment: bool,
 }
 
 /// The log as callers see it.
@@ -76,11 +76,11 @@ pub(crate) struct SharedState {
     pub(crate) written_bytes: u64,
     /// Number of queued requests with a callback.
     pending_callbacks: usize,
-    next_ticket: u64,
+    last_ticket: u64,
 }
 
 impl SharedState {
-    /// With an empty queue.
+    /// Creates the state, with an empty queue.
     pub(crate) fn new(index: LogIndex, cache: TailCache) -> SharedState {
         SharedState {
             index,
@@ -96,7 +96,7 @@ impl SharedState {
             queued_bytes: 0,
             written_bytes: 0,
             pending_callbacks: 0,
-            next_ticket: 1,
+            last_ticket: 1,
         }
     }
 
@@ -116,7 +116,7 @@ impl SharedState {
     }
 
     /// Checks whether a request with this many payload bytes can be accepted.
-    pub(crate) fn admit(&self, bytes: usize, limit: usize) -> io::Result<()> {
+    pub(crate) fn check_can_enqueue(&self, bytes: usize, limit: usize) -> io::Result<()> {
         if let Some(failure) = &self.failure {
             return Err(failure.to_io_error());
         }
@@ -133,21 +133,22 @@ impl SharedState {
         Ok(())
     }
 
-    /// Creates a ticket, which identifies an entry that is not yet on disk.
+    /// Returns a new serial number, which identifies an entry until it is on disk. The index alone
+    /// would not do, because a truncation lets another entry reuse it.
     pub(crate) fn issue_ticket(&mut self) -> u64 {
-        self.next_ticket += 1;
-        self.next_ticket
+        self.last_ticket += 1;
+        self.last_ticket
     }
 
-    /// Adds a request that was admitted.
+    /// Adds a request that has passed `check_can_enqueue`.
     pub(crate) fn enqueue(&mut self, records: Vec<Record>, callback: Option<Callback>) {
         let bytes = records.iter().map(queue_cost_bytes).sum();
-        if callback.is_none()
-            && self
-                .queue
-                .back()
-                .is_some_and(|back| back.callback.is_none())
-        {
+        let is_committed_mark = callback.is_none();
+        let ends_with_committed_mark = self
+            .queue
+            .back()
+            .is_some_and(|back| back.callback.is_none());
+        if is_committed_mark && ends_with_committed_mark {
             // A newer committed mark replaces one that is still queued.
             let replaced = self.queue.pop_back();
             self.queued_bytes -= replaced.map_or(0, |request| request.bytes);
@@ -169,10 +170,11 @@ impl SharedState {
         self.pending_callbacks > 0
     }
 
-    /// Takes the next batch: whole requests until `limit` bytes are reached. With `is_draining`,
-    /// also if only a committed mark is queued.
+    /// Takes the next batch: whole requests until `limit` bytes are reached. A committed mark
+    /// alone forms a batch only if `is_draining`, that is, while the log is being closed.
     pub(crate) fn take_batch(&mut self, limit: usize, is_draining: bool) -> Option<Batch> {
-        if self.pending_callbacks == 0 && (self.queue.is_empty() || !is_draining) {
+        let is_batch_due = self.has_work() || (is_draining && !self.queue.is_empty());
+        if !is_batch_due {
             return None;
         }
 
@@ -188,8 +190,8 @@ impl SharedState {
             batch.callbacks.extend(request.callback);
             for record in request.records {
                 match record {
-                    // Only the newest counts. It is written last, after everything that it may
-                    // refer to.
+                    // Only the newest mark counts. It is written last, after all entries that it
+                    // may refer to.
                     Record::Committed(_) => committed = Some(record),
                     record => batch.records.push(record),
                 }
@@ -203,7 +205,7 @@ impl SharedState {
     /// Removes the bytes of a batch that could not be written from the queue.
     pub(crate) fn discard_batch(&mut self, bytes: usize) {
         self.queued_bytes -= bytes;
-        self.evict();
+        self.shrink_cache();
     }
 
     /// Records that a batch is durable: its entries can be read from disk, and its bytes have left
@@ -216,11 +218,11 @@ impl SharedState {
 
         self.queued_bytes -= bytes;
         self.written_bytes += bytes as u64;
-        self.evict();
+        self.shrink_cache();
     }
 
-    /// Shrinks the cache to its limit.
-    pub(crate) fn evict(&mut self) {
+    /// Shrinks the cache to its limit. Only entries that are on disk may be evicted.
+    pub(crate) fn shrink_cache(&mut self) {
         let index = &self.index;
         self.cache.evict(|entry_index| {
             matches!(index.durability(entry_index), Some(Durability::OnDisk(_)))

@@ -42,11 +42,12 @@ pub(crate) type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// A record that the writer appends.
 #[derive(Debug)]
 pub(crate) enum Record {
-    /// An entry, with the ticket that identifies it in the index.
+    /// An entry. The ticket is a serial number that identifies it until it is on disk, since a
+    /// truncation lets another entry reuse its index.
     Entry { ticket: u64, entry: Entry },
     /// The vote.
     Vote(Bytes),
-    /// The committed mark: what the caller knows to be committed.
+    /// The committed mark: the caller's record of how far the log is committed.
     Committed(Bytes),
     /// Removes entries above this position. `None` removes all entries of a log that was never
     /// purged.

@@ -1,8 +1,7 @@
 //! The public interface of the log.
 //!
-//! The *writer* stores queued requests in batches. It runs on a thread of its own, unless the
-//! caller *drives* it one batch at a time, as simulations do. The *watermark* is a separate note of
-//! how far the log is durable.
+//! The writer stores queued requests in batches. It runs on a thread of its own, unless the caller
+//! runs it one batch at a time with [`Wal::drive`], as simulations do.
 
 use std::io;
 use std::ops::Range;
@@ -57,8 +56,8 @@ struct WalInner {
     thread_id: Option<ThreadId>,
 }
 
-/// Like [`Wal::open`], for a log that notes how far it is durable: before a vote is acknowledged,
-/// and otherwise within `interval`.
+/// Like [`Wal::open`], for a log with a watermark: a separate file that records how far the log is
+/// durable. It is updated before a vote is acknowledged, and otherwise within `interval`.
 ///
 /// # Errors
 /// See [`Wal::open`].
@@ -107,6 +106,8 @@ impl Wal {
             recovered.state,
         );
         writer.watermark = watermark;
+        // Append a record that proves everything recovered so far durable, so that later damage to
+        // it is not mistaken for a torn write.
         writer
             .write_durability_mark()
             .map_err(OpenError::io("writing the first mark"))?;
@@ -152,7 +153,7 @@ impl Wal {
                 state.cache.push(entry.clone());
                 records.push(Record::Entry { ticket, entry });
             }
-            state.evict();
+            state.shrink_cache();
             Ok(records)
         });
     }
@@ -160,13 +161,13 @@ impl Wal {
     /// Replaces the vote: up to [`MAX_STATE_BYTES`] bytes, which the log does not interpret.
     pub fn save_vote(&self, vote: Bytes, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         self.submit(vote.len(), Box::new(done), |state| {
-            check_state_size(&vote, "vote")?;
+            check_vote_or_committed_size(&vote, "vote")?;
             state.vote = Some(vote.clone());
             Ok(vec![Record::Vote(vote)])
         });
     }
 
-    /// Saves the committed mark, which tells the caller what is committed: up to
+    /// Saves the committed mark, the caller's record of how far the log is committed: up to
     /// [`MAX_STATE_BYTES`] bytes, which the log does not interpret. It is written with the next
     /// batch, after all earlier requests, and never causes a sync itself. After a crash an older
     /// mark may be restored, but never one that refers to lost entries.
@@ -175,11 +176,12 @@ impl Wal {
     /// If it is too long, the queue is full, or the log is closed or has failed.
     pub fn save_committed(&self, committed: Bytes) -> io::Result<()> {
         let mut state = self.inner.shared.state.lock();
-        state.admit(committed.len(), self.inner.shared.options.queue_bytes)?;
-        check_state_size(&committed, "committed mark")?;
+        state.check_can_enqueue(committed.len(), self.inner.shared.options.queue_bytes)?;
+        check_vote_or_committed_size(&committed, "committed mark")?;
 
         state.committed = Some(committed.clone());
-        state.enqueue(vec![Record::Committed(committed)], None);
+        let no_callback = None;
+        state.enqueue(vec![Record::Committed(committed)], no_callback);
         Ok(())
     }
 
@@ -190,7 +192,8 @@ impl Wal {
         last: Option<u64>,
         done: impl FnOnce(io::Result<()>) + Send + 'static,
     ) {
-        self.submit(0, Box::new(done), |state| {
+        let payload_bytes = 0;
+        self.submit(payload_bytes, Box::new(done), |state| {
             if !state.index.truncate_after(last) {
                 return Ok(Vec::new());
             }
@@ -206,7 +209,8 @@ impl Wal {
     /// continues after it. The purge is durable before any file is deleted. Purging less than
     /// before has no effect.
     pub fn purge(&self, upto: Position, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        self.submit(0, Box::new(done), |state| {
+        let payload_bytes = 0;
+        self.submit(payload_bytes, Box::new(done), |state| {
             check_index(upto)?;
             let is_changed = state
                 .index
@@ -225,14 +229,14 @@ impl Wal {
     /// write. A request without records is queued too, so that `done` follows earlier requests.
     fn submit(
         &self,
-        bytes: usize,
+        payload_bytes: usize,
         done: Callback,
         change: impl FnOnce(&mut SharedState) -> io::Result<Vec<Record>>,
     ) {
         let shared = &self.inner.shared;
         let mut state = shared.state.lock();
         let changed = state
-            .admit(bytes, shared.options.queue_bytes)
+            .check_can_enqueue(payload_bytes, shared.options.queue_bytes)
             .and_then(|()| change(&mut state));
 
         match changed {
@@ -276,15 +280,15 @@ impl Wal {
         self.inner.shared.state.lock().index.position(index)
     }
 
-    /// Index of the last entry that is followed by at least this many bytes of payload on disk.
-    /// Purging up to it keeps them.
-    pub fn last_before(&self, bytes: u64) -> Option<u64> {
+    /// The highest index up to which the log can be purged if it is to keep at least `tail_bytes`
+    /// of payload on disk. `None` if no entry is followed by that many bytes.
+    pub fn last_before(&self, tail_bytes: u64) -> Option<u64> {
         self.inner
             .shared
             .state
             .lock()
             .index
-            .last_index_before_tail(bytes)
+            .last_index_before_tail(tail_bytes)
     }
 
     /// Reads entries of `range` in order, up to `max_bytes` of payload, but at least one if there
@@ -320,12 +324,13 @@ impl Wal {
             queued_bytes: state.queued_bytes(),
             cached_bytes: state.cache.payload_bytes(),
             stalled_for: state.stalled_since.map(|since| since.elapsed()),
-            no_room_ahead: counters.no_room_ahead,
+            no_room_ahead: counters.lacks_space_for_next_segment,
             failed: state.failure().map(|failure| failure.as_str().to_string()),
         }
     }
 
-    /// Writes one batch. Only for logs opened with [`Drive::Caller`].
+    /// Runs one step of the writer, which writes at most one batch, and returns the outcome. Only
+    /// for logs opened with [`Drive::Caller`].
     pub fn drive(&self) -> Driven {
         assert_eq!(
             self.inner.shared.options.drive,
@@ -357,8 +362,8 @@ impl WalInner {
         self.shared.wakeup.notify_all();
 
         match self.thread_id {
-            // During a panic the writer may be in the middle of a step, so nothing more is written,
-            // as after a power cut.
+            // The caller runs the writer, so the first call writes the queued requests itself.
+            // During a panic it does not, because the writer may be in the middle of a step.
             None if is_first_call && !thread::panicking() => self.shared.drain(),
             None => {}
             // Called from a callback: the thread ends once the callback has returned.
@@ -416,7 +421,7 @@ fn check_index(position: Position) -> io::Result<()> {
     Ok(())
 }
 
-fn check_state_size(bytes: &Bytes, name: &str) -> io::Result<()> {
+fn check_vote_or_committed_size(bytes: &Bytes, name: &str) -> io::Result<()> {
     if bytes.len() > MAX_STATE_BYTES {
         return Err(invalid_input(format!(
             "the {name} has {} bytes, at most {MAX_STATE_BYTES} are allowed",
@@ -465,6 +470,7 @@ mod tests {
         assert_eq!(wal.drive(), Driven::Worked);
         let plan = ReadPlan::new(&wal.inner.shared.state.lock(), 0..3, usize::MAX).unwrap();
 
+        // Purge the planned entries, and write enough to reuse the file of their segment.
         for index in 3..30 {
             wal.append(vec![entry(index)], |_| {});
             wal.purge(entry(index).position, |_| {});

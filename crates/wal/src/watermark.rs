@@ -1,9 +1,9 @@
-//! Notes in a file of its own how far the log is durable, so that the loss of its end is noticed:
-//! zeros in place of the last records look as if those had never been written.
+//! The watermark: a separate file that records how far the log is durable. It reveals the loss of
+//! the last records, which look as if they had never been written once they have turned into zeros.
 //!
-//! The watermark is written only after the records that it covers are durable, and may lag behind
-//! them, as it does after a power cut or an earlier release. So it needs no sync, a damaged one
-//! counts as none, and an error is no reason to stop the log.
+//! The watermark is written only after the records that it covers are durable. It may lag behind
+//! them, as it does after a power cut or after an earlier release has written the log. So it needs
+//! no sync, a damaged one is ignored, and a failure to write it does not stop the log.
 
 use std::io;
 use std::sync::Arc;
@@ -38,6 +38,7 @@ impl Watermark {
             .ok()?
             .read_vec_at(ENCODED_BYTES, 0)
             .ok()?;
+        // Skip the log ID.
         let mut fields = &bytes[size_of::<u64>()..];
         let watermark = Watermark {
             segment: fields.get_u32_le(),
@@ -63,7 +64,8 @@ impl Watermark {
     }
 }
 
-/// Keeps the watermark up to date, with at most one write in an interval except for votes.
+/// Keeps the watermark up to date. The log's writer calls `write` when it is due, at most once per
+/// `interval`, and also immediately after a vote.
 pub(crate) struct WatermarkWriter {
     log_id: u64,
     interval: Duration,
@@ -84,7 +86,7 @@ impl WatermarkWriter {
         }
     }
 
-    /// A batch has become durable.
+    /// Sets the value for the next `write`, after a batch has become durable.
     pub(crate) fn advance(&mut self, watermark: Watermark) {
         self.pending = Some(watermark);
     }
@@ -94,7 +96,8 @@ impl WatermarkWriter {
         self.pending.map(|_| self.next_write_at)
     }
 
-    /// Brings the file up to date. A real disk reports its errors itself, see `incidents`.
+    /// Brings the file up to date. An error is only logged, because `RealDisk` already records it
+    /// for the status of the node.
     pub(crate) fn write(&mut self, disk: &dyn Disk) {
         let Some(watermark) = self.pending.take() else {
             return;
@@ -111,7 +114,11 @@ impl WatermarkWriter {
     }
 
     fn open_or_create(&mut self, disk: &dyn Disk) -> io::Result<&Arc<dyn DiskFile>> {
-        let file = match self.file.take().map_or_else(|| disk.open(FILE_NAME), Ok) {
+        let opened = match self.file.take() {
+            Some(file) => Ok(file),
+            None => disk.open(FILE_NAME),
+        };
+        let file = match opened {
             Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(FILE_NAME),
             opened => opened,
         };

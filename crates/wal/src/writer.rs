@@ -7,11 +7,6 @@
 //!
 //! The log does not use `O_DIRECT` or `O_DSYNC`, which are not measurably faster on a disk without
 //! FUA (`crates/wal/examples/floor.rs`).
-//!
-//! A *spare* is a file that is prepared to become the next segment. A *recycled* segment reuses the
-//! file of a purged one, and still holds its old records. A *durability mark* is an empty record
-//! which proves that the records before it were synced, and a *committed mark* stores Raft's commit
-//! position. The *watermark* notes in a separate file how far the log is durable.
 
 mod maintenance;
 
@@ -24,9 +19,9 @@ use parking_lot::Mutex;
 use crate::disk::Disk;
 use crate::error::{LogFailure, WriteError};
 use crate::format::{
-    HEADER_BLOCK_BYTES, LogState, NUMBER_MAX, PAGE_BYTES, RecordKind, RecordPlacement, SEGMENT_MAX,
-    SegmentHeader, contains_fake_record, encode_position, encode_record, encoded_bytes,
-    entry_payload_bytes, segment_checksum_seed, zeros_end,
+    HEADER_BLOCK_BYTES, LogState, NUMBER_MAX, PAGE_BYTES, RECORD_HEADER_BYTES, RecordKind,
+    RecordPlacement, SEGMENT_MAX, SegmentHeader, contains_fake_record, encode_position,
+    encode_record, encoded_bytes, entry_payload_bytes, segment_checksum_seed, zeros_end,
 };
 use crate::options::{Options, SyncObserver};
 use crate::recovery::LogEnd;
@@ -35,6 +30,11 @@ use crate::state::{Batch, SharedState, WrittenEntry};
 use crate::types::{Location, Position, Record};
 use crate::watermark::WatermarkWriter;
 
+/// Size of an encoded position: a term and an index.
+const POSITION_BYTES: u32 = 16;
+/// Size of a durability mark: a record without a payload, which proves that the records before it
+/// were synced.
+const DURABILITY_MARK_BYTES: u32 = RECORD_HEADER_BYTES;
 /// Size of a write. A batch may need several writes before its sync.
 const WRITE_BYTES: usize = 4 << 20;
 /// The vote is written again after this many bytes. When a damaged log is salvaged, an intact
@@ -46,7 +46,7 @@ const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const NUMBERS_EXHAUSTED_MESSAGE: &str =
     "the log has run out of segment or record numbers";
 
-/// The result of one step of the writer.
+/// The result of one step of the writer, as returned by [`Wal::drive`](crate::Wal::drive).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Driven {
     /// There was nothing to write.
@@ -71,26 +71,29 @@ pub(crate) struct Writer {
     segments: VecDeque<Segment>,
     end: LogEnd,
     /// Offset up to which zeros have been written ahead of the records in the active segment.
-    cleared_end: u32,
+    zeroed_end: u32,
     /// Offset in the active segment at which the vote was written last.
     last_vote_offset: u32,
     /// State of the log after the last encoded record.
     state: LogState,
+    /// Files that are prepared to become the next segments.
     spares: SparePool,
     /// When to try again to allocate a spare, after the disk was too full for one.
     spare_retry_at: Option<Instant>,
     /// Index up to which the log is durably purged.
     purged_index: Option<u64>,
+    /// Minimum time between the removals of two purged segments.
     removal_pause: Duration,
     last_removal_at: Option<Instant>,
-    /// Encoded records, which are written at `end.written`.
+    /// Encoded records, which are written at `end.write_offset`.
     buffer: Vec<u8>,
     /// A batch that could not be written, and is still to be retried or reported as failed.
     pending_batch: Option<BatchProgress>,
     syncs: u64,
     last_sync: Duration,
     stall_warned_at: Option<Instant>,
-    /// `None` if the log keeps no watermark.
+    /// Updates the watermark, a separate file that records how far the log is durable. `None` if
+    /// the log has no such file.
     pub(crate) watermark: Option<WatermarkWriter>,
 }
 
@@ -119,18 +122,18 @@ impl Writer {
 
         Writer {
             disk,
-            segment_bytes: options.segment_size(),
+            segment_bytes: options.segment_bytes_u32(),
             batch_bytes: options.batch_bytes,
             log_id: options.log_id,
             disk_full_retry_delay: options.full_retry,
             on_sync: options.on_sync.clone(),
             segments,
             end,
-            cleared_end: 0,
+            zeroed_end: 0,
             last_vote_offset: 0,
             purged_index: state.purged.map(|position| position.index),
             state,
-            spares: SparePool::new(options.segment_size()),
+            spares: SparePool::new(options.segment_bytes_u32()),
             spare_retry_at: None,
             removal_pause: options.removal_pause(),
             last_removal_at: None,
@@ -147,8 +150,8 @@ impl Writer {
         &self.segments[self.segments.len() - 1]
     }
 
-    /// Writes one batch if there is one. With `is_draining`, also a committed mark that no caller
-    /// is waiting for.
+    /// Writes one batch if there is one. `is_draining` is set while the log is being closed. A
+    /// queued `Record::Committed`, for which no caller waits, is then written even on its own.
     pub(crate) fn step(&mut self, shared: &Mutex<SharedState>, is_draining: bool) -> Driven {
         if shared.lock().failure().is_some() {
             return self.fail_pending_requests(shared);
@@ -160,7 +163,7 @@ impl Writer {
             .or_else(|| self.take_batch(shared, is_draining))
         else {
             self.write_watermark_if_due();
-            return match self.remove_purged(shared) {
+            return match self.remove_purged_segments(shared) {
                 Ok(()) => Driven::Idle,
                 Err(error) => self.fail(shared, &error),
             };
@@ -186,7 +189,8 @@ impl Writer {
     /// Takes the next batch from the queue, and repeats the vote in it if that is due.
     fn take_batch(&self, shared: &Mutex<SharedState>, is_draining: bool) -> Option<BatchProgress> {
         let mut batch = shared.lock().take_batch(self.batch_bytes, is_draining)?;
-        if self.end.written > self.last_vote_offset + REPEAT_VOTE_BYTES
+        let is_vote_due = self.end.write_offset > self.last_vote_offset + REPEAT_VOTE_BYTES;
+        if is_vote_due
             && !batch.records.is_empty()
             && let Some(vote) = &self.state.vote
         {
@@ -204,7 +208,7 @@ impl Writer {
     fn write_batch(&mut self, progress: &mut BatchProgress) -> Result<(), WriteError> {
         while let Some(record) = progress.batch.records.get(progress.encoded_count) {
             let needed_bytes = self.buffer.len() as u32 + record_bytes(record);
-            if needed_bytes > self.active_segment().bytes - self.end.written {
+            if needed_bytes > self.active_segment().bytes - self.end.write_offset {
                 self.flush()?;
                 self.rotate_segment(record_bytes(record))?;
             }
@@ -238,11 +242,11 @@ impl Writer {
     /// Adds a record to the buffer and to the writer's view of the log.
     fn buffer_record(&mut self, record: &Record) -> Location {
         let segment = self.active_segment().number;
-        let offset = self.end.written + self.buffer.len() as u32;
+        let offset = self.end.write_offset + self.buffer.len() as u32;
         let placement = RecordPlacement {
             seed: segment_checksum_seed(self.log_id, segment),
             offset,
-            durable: self.end.durable,
+            durable: self.end.durable_offset,
             sequence: self.state.next_sequence,
         };
 
@@ -259,8 +263,8 @@ impl Writer {
                 payload_bytes = entry.payload.len() as u32;
                 self.state.last = Some(entry.position);
 
-                let active = self.segments.len() - 1;
-                let active = &mut self.segments[active];
+                let active_index = self.segments.len() - 1;
+                let active = &mut self.segments[active_index];
                 active.max_index = active.max_index.max(Some(entry.position.index));
                 // Clients choose the payload, so a part of it may look like the start of a record.
                 active.has_fake_record |= contains_fake_record(&entry.payload);
@@ -318,44 +322,47 @@ impl Writer {
         }
 
         let records_bytes = self.buffer.len();
-        let end = self.end.written + records_bytes as u32;
+        let end = self.end.write_offset + records_bytes as u32;
         let result = if self.active_segment().is_recycled {
             self.write_with_zeros(end)
         } else {
             let file = &self.active_segment().file;
-            file.write_all_at(&self.buffer, u64::from(self.end.written))
+            file.write_all_at(&self.buffer, u64::from(self.end.write_offset))
         };
         // Remove any zeros that `write_with_zeros` has added, so that a retry sees only records.
         self.buffer.truncate(records_bytes);
         result.map_err(WriteError::from_write)?;
 
-        self.end.written = end;
+        self.end.write_offset = end;
         self.buffer.clear();
         self.buffer.shrink_to(WRITE_BYTES);
         Ok(())
     }
 
-    /// Writes the buffer, whose records end at `end`, to a recycled segment. Adds zeros up to the
-    /// end of a page, with room for a durability mark: they show recovery that nothing is torn, and
-    /// the system would read a page from the disk before it changes only a part of it.
+    /// Writes the buffer, whose records end at `end`, to a recycled segment. Such a segment reuses
+    /// the file of a purged one, and still holds its old records.
+    ///
+    /// The records are followed by zeros up to a page boundary, with room for a durability mark.
+    /// The zeros show recovery that the write was not torn. They also avoid a write of a partial
+    /// page, for which the kernel would first read the page from the disk.
     fn write_with_zeros(&mut self, end: u32) -> std::io::Result<()> {
-        let start = self.end.written;
-        let cleared_end = zeros_end(end + encoded_bytes(0)).min(self.active_segment().bytes);
-        if cleared_end > self.cleared_end {
-            self.buffer.resize((cleared_end - start) as usize, 0);
+        let start = self.end.write_offset;
+        let padded_end = zeros_end(end + DURABILITY_MARK_BYTES).min(self.active_segment().bytes);
+        if padded_end > self.zeroed_end {
+            self.buffer.resize((padded_end - start) as usize, 0);
         }
 
-        // The next batch changes the last page again, so it must not be cached in one unit with the
-        // pages before it.
-        let last_page = end - end % PAGE_BYTES;
-        let spans_several_pages = last_page >= start + PAGE_BYTES;
-        let split = if spans_several_pages {
-            last_page
+        // The last page is written separately, because the next batch changes it again. The kernel
+        // may cache a larger write as one unit, and would then write all of it back again.
+        let last_page_start = end - end % PAGE_BYTES;
+        let spans_several_pages = last_page_start >= start + PAGE_BYTES;
+        let split_offset = if spans_several_pages {
+            last_page_start
         } else {
             start
         };
-        let (head, tail) = self.buffer.split_at((split - start) as usize);
-        for (part, offset) in [(head, start), (tail, split)] {
+        let (head, tail) = self.buffer.split_at((split_offset - start) as usize);
+        for (part, offset) in [(head, start), (tail, split_offset)] {
             if !part.is_empty() {
                 self.active_segment()
                     .file
@@ -363,13 +370,13 @@ impl Writer {
             }
         }
 
-        self.cleared_end = cleared_end;
+        self.zeroed_end = padded_end;
         Ok(())
     }
 
     fn sync(&mut self) -> Result<(), WriteError> {
         assert!(self.buffer.is_empty(), "a sync covers everything encoded");
-        if self.end.durable == self.end.written {
+        if self.end.durable_offset == self.end.write_offset {
             return Ok(());
         }
 
@@ -381,7 +388,7 @@ impl Writer {
 
         self.last_sync = started.elapsed();
         self.syncs += 1;
-        self.end.durable = self.end.written;
+        self.end.durable_offset = self.end.write_offset;
         if let Some(observe) = &self.on_sync {
             observe(self.last_sync);
         }
@@ -402,25 +409,25 @@ impl Writer {
             log_id: self.log_id,
             segment: self.active_segment().number + 1,
             segment_bytes: self.segment_bytes.max(needed_bytes),
-            previous_end: self.end.written,
+            previous_end: self.end.write_offset,
             state: self.state.clone(),
             is_recycled: false,
         };
-        let segment = self.spares.activate(self.disk.as_ref(), header)?;
+        let segment = self.spares.create_segment(self.disk.as_ref(), header)?;
         self.segments.push_back(segment);
 
         self.end = LogEnd {
-            written: HEADER_BLOCK_BYTES,
-            durable: HEADER_BLOCK_BYTES,
+            write_offset: HEADER_BLOCK_BYTES,
+            durable_offset: HEADER_BLOCK_BYTES,
             has_durability_mark: false,
         };
-        self.cleared_end = 0;
+        self.zeroed_end = 0;
         self.last_vote_offset = 0;
         Ok(())
     }
 
-    /// The batch is durable: notifies callers in order, and then does work that no caller is
-    /// waiting for.
+    /// Completes a batch that has become durable: notifies its callers in order, and then runs the
+    /// maintenance.
     fn complete_batch(&mut self, shared: &Mutex<SharedState>, progress: BatchProgress) -> Driven {
         self.stall_warned_at = None;
         self.purged_index = self.state.purged.map(|position| position.index);
@@ -471,7 +478,7 @@ impl Writer {
         {
             let mut state = shared.lock();
             state.stalled_since.get_or_insert(now);
-            state.counters.no_room_ahead = true;
+            state.counters.lacks_space_for_next_segment = true;
         }
 
         if self
@@ -519,8 +526,7 @@ fn record_bytes(record: &Record) -> u32 {
     encoded_bytes(match record {
         Record::Entry { entry, .. } => entry_payload_bytes(entry.payload.len()),
         Record::Vote(bytes) | Record::Committed(bytes) => bytes.len() as u32,
-        // The payload is a position: a term and an index.
-        Record::Truncate(last) => last.map_or(0, |_| 16),
-        Record::Purge(_) => 16,
+        Record::Truncate(None) => 0,
+        Record::Truncate(Some(_)) | Record::Purge(_) => POSITION_BYTES,
     })
 }

@@ -1,7 +1,4 @@
 //! Finds the intact records in the segments of a log, one segment at a time.
-//!
-//! A correction repairs a single wrong bit that a checksum has located. The watermark is a separate
-//! file that records how far the log was durable.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -21,6 +18,9 @@ use crate::options::MAX_SEGMENT_BYTES;
 use crate::scan::ScannedRecord;
 use crate::watermark::{LOST_END_MESSAGE, Watermark};
 
+/// The offset at which damage that concerns a whole segment is reported.
+pub(super) const SEGMENT_START: u32 = 0;
+
 /// What follows the last intact record of a segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum TailState {
@@ -33,7 +33,7 @@ pub(super) enum TailState {
     Lost,
 }
 
-/// The right value of a byte.
+/// The right value of a byte in which a checksum has located a single flipped bit.
 pub(super) struct ByteCorrection {
     pub(super) segment: u32,
     pub(super) offset: usize,
@@ -79,14 +79,14 @@ impl Inventory {
         let (mut bytes, unreadable_end) = match self.load_segment(disk, number) {
             Ok(loaded) => loaded,
             Err(error) => {
-                self.report_damage(number, 0, error);
+                self.report_damage(number, SEGMENT_START, error);
                 return Ok(());
             }
         };
 
-        let size = self.replay_header(number, &mut bytes)?;
-        let has_full_size = size.is_some_and(|size| bytes.len() >= size as usize);
-        if size.is_some() && !has_full_size {
+        let expected_size = self.replay_header(number, &mut bytes)?;
+        let has_full_size = expected_size.is_some_and(|size| bytes.len() >= size as usize);
+        if expected_size.is_some() && !has_full_size {
             self.report_damage(number, bytes.len() as u32, "the file ends too early");
         }
         let has_torn_records = self.replay_records(number, &mut bytes, is_newest);
@@ -99,8 +99,8 @@ impl Inventory {
         else {
             return Ok(());
         };
-        let next_header =
-            &bytes[end as usize..bytes.len().min((end + RECORD_HEADER_BYTES) as usize)];
+        let next_header_end = bytes.len().min((end + RECORD_HEADER_BYTES) as usize);
+        let next_header = &bytes[end as usize..next_header_end];
         let is_blank = !has_torn_records && next_header.iter().all(|byte| *byte == 0);
         // Even in a shortened file, zeros in place of a whole header show that the records end.
         if is_blank && (has_full_size || next_header.len() == RECORD_HEADER_BYTES as usize) {
@@ -111,7 +111,8 @@ impl Inventory {
         Ok(())
     }
 
-    /// After the last segment: notices an end that looks clean or torn, but was durable.
+    /// Reports damage if the intact records end before the watermark, a separate file that records
+    /// how far the log was durable. Call this after the last segment has been scanned.
     pub(super) fn check_watermark(&mut self, watermark: Watermark) {
         if let Some((segment, end)) = self.intact_end
             && watermark.is_after(segment, end)
@@ -164,26 +165,30 @@ impl Inventory {
                 _ => {
                     self.report_damage(
                         number,
-                        0,
+                        SEGMENT_START,
                         "the header is damaged, or belongs to another segment",
                     );
                     return Ok(None);
                 }
             };
 
-        // A segment without a predecessor that follows other segments was written by a repair. It
+        // A segment that follows others but does not link to them was written by a repair. It
         // replaces them, so everything read so far is discarded.
-        if header.previous_end == 0 && self.intact_end.take().is_some() {
+        let links_to_previous_segment = header.previous_end != 0;
+        if !links_to_previous_segment && self.intact_end.take().is_some() {
             self.report_damage(
                 number,
-                0,
+                SEGMENT_START,
                 "the segments before it are left from an interrupted repair",
             );
             self.log = PartialLog::default();
         }
 
-        let end = self.intact_end_in(number.wrapping_sub(1));
-        let skipped_bytes = end.and_then(|end| header.previous_end.checked_sub(end));
+        // The header says where the records of the previous segment end. Any bytes between the
+        // last intact record and that offset held records that are lost.
+        let previous_intact_end = self.intact_end_in(number.wrapping_sub(1));
+        let skipped_bytes =
+            previous_intact_end.and_then(|end| header.previous_end.checked_sub(end));
         self.skip_to(header.state.next_sequence, skipped_bytes);
         self.log.apply_header(&header.state);
         self.intact_end = Some((number, HEADER_BLOCK_BYTES));
@@ -197,10 +202,8 @@ impl Inventory {
         let mut offset = HEADER_BLOCK_BYTES;
         while let Some(rest) = bytes.get_mut(offset as usize..) {
             if let Some(record) = ScannedRecord::parse(rest, seed, offset) {
-                self.skip_to(
-                    record.sequence,
-                    self.intact_end_in(number).map(|end| offset - end),
-                );
+                let skipped_bytes = self.intact_end_in(number).map(|end| offset - end);
+                self.skip_to(record.sequence, skipped_bytes);
                 self.log.apply_record(number, offset, &record);
                 offset += encoded_bytes(record.payload.len() as u32);
                 self.intact_end = Some((number, offset));
@@ -223,6 +226,7 @@ impl Inventory {
         false
     }
 
+    /// The offset at which the last intact header or record ends, if it is in this segment.
     fn intact_end_in(&self, number: u32) -> Option<u32> {
         self.intact_end
             .and_then(|(segment, end)| (segment == number).then_some(end))
@@ -230,9 +234,8 @@ impl Inventory {
 
     /// Continues at the record with this sequence number, and reports any lost records.
     fn skip_to(&mut self, sequence: u64, skipped_bytes: Option<u32>) {
-        if self.log.skip_to(sequence, skipped_bytes)
-            && let Some((segment, end)) = self.intact_end
-        {
+        let has_lost_records = self.log.skip_to(sequence, skipped_bytes);
+        if has_lost_records && let Some((segment, end)) = self.intact_end {
             self.report_damage(segment, end, "the next records are damaged or missing");
         }
     }
@@ -252,6 +255,7 @@ fn records_from(
     seed: u32,
     start: u32,
 ) -> impl Iterator<Item = (u32, ScannedRecord<'_>)> {
+    // Records start at multiples of eight.
     let offsets = (start..bytes.len() as u32).step_by(8);
     offsets.filter_map(move |offset| {
         Some((

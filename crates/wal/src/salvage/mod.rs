@@ -19,19 +19,19 @@ use crate::format::{
     ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, SegmentHeader, decode_position, encoded_bytes,
     is_checksum_valid, segment_checksum_seed,
 };
-use crate::names::{file_name, parse_name};
+use crate::names::{file_name, parse_segment_number};
 use crate::newest_segment::find_newest_marker;
 use crate::real_disk::RealDisk;
 use crate::scan::ScannedRecord;
 use crate::types::{Entry, Location, Position};
 use crate::watermark::Watermark;
-use inventory::{Inventory, TailState};
+use inventory::{Inventory, SEGMENT_START, TailState};
 
 /// What can be read of a log. The entries stay on disk.
 pub struct SalvagedLog {
     /// The last vote that can be read.
     pub vote: Option<Bytes>,
-    /// The last committed mark that can be read.
+    /// The last committed mark (how far the log is committed) that can be read.
     pub committed: Option<Bytes>,
     /// The last purge that can be read.
     pub purged: Option<Position>,
@@ -83,7 +83,10 @@ pub fn log_id(dir: &Path) -> Option<u64> {
 }
 
 fn segment_numbers(names: &[String]) -> Vec<u32> {
-    let mut numbers: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
+    let mut numbers: Vec<u32> = names
+        .iter()
+        .filter_map(|name| parse_segment_number(name))
+        .collect();
     numbers.sort_unstable();
     numbers
 }
@@ -106,14 +109,15 @@ impl SalvagedLog {
         let mut inventory = Inventory::new(log_id);
         for &number in &segments {
             inventory.scan_segment(disk, number, number == newest)?;
-            if number < newest && segments.binary_search(&(number + 1)).is_err() {
-                let offset = 0;
-                inventory.report_damage(number + 1, offset, "the segment is missing");
+            let is_next_segment_missing =
+                number < newest && segments.binary_search(&(number + 1)).is_err();
+            if is_next_segment_missing {
+                inventory.report_damage(number + 1, SEGMENT_START, "the segment is missing");
                 inventory.tail = TailState::Lost;
             }
         }
 
-        // The watermark is the end of a batch that was durable, so the log must reach it.
+        // The watermark file records the end of a durable batch, so the log must reach it.
         if let Some(watermark) = Watermark::read(disk, &names, log_id) {
             inventory.check_watermark(watermark);
         }
@@ -124,8 +128,7 @@ impl SalvagedLog {
         let gaps = inventory.log.gaps();
         // If all segments are intact, the missing entries were in segments before the oldest one.
         if inventory.damage.is_empty() && !gaps.is_empty() {
-            let offset = 0;
-            inventory.report_damage(segments[0], offset, "segments before it are missing");
+            inventory.report_damage(segments[0], SEGMENT_START, "segments before it are missing");
         }
         let mut damage = std::mem::take(&mut inventory.damage);
         let log = &inventory.log;
@@ -133,12 +136,13 @@ impl SalvagedLog {
             damage.push("records contradict each other".to_string());
         }
 
-        let is_end_known =
-            log.lost_records == 0 && !log.is_contradictory && inventory.tail != TailState::Lost;
-        // If the end is unknown, a lost truncation may have removed any entry.
+        let has_no_loss_at_end = log.trailing_lost_records == 0
+            && !log.is_contradictory
+            && inventory.tail != TailState::Lost;
+        // If records may be lost at the end, one of them may be a truncation of any entry.
         let mut uncertain = log.indexes();
-        if is_end_known {
-            uncertain.end = log.uncertain_end;
+        if has_no_loss_at_end {
+            uncertain.end = log.uncertain_below_index;
         }
 
         SalvagedLog {
@@ -152,7 +156,8 @@ impl SalvagedLog {
             } else {
                 vec![uncertain]
             },
-            is_end_certain: is_end_known && inventory.tail == TailState::Clean,
+            // A tail that looks like a torn write might also be a damaged, acknowledged batch.
+            is_end_certain: has_no_loss_at_end && inventory.tail == TailState::Clean,
             damage,
             segments,
             inventory,
@@ -166,9 +171,9 @@ impl SalvagedLog {
     }
 
     fn entry_locations(&self, from_index: u64) -> impl Iterator<Item = (Position, Location)> + '_ {
-        let slots = &self.inventory.log.slots;
-        let first = slots.partition_point(|(position, _)| position.index < from_index);
-        slots.range(first..).copied()
+        let readable_entries = &self.inventory.log.readable_entries;
+        let first = readable_entries.partition_point(|(position, _)| position.index < from_index);
+        readable_entries.range(first..).copied()
     }
 
     fn read_entry(&self, position: Position, location: Location) -> io::Result<Entry> {

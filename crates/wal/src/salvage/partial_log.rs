@@ -1,10 +1,12 @@
 //! Replays records of which some are lost, and keeps track of what those may have been. No I/O.
 //!
-//! Sequence numbers say how many records are lost. A later vote or header replaces any vote among
-//! them. A later entry, truncation or header is an *anchor*: it says where the log ended. The
-//! entries before the loss are still part of the log if only one record is lost, because replacing
-//! an entry takes two, or if the last of them has the term of the anchor, because a leader never
-//! replaces its own entries.
+//! Sequence numbers say how many records are lost. A later vote or segment header replaces any vote
+//! among them. A later entry, truncation or segment header says where the log ended at that point.
+//! The entries before the loss are then known to be still part of the log in two cases:
+//!
+//! - Only one record is lost. Replacing an entry takes two: a truncation and the new entry.
+//! - The last of these entries has the same term as the new end of the log. A leader never replaces
+//!   its own entries.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,10 +26,11 @@ use crate::types::{Location, Position};
 pub(super) enum VoteUncertainty {
     #[default]
     None,
-    /// The next anchor may show that the lost record was an entry.
-    SinceAnchor,
-    /// An anchor has not ruled out a lost vote. Only a later vote or header removes the doubt.
-    BeforeAnchor,
+    /// A lost record may be a vote, but the next intact entry can still show that it was not.
+    UntilNextEntry,
+    /// A lost record may be a vote, and the next entry or truncation has not ruled that out. Only a
+    /// later vote or segment header removes the doubt.
+    UntilNextVote,
 }
 
 /// What is known about a log.
@@ -35,12 +38,13 @@ pub(super) enum VoteUncertainty {
 pub(super) struct PartialLog {
     pub(super) state: LogState,
     /// The entries that can be read, by ascending index.
-    pub(super) slots: VecDeque<(Position, Location)>,
-    /// The number of records that are lost since the last anchor.
-    pub(super) lost_records: u64,
+    pub(super) readable_entries: VecDeque<(Position, Location)>,
+    /// The number of records that are lost since the end of the log was last known, that is, since
+    /// the last intact entry, truncation or segment header.
+    pub(super) trailing_lost_records: u64,
     pub(super) vote_uncertainty: VoteUncertainty,
     /// Entries below this index may have been replaced.
-    pub(super) uncertain_end: u64,
+    pub(super) uncertain_below_index: u64,
     /// Whether intact records contradict each other. Nothing is certain then.
     pub(super) is_contradictory: bool,
     /// The index of the first entry, if the log was never purged.
@@ -59,24 +63,25 @@ impl PartialLog {
         let expected = std::mem::replace(&mut self.state.next_sequence, sequence.min(NUMBER_MAX));
         let lost_count = self.state.next_sequence.saturating_sub(expected);
         // Sequence numbers never decrease, and bytes are skipped exactly if records are lost.
-        self.is_contradictory |= sequence < expected
-            || skipped_bytes.is_some_and(|skipped_bytes| (skipped_bytes == 0) != (lost_count == 0));
+        let gap_contradicts_count =
+            skipped_bytes.is_some_and(|skipped_bytes| (skipped_bytes == 0) != (lost_count == 0));
+        self.is_contradictory |= sequence < expected || gap_contradicts_count;
         if lost_count == 0 {
             return false;
         }
 
         // The size can rule out a vote: only entries are long, and a vote has a payload.
-        let is_entry = lost_count == 1 && skipped_bytes > Some(SHORT_RECORD_BYTES);
-        let are_empty = skipped_bytes.map(u64::from)
+        let is_single_entry = lost_count == 1 && skipped_bytes > Some(SHORT_RECORD_BYTES);
+        let have_no_payload = skipped_bytes.map(u64::from)
             == Some(lost_count.saturating_mul(RECORD_HEADER_BYTES.into()));
-        if !is_entry && !are_empty {
-            self.vote_uncertainty = self.vote_uncertainty.max(VoteUncertainty::SinceAnchor);
+        if !is_single_entry && !have_no_payload {
+            self.vote_uncertainty = self.vote_uncertainty.max(VoteUncertainty::UntilNextEntry);
         }
 
         // If the end of the log is known, a single lost entry must be the next one.
         match &mut self.state.last {
-            Some(last) if is_entry && self.lost_records == 0 => last.index += 1,
-            _ => self.lost_records = self.lost_records.saturating_add(lost_count),
+            Some(last) if is_single_entry && self.trailing_lost_records == 0 => last.index += 1,
+            _ => self.trailing_lost_records = self.trailing_lost_records.saturating_add(lost_count),
         }
         true
     }
@@ -84,9 +89,9 @@ impl PartialLog {
     /// Continues with the state in the header of a segment.
     pub(super) fn apply_header(&mut self, state: &LogState) {
         // If no record is lost, the header must agree with the records on where the log ends.
-        self.is_contradictory |=
-            self.lost_records == 0 && index_after(state.last) != index_after(self.state.last);
-        self.apply_anchor(state.last, index_after(state.last));
+        self.is_contradictory |= self.trailing_lost_records == 0
+            && index_after(state.last) != index_after(self.state.last);
+        self.set_log_end(state.last, index_after(state.last));
         self.state = state.clone();
         self.vote_uncertainty = VoteUncertainty::None;
         self.drop_purged();
@@ -97,7 +102,7 @@ impl PartialLog {
         self.state.next_sequence += 1;
 
         let payload = record.payload;
-        let is_short = payload.len() <= MAX_STATE_BYTES;
+        let fits_in_segment_header = payload.len() <= MAX_STATE_BYTES;
         match (record.kind, decode_position(payload)) {
             (RecordKind::Entry, Some(position)) => {
                 let location = Location {
@@ -107,16 +112,16 @@ impl PartialLog {
                 };
                 self.apply_entry(position, location);
             }
-            (RecordKind::Vote, _) if is_short => {
+            (RecordKind::Vote, _) if fits_in_segment_header => {
                 self.state.vote = Some(Bytes::copy_from_slice(payload));
                 self.vote_uncertainty = VoteUncertainty::None;
             }
-            (RecordKind::Committed, _) if is_short => {
+            (RecordKind::Committed, _) if fits_in_segment_header => {
                 self.state.committed = Some(Bytes::copy_from_slice(payload))
             }
             // A truncation without a payload removes all entries.
             (RecordKind::Truncate, last) if last.is_some() || payload.is_empty() => {
-                self.apply_anchor(last, index_after(last))
+                self.set_log_end(last, index_after(last))
             }
             (RecordKind::Purge, Some(upto)) => {
                 self.state.purged = Some(upto);
@@ -125,62 +130,65 @@ impl PartialLog {
                 }
                 self.drop_purged();
             }
+            // This record only states how far its segment is durable.
             (RecordKind::Durable, _) => {}
             _ => self.is_contradictory = true,
         }
     }
 
     fn apply_entry(&mut self, position: Position, location: Location) {
-        match (self.lost_records, self.state.last) {
+        let follows_last = position.index == index_after(self.state.last);
+        match (self.trailing_lost_records, self.state.last) {
             // The first entry of a log may have any index.
             (0, None) => self.first_index = position.index,
-            (0, last) => self.is_contradictory |= position.index != index_after(last),
-            (1, last @ Some(_))
-                if position.index != index_after(last)
-                    && self.vote_uncertainty == VoteUncertainty::SinceAnchor =>
+            // If no record is lost, the indexes must be consecutive.
+            (0, Some(_)) => self.is_contradictory |= !follows_last,
+            // The only lost record has moved the end of the log, so it was not a vote.
+            (1, Some(_))
+                if !follows_last && self.vote_uncertainty == VoteUncertainty::UntilNextEntry =>
             {
-                // The lost record has moved the end of the log, which a vote does not.
                 self.vote_uncertainty = VoteUncertainty::None;
             }
             _ => {}
         }
 
-        self.apply_anchor(Some(position), position.index);
-        self.slots.push_back((position, location));
+        self.set_log_end(Some(position), position.index);
+        self.readable_entries.push_back((position, location));
     }
 
-    /// The log ends at `last`. Of the entries so far, those below `kept_end` remain.
-    fn apply_anchor(&mut self, last: Option<Position>, kept_end: u64) {
+    /// Records that the log ends at `last`, and removes the entries from `remove_from_index` on.
+    fn set_log_end(&mut self, last: Option<Position>, remove_from_index: u64) {
         while self
-            .slots
+            .readable_entries
             .back()
-            .is_some_and(|(kept, _)| kept.index >= kept_end)
+            .is_some_and(|(position, _)| position.index >= remove_from_index)
         {
-            self.slots.pop_back();
+            self.readable_entries.pop_back();
         }
 
-        self.uncertain_end = self.uncertain_end.min(kept_end);
-        let kept = self.slots.back().map(|(kept, _)| *kept);
+        self.uncertain_below_index = self.uncertain_below_index.min(remove_from_index);
+        let last_kept = self.readable_entries.back().map(|(position, _)| *position);
         // Replacing an entry takes two records: a truncation and the new entry. So two or more lost
         // records may have replaced the kept entries, unless the last kept entry has the same term
         // as `last`: a leader never replaces its own entries.
-        if self.lost_records > 1 && kept.map(|kept| kept.term) != last.map(|last| last.term) {
-            self.uncertain_end = index_after(kept);
+        let is_same_term = last_kept.map(|kept| kept.term) == last.map(|last| last.term);
+        if self.trailing_lost_records > 1 && !is_same_term {
+            self.uncertain_below_index = index_after(last_kept);
         }
-        if self.vote_uncertainty == VoteUncertainty::SinceAnchor {
-            self.vote_uncertainty = VoteUncertainty::BeforeAnchor;
+        if self.vote_uncertainty == VoteUncertainty::UntilNextEntry {
+            self.vote_uncertainty = VoteUncertainty::UntilNextVote;
         }
 
         self.state.last = last;
-        self.lost_records = 0;
+        self.trailing_lost_records = 0;
     }
 
     fn drop_purged(&mut self) {
         let start = index_after(self.state.purged);
-        let purged = self
-            .slots
+        let purged_count = self
+            .readable_entries
             .partition_point(|(position, _)| position.index < start);
-        self.slots.drain(..purged);
+        self.readable_entries.drain(..purged_count);
     }
 
     /// The indexes of all entries, whether they can be read or not.
@@ -197,7 +205,7 @@ impl PartialLog {
         let Range { mut start, end } = self.indexes();
         let mut gaps = Vec::new();
         for index in self
-            .slots
+            .readable_entries
             .iter()
             .map(|(position, _)| position.index)
             .chain([end])

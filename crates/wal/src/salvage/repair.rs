@@ -4,9 +4,6 @@
 //! are copied to a new segment, whose header marks all earlier entries as purged. The old segments
 //! are removed once the new one is durable. The new segment does not link to them, so after an
 //! interruption the log still counts as damaged, and is repaired again.
-//!
-//! `SalvagedLog` is what could be read of the log, and its `inventory` is the result of scanning
-//! the segments. A spare is a file that is ready to become a segment.
 
 use std::io;
 
@@ -77,6 +74,7 @@ impl SalvagedLog {
         applied: Option<Position>,
         fallback_vote: Option<Bytes>,
     ) -> Result<RewritePlan<'_>, RewriteError> {
+        // The new log starts after the existing purge or the applied entry, whichever is later.
         let purged = std::cmp::max_by_key(self.purged, applied, |position| index_after(*position));
         self.check_entries_after(purged)?;
 
@@ -93,19 +91,19 @@ impl SalvagedLog {
                 u64::from(encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes))
             })
             .sum();
-        // No larger than necessary, because the disk may be nearly full until the old segments are
-        // gone.
-        let bytes = entry_bytes.next_multiple_of(PAGE_BYTES.into())
+        // The segment is no larger than necessary, because the disk may be nearly full until the
+        // old segments are gone. The extra page has room for the record that follows the entries.
+        let segment_bytes = entry_bytes.next_multiple_of(PAGE_BYTES.into())
             + u64::from(HEADER_BLOCK_BYTES + PAGE_BYTES);
         let newest = self.segments[self.segments.len() - 1];
-        if bytes > MAX_SEGMENT_BYTES || newest >= SEGMENT_MAX {
+        if segment_bytes > MAX_SEGMENT_BYTES || newest >= SEGMENT_MAX {
             return Err(RewriteError::SegmentLimit);
         }
 
         let header = SegmentHeader {
             log_id: self.inventory.log_id,
             segment: newest + 1,
-            segment_bytes: bytes as u32,
+            segment_bytes: segment_bytes as u32,
             previous_end: 0,
             state: LogState {
                 // Never 0: a later salvage would take the segment for the start of an empty log,
@@ -124,17 +122,18 @@ impl SalvagedLog {
     /// Checks that all entries after `purged` are intact, and that they continue the applied ones.
     fn check_entries_after(&self, purged: Option<Position>) -> Result<(), RewriteError> {
         let log = &self.inventory.log;
-        // `lost_records` counts the unreadable records since the last intact entry, truncation or
-        // segment header, each of which shows where the log ended. If two are lost, the first may
-        // be a purge that moved the end of the log forward to any index, and the second an
-        // acknowledged entry after that index.
-        if log.is_contradictory || self.inventory.tail == TailState::Lost || log.lost_records > 1 {
+        // If two records are lost at the end, the first may be a purge that moved the end of the
+        // log forward to any index, and the second an acknowledged entry after that index.
+        if log.is_contradictory
+            || self.inventory.tail == TailState::Lost
+            || log.trailing_lost_records > 1
+        {
             return Err(RewriteError::UnknownEnd);
         }
 
         let unreliable = self.gaps.iter().chain(&self.uncertain);
         let mut unreliable_end = unreliable.map(|range| range.end).max();
-        if log.lost_records == 1 {
+        if log.trailing_lost_records == 1 {
             // The lost record may be an entry after the last one.
             unreliable_end = unreliable_end.max(Some(index_after(self.last) + 1));
         }
@@ -145,15 +144,15 @@ impl SalvagedLog {
         }
 
         // If the store is not ahead of the log's own purge, there is no applied entry to compare.
-        let Some(purged) = purged.filter(|purged| Some(*purged) != self.purged) else {
+        let Some(applied) = purged.filter(|purged| Some(*purged) != self.purged) else {
             return Ok(());
         };
-        // `purged` is now the position of the last applied entry. If the log has an entry of the
-        // same term at that index or the next, it contained the applied entry. Entries below the
-        // index `uncertain_end` prove nothing, because lost records may have replaced them.
-        let mut entries = self.entry_locations(purged.index.max(log.uncertain_end));
+        // If the log has an entry of the same term at the applied index or the next, it contained
+        // the applied entry. Entries below `uncertain_below_index` prove nothing, because lost
+        // records may have replaced them.
+        let mut entries = self.entry_locations(applied.index.max(log.uncertain_below_index));
         match entries.next() {
-            Some((position, _)) if position.term != purged.term => {
+            Some((position, _)) if position.term != applied.term => {
                 Err(RewriteError::DivergentHistory)
             }
             _ => Ok(()),
@@ -167,6 +166,8 @@ impl RewritePlan<'_> {
     /// # Errors
     /// Any I/O error. Nothing that is needed is lost then.
     pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
+        // Spares are files prepared to become segments. The new segment is written under the name
+        // of one, which recovery never reads, and renamed when it is complete.
         for name in SPARE_NAMES {
             remove_spare(disk, name)?;
         }
@@ -211,6 +212,7 @@ impl RewritePlan<'_> {
                 &[&encode_position(entry.position), &entry.payload],
             )?;
         }
+        // This record proves the last entry durable, so damage to it cannot pass for a torn write.
         append(RecordKind::Durable, &[])?;
         file.sync_data()
     }

@@ -57,7 +57,7 @@ impl SimDirectory {
                 Crash::Random(_) => random.next_bool(),
             };
             if is_kept {
-                // A change that depends on a lost one is lost too.
+                // This fails harmlessly if it removes a name whose creation was lost.
                 apply_change(&mut self.durable, &change);
             }
         }
@@ -75,7 +75,8 @@ fn apply_change(names: &mut BTreeMap<String, u64>, change: &NameChange) -> bool 
         }
         NameChange::Remove { name } => names.remove(name).is_some(),
         NameChange::Rename { from, to, id } => {
-            // After a crash, another file may have the old name, and keeps it.
+            // If a crash has lost earlier changes, the old name may refer to another file, which
+            // must keep it.
             if names.get(from) == Some(id) {
                 names.remove(from);
             }

@@ -60,10 +60,10 @@ impl FileData {
 
     /// Flips a bit in the visible and the durable contents. Returns `false` if either lacks it.
     pub(super) fn flip_bit(&mut self, bit: u64) -> bool {
-        let byte = (bit / 8) as usize;
+        let byte_offset = (bit / 8) as usize;
         let mask = 1 << (bit % 8);
         for bytes in [&mut self.visible, &mut self.durable] {
-            match bytes.get_mut(byte) {
+            match bytes.get_mut(byte_offset) {
                 Some(byte) => *byte ^= mask,
                 None => return false,
             }
@@ -103,8 +103,8 @@ impl FileData {
                 0 => {}
                 1 => write_at(&mut self.durable, &data, offset),
                 2 => {
-                    let kept = random.next_below(data.len() as u64 + 1) as usize;
-                    write_at(&mut self.durable, &data[..kept], offset);
+                    let kept_bytes = random.next_below(data.len() as u64 + 1) as usize;
+                    write_at(&mut self.durable, &data[..kept_bytes], offset);
                 }
                 _ => write_torn(&mut self.durable, &data, offset, random),
             },
@@ -134,7 +134,7 @@ fn write_at(bytes: &mut Vec<u8>, data: &[u8], offset: usize) {
 
 fn grow_to(bytes: &mut Vec<u8>, size: usize) {
     if bytes.is_empty() {
-        // Newly allocated zeros cost nothing until they are used.
+        // Unlike `resize`, this gets zeroed pages, which use no memory until they are written.
         *bytes = vec![0; size];
     } else if bytes.len() < size {
         bytes.resize(size, 0);

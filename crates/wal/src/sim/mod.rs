@@ -46,13 +46,13 @@ pub enum Fault {
 
 /// A simulated disk. Clones share it; [`SimDisk::fork`] copies it.
 ///
-/// Programs that die in a crash should use a [`SimDisk::mount`]: threads that they leave behind
-/// must not access the disk after the next boot.
+/// Give a simulated program a handle from [`SimDisk::mount`], which stops working at the next
+/// crash. Threads that outlive the program then cannot access the disk after the restart.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<DiskState>>,
-    /// If set, the handle works only during this boot.
-    boot: Option<u64>,
+    /// If set, the handle works only until the disk's `boot_number` changes.
+    mounted_in_boot: Option<u64>,
 }
 
 #[derive(Clone, Default)]
@@ -60,14 +60,14 @@ struct DiskState {
     directory: SimDirectory,
     files: BTreeMap<u64, FileData>,
     last_file_id: u64,
-    operations: u64,
+    operation_count: u64,
     /// The planned faults, by the number of their operation.
     faults: BTreeMap<u64, Fault>,
     capacity_bytes: Option<u64>,
-    rejects_writes: bool,
+    refuses_writes: bool,
     is_power_off: bool,
-    /// Number of crashes. Handles from earlier boots no longer work.
-    boot: u64,
+    /// Increases with every crash. Handles from earlier boots no longer work.
+    boot_number: u64,
 }
 
 impl SimDisk {
@@ -81,23 +81,26 @@ impl SimDisk {
         let state = self.state.lock().clone();
         SimDisk {
             state: Arc::new(Mutex::new(state)),
-            boot: None,
+            mounted_in_boot: None,
         }
     }
 
     /// A handle to the same disk that works until the next crash.
     pub fn mount(&self) -> Arc<SimDisk> {
-        let boot = self.state.lock().boot;
+        let boot_number = self.state.lock().boot_number;
         Arc::new(SimDisk {
             state: Arc::clone(&self.state),
-            boot: Some(boot),
+            mounted_in_boot: Some(boot_number),
         })
     }
 
     /// Locks the disk, if this handle still works.
     fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = self.state.lock();
-        if self.boot.is_some_and(|boot| boot != state.boot) {
+        if self
+            .mounted_in_boot
+            .is_some_and(|boot| boot != state.boot_number)
+        {
             return Err(power_off_error());
         }
         state.check_power()?;
@@ -106,7 +109,7 @@ impl SimDisk {
 
     /// Number of operations that changed or synced something, including failed ones.
     pub fn operations(&self) -> u64 {
-        self.state.lock().operations
+        self.state.lock().operation_count
     }
 
     /// Plans a fault for the operation with this number, as counted by [`SimDisk::operations`].
@@ -128,7 +131,7 @@ impl SimDisk {
     /// Makes every write fail because the disk is full, even to allocated space, as on a
     /// copy-on-write file system.
     pub fn refuse_writes(&self, refuse: bool) {
-        self.state.lock().rejects_writes = refuse;
+        self.state.lock().refuses_writes = refuse;
     }
 
     /// Flips a bit in the durable and the visible data. Returns `false` if there is no such bit.
@@ -167,8 +170,8 @@ impl DiskState {
     /// Counts an operation, and returns the fault planned for it.
     fn begin_operation(&mut self) -> io::Result<Option<Fault>> {
         self.check_power()?;
-        self.operations += 1;
-        let fault = self.faults.remove(&self.operations);
+        self.operation_count += 1;
+        let fault = self.faults.remove(&self.operation_count);
         self.is_power_off = fault == Some(Fault::PowerOff);
         Ok(fault)
     }
@@ -182,8 +185,8 @@ impl DiskState {
     }
 
     /// The file with this ID. Fails if the handle was opened before the last crash.
-    fn file_mut(&mut self, boot: u64, id: u64) -> io::Result<&mut FileData> {
-        if boot != self.boot {
+    fn file_mut(&mut self, opened_in_boot: u64, id: u64) -> io::Result<&mut FileData> {
+        if opened_in_boot != self.boot_number {
             return Err(power_off_error());
         }
         self.files
@@ -223,11 +226,11 @@ impl DiskState {
     }
 
     fn crash(&mut self, crash: Crash) {
-        self.boot += 1;
+        self.boot_number += 1;
         self.is_power_off = false;
         self.faults.clear();
 
-        let mut random = SeededRng::new(crash);
+        let mut random = SeededRng::for_crash(crash);
         self.directory.crash(crash, &mut random);
         for file in self.files.values_mut() {
             file.crash(crash, &mut random);
@@ -264,7 +267,7 @@ impl Disk for SimDisk {
 
         Ok(Arc::new(SimFile {
             state: Arc::clone(&self.state),
-            boot: state.boot,
+            opened_in_boot: state.boot_number,
             id,
         }))
     }
@@ -274,7 +277,7 @@ impl Disk for SimDisk {
         let id = state.directory.get(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(SimFile {
             state: Arc::clone(&self.state),
-            boot: state.boot,
+            opened_in_boot: state.boot_number,
             id,
         }))
     }
@@ -311,20 +314,24 @@ impl Disk for SimDisk {
 /// An open file of a [`SimDisk`].
 struct SimFile {
     state: Arc<Mutex<DiskState>>,
-    boot: u64,
+    opened_in_boot: u64,
     id: u64,
 }
 
 impl DiskFile for SimFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.state.lock().file_mut(self.boot, self.id)?.size())
+        Ok(self
+            .state
+            .lock()
+            .file_mut(self.opened_in_boot, self.id)?
+            .size())
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         state.check_power()?;
 
-        let visible = state.file_mut(self.boot, self.id)?.visible();
+        let visible = state.file_mut(self.opened_in_boot, self.id)?.visible();
         let bytes = visible
             .get(offset as usize..)
             .and_then(|rest| rest.get(..buffer.len()));
@@ -334,12 +341,12 @@ impl DiskFile for SimFile {
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.state.lock();
-        let size = state.file_mut(self.boot, self.id)?.size();
+        let size = state.file_mut(self.opened_in_boot, self.id)?.size();
         let fault = state.begin_operation()?;
-        let write_error = state.rejects_writes.then_some(io::ErrorKind::StorageFull);
+        let write_error = state.refuses_writes.then_some(io::ErrorKind::StorageFull);
         let space_check = state.check_space((offset + data.len() as u64).saturating_sub(size));
 
-        let file = state.file_mut(self.boot, self.id)?;
+        let file = state.file_mut(self.opened_in_boot, self.id)?;
         match (fault, write_error) {
             (Some(Fault::PowerOff), _) => {
                 file.write(data, offset);
@@ -359,12 +366,12 @@ impl DiskFile for SimFile {
 
     fn allocate(&self, size: u64) -> io::Result<()> {
         let mut state = self.state.lock();
-        let extra_bytes = size.saturating_sub(state.file_mut(self.boot, self.id)?.size());
+        let extra_bytes = size.saturating_sub(state.file_mut(self.opened_in_boot, self.id)?.size());
         let fault = state.begin_operation()?;
         let space_check = state.check_space(extra_bytes);
         let free_bytes = state.free_bytes();
 
-        let file = state.file_mut(self.boot, self.id)?;
+        let file = state.file_mut(self.opened_in_boot, self.id)?;
         match fault {
             Some(Fault::PowerOff) => {
                 file.allocate(size);
@@ -383,12 +390,13 @@ impl DiskFile for SimFile {
         }
     }
 
-    /// Changes nothing, but checks that the range is allocated and contains only zeros.
+    /// A real file writes zeros here, so that later syncs of the range are faster. This one only
+    /// checks that the range is allocated and already contains zeros.
     fn clear(&self, range: Range<u64>) -> io::Result<()> {
         let mut state = self.state.lock();
         state.check_power()?;
 
-        let visible = state.file_mut(self.boot, self.id)?.visible();
+        let visible = state.file_mut(self.opened_in_boot, self.id)?.visible();
         let cleared = visible.get(range.start as usize..range.end as usize);
         let is_zero = cleared.is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
         assert!(is_zero, "only allocated, unwritten space can be cleared");
@@ -398,10 +406,10 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         // A handle from before a crash must fail without using up an operation or its fault.
-        state.file_mut(self.boot, self.id)?;
+        state.file_mut(self.opened_in_boot, self.id)?;
         let fault = state.begin_operation()?;
 
-        let file = state.file_mut(self.boot, self.id)?;
+        let file = state.file_mut(self.opened_in_boot, self.id)?;
         match fault {
             Some(Fault::PowerOff) => Err(power_off_error()),
             Some(Fault::Error(kind)) => {

@@ -5,7 +5,8 @@ use super::Crash;
 pub(super) struct SeededRng(u64);
 
 impl SeededRng {
-    pub(super) fn new(crash: Crash) -> SeededRng {
+    /// A generator with the seed of a random crash. The other kinds draw no numbers.
+    pub(super) fn for_crash(crash: Crash) -> SeededRng {
         SeededRng(match crash {
             Crash::Random(seed) => seed,
             Crash::LoseAll | Crash::KeepAll => 0,

@@ -1,35 +1,34 @@
-//! Work that the writer does after a batch: recycles purged segments, allocates and clears space
-//! ahead, and writes the mark and the watermark that prove the batch durable.
+//! Work that the writer does after a batch.
 //!
-//! The watermark is a separate file that says how far the log is durable. Spares are files that are
-//! kept ready to become segments.
+//! It keeps spare files ready to become segments, either by recycling purged segments or by
+//! allocating new files, and fills new space with zeros. It also records that the batch is durable,
+//! both with a durability mark in the log and in a separate file, the watermark.
 
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::Writer;
+use super::{DURABILITY_MARK_BYTES, Writer};
 use crate::error::WriteError;
 use crate::format::{
-    HEADER_BLOCK_BYTES, RecordKind, RecordPlacement, encode_record, encoded_bytes,
-    segment_checksum_seed,
+    HEADER_BLOCK_BYTES, RecordKind, RecordPlacement, encode_record, segment_checksum_seed,
 };
 use crate::recovery::is_oldest_segment_purged;
 use crate::state::SharedState;
 use crate::types::Record;
 use crate::watermark::{Watermark, WatermarkWriter};
 
-/// How much of a segment is cleared at once. The next sync has to wait for this write, so it must
-/// be small.
-const CLEAR_BYTES: u32 = 256 << 10;
+/// How much of a segment is filled with zeros at once. The next sync has to wait for this write, so
+/// it must be small.
+const ZERO_FILL_BYTES: u32 = 256 << 10;
 
 impl Writer {
     /// Runs the maintenance after a batch. The durability mark is skipped if requests are waiting,
     /// because the records of the next batch prove the same.
     pub(super) fn run_maintenance(&mut self, shared: &Mutex<SharedState>) -> std::io::Result<()> {
-        self.remove_purged(shared)?;
+        self.remove_purged_segments(shared)?;
         self.allocate_ahead(shared)?;
-        self.clear_ahead();
+        self.zero_fill_ahead();
         self.write_watermark_if_due();
 
         if shared.lock().has_work() {
@@ -44,12 +43,15 @@ impl Writer {
     pub(super) fn reclaim_space(&mut self, shared: &Mutex<SharedState>) -> std::io::Result<()> {
         self.spares.remove_recycled(self.disk.as_ref())?;
         self.last_removal_at = None;
-        self.remove_purged(shared)
+        self.remove_purged_segments(shared)
     }
 
     /// Recycles or deletes segments whose entries are all purged, with a pause between them: the
     /// file system needs milliseconds for each, and a batch that arrives meanwhile has to wait.
-    pub(super) fn remove_purged(&mut self, shared: &Mutex<SharedState>) -> std::io::Result<()> {
+    pub(super) fn remove_purged_segments(
+        &mut self,
+        shared: &Mutex<SharedState>,
+    ) -> std::io::Result<()> {
         while self.removal_due_at().is_some_and(|at| at <= Instant::now()) {
             let oldest = &self.segments[0];
             // From here on, no new reader gets the file.
@@ -64,16 +66,19 @@ impl Writer {
 
     /// When there is something to do without a request.
     pub(crate) fn maintenance_due_at(&self) -> Option<Instant> {
-        let watermark = self.watermark.as_ref().and_then(WatermarkWriter::due_at);
-        self.removal_due_at().into_iter().chain(watermark).min()
+        let watermark_due_at = self.watermark.as_ref().and_then(WatermarkWriter::due_at);
+        self.removal_due_at()
+            .into_iter()
+            .chain(watermark_due_at)
+            .min()
     }
 
-    /// Called once `records` are durable. A lost vote harms other members too, so the watermark
-    /// covers it before it is acknowledged.
+    /// Moves the watermark past `records`, which have become durable. If they include a vote, the
+    /// file is written at once: a member that lost its vote unnoticed could vote twice in a term.
     pub(super) fn advance_watermark(&mut self, records: &[Record]) {
         let watermark = Watermark {
             segment: self.active_segment().number,
-            offset: self.end.durable,
+            offset: self.end.durable_offset,
         };
         if records.is_empty() {
             return;
@@ -116,8 +121,8 @@ impl Writer {
     /// Allocates the next segment once the active one is half full, so that a full disk is noticed
     /// here and not in the middle of a batch.
     fn allocate_ahead(&mut self, shared: &Mutex<SharedState>) -> std::io::Result<()> {
-        let is_less_than_half_full = self.end.written < self.active_segment().bytes / 2;
-        if !is_less_than_half_full && self.spares.is_empty() {
+        let is_half_full = self.end.write_offset >= self.active_segment().bytes / 2;
+        if is_half_full && self.spares.is_empty() {
             if self.spare_retry_at.is_some_and(|at| Instant::now() < at) {
                 return Ok(());
             }
@@ -128,8 +133,10 @@ impl Writer {
                 Ok(()) => {}
                 Err(WriteError::Full(error)) => {
                     self.spare_retry_at = Some(Instant::now() + self.disk_full_retry_delay);
-                    let was_reported =
-                        std::mem::replace(&mut shared.lock().counters.no_room_ahead, true);
+                    let was_reported = std::mem::replace(
+                        &mut shared.lock().counters.lacks_space_for_next_segment,
+                        true,
+                    );
                     if !was_reported {
                         tracing::warn!(%error, "no space for the next segment of the log");
                     }
@@ -140,20 +147,21 @@ impl Writer {
         }
 
         self.spare_retry_at = None;
-        shared.lock().counters.no_room_ahead = false;
+        shared.lock().counters.lacks_space_for_next_segment = false;
         Ok(())
     }
 
-    /// Writes zeros ahead of the records in a newly allocated segment, once less than half of
-    /// `CLEAR_BYTES` is left of them, so that syncs need not wait for the file system's journal.
-    /// Errors are ignored: a write to the same part would report them.
-    fn clear_ahead(&mut self) {
-        let written = self.end.written;
-        let bytes = self.active_segment().bytes;
-        let from = self.cleared_end.max(written);
-        if !self.active_segment().is_recycled && from < bytes && from - written < CLEAR_BYTES / 2 {
-            self.cleared_end = from.saturating_add(CLEAR_BYTES).min(bytes);
-            let range = u64::from(from)..u64::from(self.cleared_end);
+    /// Writes zeros ahead of the records in a newly allocated segment. A sync of blocks that were
+    /// never written would otherwise have to wait for the file system's journal. Errors are
+    /// ignored: a write to the same part would report them.
+    fn zero_fill_ahead(&mut self) {
+        let segment_bytes = self.active_segment().bytes;
+        let start = self.zeroed_end.max(self.end.write_offset);
+        let zeroed_bytes_ahead = start - self.end.write_offset;
+        let needs_more_zeros = start < segment_bytes && zeroed_bytes_ahead < ZERO_FILL_BYTES / 2;
+        if needs_more_zeros && !self.active_segment().is_recycled {
+            self.zeroed_end = start.saturating_add(ZERO_FILL_BYTES).min(segment_bytes);
+            let range = u64::from(start)..u64::from(self.zeroed_end);
             if let Err(error) = self.active_segment().file.clear(range) {
                 tracing::debug!(%error, "cannot clear the next part of the log's segment");
             }
@@ -163,32 +171,31 @@ impl Writer {
     /// Writes a durability mark after the last batch: a record that proves that the batch is
     /// durable. It is not synced. If a crash loses it, only the proof is lost.
     pub(crate) fn write_durability_mark(&mut self) -> std::io::Result<()> {
-        let free_bytes = self.active_segment().bytes - self.end.written;
-        let nothing_to_prove =
-            self.end.has_durability_mark || self.end.written == HEADER_BLOCK_BYTES;
-        // The mark is also skipped if some records are not synced yet, or if it does not fit.
-        if nothing_to_prove || self.end.durable < self.end.written || free_bytes < encoded_bytes(0)
-        {
+        let free_bytes = self.active_segment().bytes - self.end.write_offset;
+        let is_segment_empty = self.end.write_offset == HEADER_BLOCK_BYTES;
+        let is_mark_needed = !self.end.has_durability_mark && !is_segment_empty;
+        let has_unsynced_records = self.end.durable_offset < self.end.write_offset;
+        if !is_mark_needed || has_unsynced_records || free_bytes < DURABILITY_MARK_BYTES {
             return Ok(());
         }
 
         let placement = RecordPlacement {
             seed: segment_checksum_seed(self.log_id, self.active_segment().number),
-            offset: self.end.written,
-            durable: self.end.durable,
+            offset: self.end.write_offset,
+            durable: self.end.durable_offset,
             sequence: self.state.next_sequence,
         };
-        let mut record = Vec::with_capacity(encoded_bytes(0) as usize);
+        let mut record = Vec::with_capacity(DURABILITY_MARK_BYTES as usize);
         encode_record(&mut record, placement, RecordKind::Durable, &[]);
 
         match self
             .active_segment()
             .file
-            .write_all_at(&record, u64::from(self.end.written))
+            .write_all_at(&record, u64::from(self.end.write_offset))
             .map_err(WriteError::from_write)
         {
             Ok(()) => {
-                self.end.written += record.len() as u32;
+                self.end.write_offset += record.len() as u32;
                 self.end.has_durability_mark = true;
                 self.state.next_sequence += 1;
                 Ok(())
@@ -200,7 +207,7 @@ impl Writer {
     }
 
     /// Writes a last durability mark and syncs it, when the log is closed. Also deletes the
-    /// recycled spares, which an earlier release would leave in place.
+    /// recycled spares, because after a downgrade an earlier release would not delete them.
     pub(crate) fn close(&mut self) -> std::io::Result<()> {
         if let Some(watermark_writer) = &mut self.watermark {
             watermark_writer.write(self.disk.as_ref());

@@ -1,13 +1,11 @@
 //! Full disks, disk errors, limits, and closing a log.
 //!
-//! With `caller_driven_options` the log has no thread, and each call of `drive` writes one batch. A
-//! `Workload` sends the same random requests to the log and to a `Model` of its expected contents.
-//! `SimDisk::fork` copies a simulated disk, and `entry` takes a term, an index and a payload. A
-//! durability mark is a record that proves that the batch before it was synced.
+//! In a log without a writer thread, each call of `drive` writes one batch. A `Workload` sends the
+//! same random requests to the log and to a `Model` of its expected contents.
+//! `SimDisk::fork` copies a simulated disk, and `entry` takes a term, an index and a payload.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
@@ -16,8 +14,8 @@ use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Drive, Driven, MAX_STATE_BYTES, OpenError, Options, Position, Wal};
 
 use crate::support::{
-    Model, Workload, callback_channel, caller_driven_options, entry, records_end, segment_names,
-    small_options,
+    HEADER_BLOCK_BYTES, Model, Workload, callback_channel, entry, options_without_thread,
+    records_end, segment_names, small_options, write_queued_batches,
 };
 
 const SEGMENT_BYTES: u64 = 12 << 10;
@@ -34,13 +32,14 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
     for copy_on_write in [false, true] {
         let disk = SimDisk::new();
         let mut workload = Workload::new(
-            open(&disk, caller_driven_options(SEGMENT_BYTES)),
+            open(&disk, options_without_thread(SEGMENT_BYTES)),
             Model::default(),
             seed,
         );
         workload.run_requests(10);
 
         if copy_on_write {
+            // On such a file system, even a write to allocated space fails when the disk is full.
             disk.refuse_writes(true);
         } else {
             // There is room for two segments, but not for a third.
@@ -49,7 +48,7 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
         for _ in 0..150 {
             workload.send_random_request();
         }
-        while workload.wal.drive() == Driven::Worked {}
+        write_queued_batches(&workload.wal);
 
         assert_eq!(workload.wal.drive(), Driven::Full);
         assert_eq!(
@@ -57,9 +56,9 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
             workload.model(),
             "all can be read"
         );
-        let acked = workload.acked.load(Ordering::SeqCst);
+        let acked = workload.acked_changes();
         assert!(
-            acked < workload.history.len() - 1,
+            acked < workload.requested_changes(),
             "not everything is acknowledged"
         );
         assert!(workload.wal.stats().stalled_for.is_some());
@@ -76,14 +75,15 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
         crashed.set_capacity(None);
         crashed.refuse_writes(false);
         crashed.crash(Crash::Random(1));
-        workload.check_recovered(&open(&crashed, caller_driven_options(SEGMENT_BYTES)));
+        workload.check_recovered(&open(&crashed, options_without_thread(SEGMENT_BYTES)));
 
+        // Once there is space again, the waiting requests are written.
         disk.set_capacity(None);
         disk.refuse_writes(false);
-        while workload.wal.drive() == Driven::Worked {}
+        write_queued_batches(&workload.wal);
         assert_eq!(
-            workload.acked.load(Ordering::SeqCst),
-            workload.history.len() - 1,
+            workload.acked_changes(),
+            workload.requested_changes(),
             "everything is acknowledged"
         );
 
@@ -95,7 +95,7 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
 
         disk.crash(Crash::LoseAll);
         assert_eq!(
-            &Model::from_wal(&open(&disk, caller_driven_options(SEGMENT_BYTES))).unwrap(),
+            &Model::from_wal(&open(&disk, options_without_thread(SEGMENT_BYTES))).unwrap(),
             workload.model()
         );
     }
@@ -147,28 +147,29 @@ fn io_error_at_any_operation_fails_the_log_and_keeps_acknowledged_writes() {
     let seed = 9;
     let baseline = SimDisk::new();
     Workload::new(
-        open(&baseline, caller_driven_options(SEGMENT_BYTES)),
+        open(&baseline, options_without_thread(SEGMENT_BYTES)),
         Model::default(),
         seed,
     )
     .run_requests(40);
 
-    let mut failed = 0;
+    let mut failed_runs = 0;
     for operation in 1..=baseline.operations() {
         let disk = SimDisk::new();
         disk.fail_at(operation, Fault::Error(ErrorKind::Other));
-        let Ok((wal, _)) = Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)) else {
+        let Ok((wal, _)) = Wal::open(disk.mount(), options_without_thread(SEGMENT_BYTES)) else {
             continue;
         };
         let mut workload = Workload::new(wal, Model::default(), seed);
         workload.run_requests(40);
         if workload.wal.stats().failed.is_none() {
-            // Either the error is planned for closing the log, which has not happened yet, or it
-            // hit the removal of a spare segment.
+            // Either the failing operation belongs to closing the log, which has not happened yet,
+            // or it was the removal of a spare file, whose errors are not fatal.
             continue;
         }
-        failed += 1;
+        failed_runs += 1;
 
+        // The failed log rejects a new request without touching the disk.
         let operations = disk.operations();
         let (done, result) = callback_channel();
         workload.wal.save_vote(Bytes::from_static(b"late"), done);
@@ -178,15 +179,15 @@ fn io_error_at_any_operation_fails_the_log_and_keeps_acknowledged_writes() {
         assert_eq!(disk.operations(), operations, "nothing is retried");
 
         disk.crash(Crash::Random(operation));
-        workload.check_recovered(&open(&disk, caller_driven_options(SEGMENT_BYTES)));
+        workload.check_recovered(&open(&disk, options_without_thread(SEGMENT_BYTES)));
     }
-    assert!(failed > 50, "{failed}");
+    assert!(failed_runs > 50, "{failed_runs}");
 }
 
 #[test]
 fn after_a_failed_sync_all_waiters_are_notified_in_order() {
     let disk = SimDisk::new();
-    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
+    let wal = open(&disk, options_without_thread(SEGMENT_BYTES));
     let (sender, results) = channel();
     for index in 0..5 {
         let sender = sender.clone();
@@ -217,7 +218,7 @@ fn after_a_failed_sync_all_waiters_are_notified_in_order() {
 #[test]
 fn recovery_rewrites_records_that_were_only_in_the_page_cache() {
     let disk = SimDisk::new();
-    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
+    let wal = open(&disk, options_without_thread(SEGMENT_BYTES));
     wal.append(vec![entry(1, 0, b"lost by the disk")], |_| {});
     // The write succeeds, and its sync fails.
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
@@ -226,12 +227,12 @@ fn recovery_rewrites_records_that_were_only_in_the_page_cache() {
 
     // The process restarts without a power cut: the entry is visible, although it never reached the
     // disk.
-    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
+    let wal = open(&disk, options_without_thread(SEGMENT_BYTES));
     assert_eq!(wal.last(), Some(Position::new(1, 0)));
 
     disk.crash(Crash::LoseAll);
     assert_eq!(
-        open(&disk, caller_driven_options(SEGMENT_BYTES)).last(),
+        open(&disk, options_without_thread(SEGMENT_BYTES)).last(),
         Some(Position::new(1, 0)),
         "it counted as durable"
     );
@@ -244,7 +245,7 @@ fn invalid_requests_are_rejected_and_change_nothing() {
         &disk,
         Options {
             queue_bytes: 5000,
-            ..caller_driven_options(SEGMENT_BYTES)
+            ..options_without_thread(SEGMENT_BYTES)
         },
     );
     let expect_rejection = |request: &dyn Fn(Callback)| {
@@ -264,20 +265,25 @@ fn invalid_requests_are_rejected_and_change_nothing() {
         )
     );
 
-    let long_entry = expect_rejection(&|done| wal.append(vec![entry(1, 6, &[0; 2001])], done));
+    let (_, long_entry_message) =
+        expect_rejection(&|done| wal.append(vec![entry(1, 6, &[0; 2001])], done));
     assert_eq!(
-        long_entry.1,
+        long_entry_message,
         "entry 1/6 has 2001 bytes, at most 2000 are allowed"
     );
 
-    let vote = expect_rejection(&|done| wal.save_vote(vec![0; MAX_STATE_BYTES + 1].into(), done));
-    assert_eq!(vote.1, "the vote has 1025 bytes, at most 1024 are allowed");
+    let (_, long_vote_message) =
+        expect_rejection(&|done| wal.save_vote(vec![0; MAX_STATE_BYTES + 1].into(), done));
+    assert_eq!(
+        long_vote_message,
+        "the vote has 1025 bytes, at most 1024 are allowed"
+    );
     wal.save_committed(vec![0; MAX_STATE_BYTES + 1].into())
         .unwrap_err();
 
-    let purge = expect_rejection(&|done| wal.purge(Position::new(1, 3), done));
+    let (_, purge_message) = expect_rejection(&|done| wal.purge(Position::new(1, 3), done));
     assert_eq!(
-        purge.1,
+        purge_message,
         "a purge up to 1/3 would leave a gap: the first entry is 5"
     );
 
@@ -299,11 +305,12 @@ fn invalid_requests_are_rejected_and_change_nothing() {
         vec![entry(1, 6, &[0; 2000]), entry(1, 7, &[0; 2000])],
         |_| {},
     );
-    let full = expect_rejection(&|done| wal.append(vec![entry(1, 8, &[0; 2000])], done));
-    assert_eq!(full.0, ErrorKind::QuotaExceeded);
+    let (full_queue_kind, _) =
+        expect_rejection(&|done| wal.append(vec![entry(1, 8, &[0; 2000])], done));
+    assert_eq!(full_queue_kind, ErrorKind::QuotaExceeded);
     assert!(wal.queued_bytes() > 4000);
 
-    while wal.drive() == Driven::Worked {}
+    write_queued_batches(&wal);
     assert_eq!(wal.queued_bytes(), 0);
 
     wal.close();
@@ -326,7 +333,7 @@ fn queued_requests_share_one_sync() {
         &disk,
         Options {
             batch_bytes: 1 << 20,
-            ..caller_driven_options(1 << 20)
+            ..options_without_thread(1 << 20)
         },
     );
     let operations = disk.operations();
@@ -336,12 +343,13 @@ fn queued_requests_share_one_sync() {
 
     assert_eq!(wal.drive(), Driven::Worked);
     assert_eq!(wal.stats().syncs, 1);
-    // One write, one sync, and the durability mark, which is not synced.
+    // One write, one sync, and the write of a record that says that the batch is durable.
     assert_eq!(disk.operations() - operations, 3);
     assert_eq!(wal.drive(), Driven::Idle);
 }
 
-/// The mark is written after the batch is acknowledged, so there is no event to wait for.
+/// A durability mark is a record that proves that the batch before it was synced. It is written
+/// after the batch is acknowledged, so the test must poll for it.
 #[test]
 fn the_last_batch_gets_its_durability_mark_when_the_log_is_idle() {
     let disk = SimDisk::new();
@@ -352,15 +360,16 @@ fn the_last_batch_gets_its_durability_mark_when_the_log_is_idle() {
 
     let name = segment_names(&disk).remove(0);
     let deadline = Instant::now() + Duration::from_secs(30);
-    // The header block has 4096 bytes, and the record of the entry 48.
-    while records_end(&disk.contents(&name).unwrap()) == 4096 + 48 {
+    let entry_record_bytes = 48;
+    while records_end(&disk.contents(&name).unwrap()) == HEADER_BLOCK_BYTES + entry_record_bytes {
         assert!(Instant::now() < deadline, "there is no mark");
         std::thread::sleep(Duration::from_millis(5));
     }
 
     disk.crash(Crash::KeepAll);
     // Damage the entry's payload. Without the mark, recovery would take this for a torn write.
-    disk.flip_bit(&name, (4096 + 40) * 8);
+    let payload_offset = HEADER_BLOCK_BYTES as u64 + 40;
+    disk.flip_bit(&name, payload_offset * 8);
     let result = Wal::open(disk.mount(), small_options(SEGMENT_BYTES)).map(|_| ());
     assert!(
         matches!(result, Err(OpenError::Damaged { .. })),
@@ -392,7 +401,7 @@ fn a_callback_may_use_and_even_close_the_log() {
     let disk = SimDisk::new();
     let wal = open(&disk, small_options(SEGMENT_BYTES));
 
-    let (done, second) = callback_channel();
+    let (done, second_result) = callback_channel();
     let handle = wal.clone();
     wal.append(vec![entry(1, 0, b"")], move |result| {
         result.expect("acknowledged");
@@ -400,7 +409,7 @@ fn a_callback_may_use_and_even_close_the_log() {
         handle.close();
     });
 
-    second.recv().unwrap().unwrap();
+    second_result.recv().unwrap().unwrap();
     wal.close();
     drop(wal);
     assert_eq!(
@@ -433,13 +442,13 @@ fn writer_panic_fails_pending_and_later_requests() {
 #[test]
 fn purged_segments_are_deleted_and_the_vote_outlives_them() {
     let disk = SimDisk::new();
-    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
+    let wal = open(&disk, options_without_thread(SEGMENT_BYTES));
     wal.save_vote(Bytes::from_static(b"early"), |_| {});
     wal.save_committed(Bytes::from_static(b"mark")).unwrap();
     for index in 0..100 {
         wal.append(vec![entry(1, index, &[1; 500])], |_| {});
     }
-    while wal.drive() == Driven::Worked {}
+    write_queued_batches(&wal);
 
     let before = wal.stats();
     wal.purge(Position::new(1, 97), |_| {});
@@ -463,9 +472,9 @@ fn purged_segments_are_deleted_and_the_vote_outlives_them() {
         after.segments
     );
 
-    // The vote and the committed mark were saved before the first entry, whose segment is gone.
+    // The vote and the commit position were saved before the first entry, whose segment is gone.
     disk.crash(Crash::LoseAll);
-    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
+    let wal = open(&disk, options_without_thread(SEGMENT_BYTES));
     assert_eq!(
         (wal.vote(), wal.committed()),
         (Some("early".into()), Some("mark".into()))
@@ -483,12 +492,12 @@ fn purged_segments_are_deleted_automatically() {
     let disk = SimDisk::new();
     let options = Options {
         drive: Drive::Thread,
-        ..caller_driven_options(SEGMENT_BYTES)
+        ..options_without_thread(SEGMENT_BYTES)
     };
     let wal = open(&disk, options);
     let submit_and_wait = |submit: &dyn Fn(Callback)| {
         let (sender, result) = channel();
-        submit(Box::new(move |done| sender.send(done).unwrap()));
+        submit(Box::new(move |outcome| sender.send(outcome).unwrap()));
         result.recv().unwrap().unwrap();
     };
 
@@ -509,15 +518,15 @@ fn purged_segments_are_deleted_automatically() {
 #[test]
 fn repeated_reopening_adds_no_records() {
     let disk = SimDisk::new();
-    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
+    let wal = open(&disk, options_without_thread(SEGMENT_BYTES));
     wal.save_vote(Bytes::from_static(b"vote"), |_| {});
     wal.close();
 
     for _ in 0..3 {
-        open(&disk, caller_driven_options(SEGMENT_BYTES)).close();
+        open(&disk, options_without_thread(SEGMENT_BYTES)).close();
     }
 
-    let (wal, recovery) = Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)).unwrap();
+    let (wal, recovery) = Wal::open(disk.mount(), options_without_thread(SEGMENT_BYTES)).unwrap();
     // The two records are the vote and one durability mark.
     assert_eq!(
         (recovery.segments, recovery.records, recovery.created),
@@ -564,13 +573,13 @@ fn a_missing_log_is_created_only_if_the_options_allow_it() {
     let disk = SimDisk::new();
     let options = Options {
         create: false,
-        ..caller_driven_options(SEGMENT_BYTES)
+        ..options_without_thread(SEGMENT_BYTES)
     };
 
     let result = Wal::open(disk.mount(), options.clone()).map(|_| ());
     assert!(matches!(result, Err(OpenError::Missing)), "{result:?}");
     assert_eq!(disk.list().unwrap(), Vec::<String>::new());
 
-    open(&disk, caller_driven_options(SEGMENT_BYTES)).close();
+    open(&disk, options_without_thread(SEGMENT_BYTES)).close();
     assert_eq!(open(&disk, options).last(), None);
 }

@@ -7,34 +7,34 @@ use proptest::test_runner::FileFailurePersistence;
 
 use crate::support::{Change, Model, callback_channel, entry, small_options};
 
-/// An action on the log. `back` and `ahead` give an index by its distance from the last entry.
-/// `Close` and `Kill` both reopen the log, the latter after a power cut.
+/// An action on the log. `before_last` and `after_last` give an index by its distance from the last
+/// entry.
 #[derive(Debug, Clone)]
 enum Step {
     Append { count: u64, bytes: usize },
     Vote(u8),
-    Truncate { back: u64 },
+    Truncate { before_last: u64 },
     TruncateAll,
-    Purge { back: u64 },
-    PurgeBeyond { ahead: u64 },
+    Purge { before_last: u64 },
+    PurgeBeyondEnd { after_last: u64 },
     Sync,
-    Recycle,
-    Close,
-    Kill,
+    ReuseSegmentFile,
+    CloseAndReopen,
+    CrashAndReopen,
 }
 
 fn arbitrary_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (0..8u64, prop_oneof![0..50usize, 0..2000usize]).prop_map(|(count, bytes)| Step::Append { count, bytes }),
         2 => any::<u8>().prop_map(Step::Vote),
-        2 => (0..12u64).prop_map(|back| Step::Truncate { back }),
+        2 => (0..12u64).prop_map(|before_last| Step::Truncate { before_last }),
         1 => Just(Step::TruncateAll),
-        2 => (0..12u64).prop_map(|back| Step::Purge { back }),
-        1 => (0..5u64).prop_map(|ahead| Step::PurgeBeyond { ahead }),
+        2 => (0..12u64).prop_map(|before_last| Step::Purge { before_last }),
+        1 => (0..5u64).prop_map(|after_last| Step::PurgeBeyondEnd { after_last }),
         2 => Just(Step::Sync),
-        1 => Just(Step::Recycle),
-        1 => Just(Step::Close),
-        1 => Just(Step::Kill),
+        1 => Just(Step::ReuseSegmentFile),
+        1 => Just(Step::CloseAndReopen),
+        1 => Just(Step::CrashAndReopen),
     ]
 }
 
@@ -74,8 +74,8 @@ impl Fixture {
                 self.model.apply(&Change::Vote(vote.clone()));
                 self.wal.save_vote(vote, expect_success);
             }
-            Step::Truncate { back } => {
-                let upto = last.map_or(0, |last| last.index).checked_sub(*back);
+            Step::Truncate { before_last } => {
+                let upto = last.map_or(0, |last| last.index).checked_sub(*before_last);
                 self.term += 1;
                 self.model.apply(&Change::Truncate(upto));
                 self.wal.truncate_after(upto, expect_success);
@@ -84,37 +84,40 @@ impl Fixture {
                 self.model.apply(&Change::Truncate(None));
                 self.wal.truncate_after(None, expect_success);
             }
-            Step::Purge { back } => {
+            Step::Purge { before_last } => {
                 if let Some(last) = last
-                    && let Some(target) = self.model.entries.get(&last.index.saturating_sub(*back))
+                    && let Some(target) = self
+                        .model
+                        .entries
+                        .get(&last.index.saturating_sub(*before_last))
                 {
                     let upto = target.position;
                     self.model.apply(&Change::Purge(upto));
                     self.wal.purge(upto, expect_success);
                 }
             }
-            Step::PurgeBeyond { ahead } => {
-                let upto = Position::new(self.term, last.map_or(0, |last| last.index) + ahead);
+            Step::PurgeBeyondEnd { after_last } => {
+                let upto = Position::new(self.term, last.map_or(0, |last| last.index) + after_last);
                 self.model.apply(&Change::Purge(upto));
                 self.wal.purge(upto, expect_success);
             }
             Step::Sync => self.sync(),
-            Step::Recycle => {
+            Step::ReuseSegmentFile => {
                 // Enough to fill a segment, purge it, and need another one.
                 for _ in 0..2 {
                     self.run_step(&Step::Append {
                         count: 7,
                         bytes: 1999,
                     });
-                    self.run_step(&Step::Purge { back: 1 });
+                    self.run_step(&Step::Purge { before_last: 1 });
                     self.sync();
                 }
             }
-            Step::Close => {
+            Step::CloseAndReopen => {
                 self.wal.close();
                 self.wal = Self::open(&self.disk);
             }
-            Step::Kill => {
+            Step::CrashAndReopen => {
                 self.sync();
                 // Simulate the death of the old log's process: its file handles stop working.
                 self.disk.crash(Crash::LoseAll);
@@ -135,6 +138,7 @@ impl Fixture {
         let next = self.model.last().map_or(3, |last| last.index + 1);
         let mut entries = Vec::new();
         for index in next..next + count {
+            // Lengths and contents vary with the index, so that mixed-up entries are noticed.
             let length = bytes / 2 + index as usize % (bytes / 2 + 1);
             let payload = vec![(index + self.term) as u8; length];
             entries.push(entry(self.term, index, &payload));
@@ -156,8 +160,7 @@ impl Fixture {
 }
 
 fn expect_success(result: std::io::Result<()>) {
-    // Requests may only fail if the log is killed while they are queued, which does not happen
-    // here.
+    // Requests may only fail if the disk crashes while they are queued, which does not happen here.
     result.expect("acknowledged");
 }
 
@@ -174,7 +177,7 @@ proptest! {
         for step in &steps {
             fixture.run_step(step);
         }
-        fixture.run_step(&Step::Kill);
+        fixture.run_step(&Step::CrashAndReopen);
     }
 
     #[test]
@@ -195,7 +198,8 @@ proptest! {
         prop_assert_eq!(read.is_empty(), expected.is_empty());
 
         let total_bytes = |entries: &[Entry]| entries.iter().map(|e| e.payload.len().max(1)).sum::<usize>();
-        // A read returns at least one entry, and `total_bytes` may add a byte for each empty one.
+        // The first entry may exceed the limit. The `read.len()` extra bytes allow for empty
+        // entries, each of which counts as one byte.
         prop_assert!(read.len() <= 1 || total_bytes(&read) <= max_bytes + read.len());
         if read.len() < expected.len() {
             prop_assert!(total_bytes(&expected[..read.len() + 1]) > max_bytes, "one more would have fit");

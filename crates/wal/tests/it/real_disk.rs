@@ -37,10 +37,7 @@ fn random_requests_survive_reopening() {
             workload.send_random_request();
         }
         workload.wal.close();
-        assert_eq!(
-            workload.acked.load(std::sync::atomic::Ordering::SeqCst),
-            workload.history.len() - 1
-        );
+        assert_eq!(workload.acked_changes(), workload.requested_changes());
         model = workload.model().clone();
     }
 }
@@ -57,6 +54,7 @@ fn a_log_of_full_size_is_written_read_and_purged() {
     );
 
     let (sender, receiver) = channel();
+    // Append 80 batches of 10 entries. Each payload is filled with the low byte of its index.
     for batch in 0..80u64 {
         let sender = sender.clone();
         let entries = (batch * 10..batch * 10 + 10)
@@ -75,14 +73,16 @@ fn a_log_of_full_size_is_written_read_and_purged() {
     assert!(wal.stats().cached_bytes <= 1 << 20);
     // Three entries fit into this limit. They are too old to be in the cache.
     let bytes_max = 350_000;
-    let old = wal.read(3..9, bytes_max).unwrap();
+    let old_entries = wal.read(3..9, bytes_max).unwrap();
     assert_eq!(
-        old.iter()
+        old_entries
+            .iter()
             .map(|e| (e.position.index, e.payload[99_999]))
             .collect::<Vec<_>>(),
         [(3, 3), (4, 4), (5, 5)]
     );
 
+    // The purge leaves the last nine entries, all of which are in the second segment.
     let (done, result) = callback_channel();
     wal.purge(Position::new(TERM, 790), done);
     result.recv().unwrap().unwrap();
@@ -117,8 +117,6 @@ fn many_threads_share_syncs() {
     // At most one sync for each of the 8 * 50 votes.
     assert!(wal.stats().syncs <= 400);
     drop(wal);
-    assert_eq!(
-        open(directory.path(), Options::default()).0.vote(),
-        Some(vote)
-    );
+    let (reopened, _) = open(directory.path(), Options::default());
+    assert_eq!(reopened.vote(), Some(vote));
 }

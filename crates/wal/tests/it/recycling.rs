@@ -1,22 +1,21 @@
-//! Purged segments become new ones. Their old records stay in the files, and must not matter.
+//! The file of a purged segment is recycled: it is kept as a spare, and later becomes a new
+//! segment. Its old records stay in the file, and must not affect the log.
 //!
-//! A spare is a file that is ready to become a segment. These logs have no writer thread: each
-//! `Wal::drive` writes one batch. `SimDisk::fork` copies the simulated disk.
-
-use std::sync::atomic::Ordering;
+//! These logs have no writer thread: each `Wal::drive` writes one batch.
 
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Driven, OpenError, Options, Position, Wal};
 
 use crate::support::{
-    Model, Workload, caller_driven_options, entry, has_trailing_data, records_end, segment_names,
+    HEADER_BLOCK_BYTES, Model, Workload, entry, has_trailing_data, options_without_thread,
+    records_end, segment_names, write_queued_batches,
 };
 
 const SEGMENT_BYTES: u64 = 20 << 10;
 const TERM: u64 = 1;
 
 fn open(disk: &SimDisk) -> (Wal, kv_wal::Recovery) {
-    Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)).expect("it opens")
+    Wal::open(disk.mount(), options_without_thread(SEGMENT_BYTES)).expect("it opens")
 }
 
 /// A log that ends in a recycled segment.
@@ -64,18 +63,19 @@ fn old_records_are_not_reported_as_a_torn_write() {
 /// Each run continues until the next segments have been recycled and used.
 #[test]
 fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
-    let mut torn = 0;
+    let mut torn_count = 0;
     for seed in 0..2 {
+        // A run without faults determines the range of disk operations to fail.
         let (baseline, mut workload) = recycled_log(seed);
-        let first = baseline.operations() + 1;
-        let newest = segment_names(&baseline).pop();
+        let first_operation = baseline.operations() + 1;
+        let newest_at_start = segment_names(&baseline).pop();
         workload.run_requests(70);
         assert!(
-            segment_names(&baseline).first() > newest.as_ref(),
+            segment_names(&baseline).first() > newest_at_start.as_ref(),
             "nothing was recycled"
         );
 
-        for operation in first..=baseline.operations() {
+        for operation in first_operation..=baseline.operations() {
             for fault in [Fault::PowerOff, Fault::Error(std::io::ErrorKind::Other)] {
                 let (disk, mut workload) = recycled_log(seed);
                 disk.fail_at(operation, fault);
@@ -86,7 +86,7 @@ fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
                     crashed.crash(crash);
                     let (wal, recovery) = open(&crashed);
                     workload.check_recovered(&wal);
-                    torn += u64::from(recovery.torn.is_some());
+                    torn_count += u64::from(recovery.torn.is_some());
                     assert!(!has_trailing_data(&crashed), "a torn write could come back");
                     assert_eq!(spare_count(&crashed), 0);
                 }
@@ -94,7 +94,7 @@ fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
         }
     }
 
-    assert!(torn > 10, "{torn}");
+    assert!(torn_count > 10, "{torn_count}");
 }
 
 /// A disk that loses a write shows zeros or old records in its place.
@@ -108,7 +108,7 @@ fn lost_write_is_reported_as_damage_or_as_torn() {
     }
 
     let name = segment_names(&disk).pop().unwrap();
-    let before = disk.contents(&name).unwrap();
+    let before_batch = disk.contents(&name).unwrap();
     let next = wal.last().unwrap().index + 1;
     let batch = (next..next + 10).map(|index| entry(TERM, index, &[7; 1000]));
     wal.append(batch.collect(), |_| {});
@@ -119,18 +119,20 @@ fn lost_write_is_reported_as_damage_or_as_torn() {
         crashed.crash(crash);
         let file = crashed.open(&name).unwrap();
         // Undo the start of the batch. Its last records, after the first 12 KiB, stay.
-        file.write_all_at(&before[..12 << 10], 0).unwrap();
-        Wal::open(crashed.mount(), caller_driven_options(SEGMENT_BYTES))
+        file.write_all_at(&before_batch[..12 << 10], 0).unwrap();
+        Wal::open(crashed.mount(), options_without_thread(SEGMENT_BYTES))
             .map(|(_, recovery)| recovery)
     };
 
+    // After a sync, the writer appends an unsynced record that proves the batch durable. If this
+    // record survives the crash, the lost write is recognized as damage.
     assert!(matches!(
         open_with_lost_write(Crash::KeepAll),
         Err(OpenError::Damaged { .. })
     ));
-    // Without the durability mark, nothing proves that the batch was acknowledged.
+    // Without that record, nothing proves that the batch was acknowledged.
     let torn = open_with_lost_write(Crash::LoseAll).unwrap().torn.unwrap();
-    assert_eq!(torn.offset, records_end(&before) as u64);
+    assert_eq!(torn.offset, records_end(&before_batch) as u64);
 }
 
 #[test]
@@ -141,12 +143,14 @@ fn a_log_that_is_purged_needs_no_new_space() {
     purge_all(&wal);
     assert_eq!((segment_names(&disk).len(), spare_count(&disk)), (1, 3));
 
+    // From now on no file can grow, so every new segment must reuse a spare.
     disk.set_capacity(Some(0));
     for _ in 0..20 {
         append(&wal, 25);
         purge_all(&wal);
     }
-    assert!(!wal.stats().no_room_ahead);
+    let lacks_space_for_next_segment = wal.stats().no_room_ahead;
+    assert!(!lacks_space_for_next_segment);
 
     wal.close();
     assert!(spare_count(&disk) <= 1, "earlier releases delete only one");
@@ -173,9 +177,10 @@ fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
 
             let files = disk.list().unwrap();
             // The first payload follows the header block, a record header and a position.
+            let payload_offset = HEADER_BLOCK_BYTES + 40;
             let has_payload = files
                 .iter()
-                .any(|name| disk.contents(name).unwrap()[4096 + 40..].starts_with(payload));
+                .any(|name| disk.contents(name).unwrap()[payload_offset..].starts_with(payload));
             assert_eq!(has_payload, is_recycled, "{files:?}");
         }
     }
@@ -193,9 +198,9 @@ fn spares_are_deleted_if_overwriting_needs_space() {
     append(&wal, 16);
     assert!(has_trailing_data(&disk) && spare_count(&disk) == 2);
 
-    let start = Model::from_wal(&wal).unwrap();
+    let initial_model = Model::from_wal(&wal).unwrap();
     let seed = 1;
-    let mut workload = Workload::new(wal, start, seed);
+    let mut workload = Workload::new(wal, initial_model, seed);
     disk.refuse_writes(true);
     for _ in 0..20 {
         workload.send_random_request();
@@ -215,14 +220,10 @@ fn spares_are_deleted_if_overwriting_needs_space() {
     crashed.crash(Crash::Random(1));
     workload.check_recovered(&open(&crashed).0);
 
-    // Without a crash, all waiting requests become durable once there is space. The history begins
-    // with the initial state, which is not a request.
+    // Without a crash, all waiting requests become durable once there is space.
     disk.refuse_writes(false);
-    while workload.wal.drive() == Driven::Worked {}
-    assert_eq!(
-        workload.acked.load(Ordering::SeqCst),
-        workload.history.len() - 1
-    );
+    write_queued_batches(&workload.wal);
+    assert_eq!(workload.acked_changes(), workload.requested_changes());
     disk.crash(Crash::LoseAll);
     assert_eq!(&Model::from_wal(&open(&disk).0).unwrap(), workload.model());
 }
@@ -234,9 +235,10 @@ fn a_segment_of_another_size_is_deleted() {
     append(&wal, 20);
     wal.close();
 
+    // Double the segment size, and purge until no segment of the old size remains.
     let options = Options {
         segment_bytes: 2 * SEGMENT_BYTES,
-        ..caller_driven_options(SEGMENT_BYTES)
+        ..options_without_thread(SEGMENT_BYTES)
     };
     let (wal, _) = Wal::open(disk.mount(), options.clone()).unwrap();
     for _ in 0..10 {
@@ -254,12 +256,12 @@ fn a_segment_of_another_size_is_deleted() {
 fn an_entry_that_exceeds_a_segment_gets_a_larger_one() {
     let options = Options {
         max_record_bytes: 100_000,
-        ..caller_driven_options(SEGMENT_BYTES)
+        ..options_without_thread(SEGMENT_BYTES)
     };
 
-    // The first size fills a usual segment exactly.
+    // The first size exactly fills a segment of `SEGMENT_BYTES`, together with the headers.
     for bytes in [16_344, 16_345, 100_000] {
-        // There is no spare, a new one, or several recycled ones.
+        // These counts leave no spare, a newly allocated one, and several recycled ones.
         for entries_before in [1, 10, 100] {
             let disk = SimDisk::new();
             let (wal, _) = Wal::open(disk.mount(), options.clone()).unwrap();

@@ -3,8 +3,8 @@
 //! A `SalvagedLog` is what can still be read of a damaged log. Flipped bits may be corrected in
 //! place; other damage needs a rewrite, which purges the entries that are already applied.
 //!
-//! With `caller_driven_options` the log has no thread, and each call of `drive` writes one batch. A
-//! `Workload` sends the same random requests to the log and to a `Model` of its expected contents.
+//! In a log without a writer thread, each call of `drive` writes one batch. A `Workload` sends the
+//! same random requests to the log and to a `Model` of its expected contents.
 //! `SimDisk::fork` copies a simulated disk, and `entry` takes a term, an index and a payload.
 
 use std::io::ErrorKind;
@@ -15,7 +15,8 @@ use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Driven, OpenError, Position, RealDisk, Wal};
 
 use crate::support::{
-    Change, Model, SeededRng, Workload, caller_driven_options, entry, records_end, segment_names,
+    Change, HEADER_BLOCK_BYTES, LOG_ID, Model, SeededRng, Workload, entry, options_without_thread,
+    records_end, segment_names,
 };
 
 const SEGMENT_BYTES: u64 = 12 << 10;
@@ -23,16 +24,16 @@ const SEGMENT_BYTES: u64 = 12 << 10;
 const NO_FALLBACK_VOTE: Option<bytes::Bytes> = None;
 
 fn open(disk: &SimDisk) -> Result<Wal, OpenError> {
+    // The wrapper records the number of the newest segment, so that its loss can be detected.
     let disk = NewestSegmentTracker(SimDisk::clone(&disk.mount()));
-    Wal::open(Arc::new(disk), caller_driven_options(SEGMENT_BYTES)).map(|(wal, _)| wal)
+    Wal::open(Arc::new(disk), options_without_thread(SEGMENT_BYTES)).map(|(wal, _)| wal)
 }
 
 fn read_salvaged(disk: &SimDisk) -> SalvagedLog {
-    SalvagedLog::read(disk, caller_driven_options(SEGMENT_BYTES).log_id)
-        .expect("there are segments")
+    SalvagedLog::read(disk, LOG_ID).expect("there are segments")
 }
 
-fn contents(disk: &SimDisk) -> Model {
+fn read_as_model(disk: &SimDisk) -> Model {
     Model::from_wal(&open(disk).expect("it opens")).expect("it can be read")
 }
 
@@ -53,23 +54,33 @@ fn random_log(seed: u64) -> (SimDisk, Model) {
 }
 
 /// Writes a vote and entries of term 1, each in a batch of its own, and closes the log.
-fn fill_and_close(wal: &Wal, count: u64, bytes: usize) {
+fn fill_and_close(wal: &Wal, entry_count: u64, entry_bytes: usize) {
     wal.save_vote("vote".into(), |_| {});
-    for index in 0..count {
-        wal.append(vec![entry(1, index, &vec![index as u8; bytes])], |_| {});
+    for index in 0..entry_count {
+        wal.append(
+            vec![entry(1, index, &vec![index as u8; entry_bytes])],
+            |_| {},
+        );
         assert_eq!(wal.drive(), Driven::Worked);
     }
     wal.close();
 }
 
-fn single_term_log(count: u64, bytes: usize) -> SimDisk {
+fn single_term_log(entry_count: u64, entry_bytes: usize) -> SimDisk {
     let disk = SimDisk::new();
-    fill_and_close(&open(&disk).expect("a new log"), count, bytes);
+    fill_and_close(&open(&disk).expect("a new log"), entry_count, entry_bytes);
     disk
 }
 
-/// Repairs a log, and checks that it is `model` with at most a purge up to `applied`.
-fn repair_log(
+/// A closed log with the entries 0 to 19 of term 1, five in each segment.
+fn four_segment_log() -> SimDisk {
+    let (entry_count, entry_bytes) = (20, 1500);
+    single_term_log(entry_count, entry_bytes)
+}
+
+/// Repairs a log, and checks that it then matches `model`. If a rewrite was needed, the entries up
+/// to `applied` must be purged.
+fn repair_and_check(
     disk: &SimDisk,
     model: &Model,
     applied: Option<Position>,
@@ -87,7 +98,7 @@ fn repair_log(
         }
     }
 
-    assert_eq!(contents(disk), expected, "{:?}", log.damage);
+    assert_eq!(read_as_model(disk), expected, "{:?}", log.damage);
     Ok(())
 }
 
@@ -102,7 +113,7 @@ fn any_bit_flip_is_repairable_if_all_entries_are_applied() {
                 let disk = disk.fork();
                 disk.flip_bit(&name, bit);
                 assert_eq!(
-                    repair_log(&disk, &model, model.last()),
+                    repair_and_check(&disk, &model, model.last()),
                     Ok(()),
                     "{seed} {name} {bit}"
                 );
@@ -113,12 +124,16 @@ fn any_bit_flip_is_repairable_if_all_entries_are_applied() {
 
 #[test]
 fn bit_flip_in_a_header_or_short_record_is_corrected() {
-    let disk = single_term_log(1, 5);
+    let (entry_count, entry_bytes) = (1, 5);
+    let disk = single_term_log(entry_count, entry_bytes);
     let name = &segment_names(&disk)[0];
     let intact = disk.contents(name).unwrap();
 
     // The fields of the header and all records. Most of the padding between them is skipped.
-    for bit in (0..100 * 8).chain(4090 * 8..records_end(&intact) as u64 * 8) {
+    let header_field_bits = 0..100 * 8;
+    let padding_tail_offset = HEADER_BLOCK_BYTES as u64 - 6;
+    let record_bits = padding_tail_offset * 8..records_end(&intact) as u64 * 8;
+    for bit in header_field_bits.chain(record_bits) {
         disk.flip_bit(name, bit);
         let log = read_salvaged(&disk);
         assert_eq!(
@@ -143,13 +158,10 @@ fn corrupt_randomly(disk: &SimDisk, random: &mut SeededRng) {
         0 if names.len() > 1 => disk.remove(name).expect("removed"),
         1 => disk.cut_file(name, random.next_below(SEGMENT_BYTES)),
         _ => {
+            // A power of two from 1 to 4096.
             let bytes = (1 << random.next_below(13)).min(end - offset);
-            overwrite(
-                disk,
-                name,
-                offset,
-                &vec![random.next_below(2) as u8 * 0xa5; bytes as usize],
-            );
+            let fill_byte = if random.next_below(2) == 0 { 0 } else { 0xa5 };
+            overwrite(disk, name, offset, &vec![fill_byte; bytes as usize]);
         }
     }
 }
@@ -180,7 +192,7 @@ fn salvaged_entries_are_correct_or_marked_uncertain() {
 
             let applied =
                 applied_candidates[random.next_below(applied_candidates.len() as u64) as usize];
-            outcomes.push(repair_log(&disk, &model, applied));
+            outcomes.push(repair_and_check(&disk, &model, applied));
         }
     }
 
@@ -200,9 +212,9 @@ fn salvaged_entries_are_correct_or_marked_uncertain() {
 
 #[test]
 fn rewrite_survives_repeated_faults_at_any_operation() {
-    let damaged = single_term_log(20, 1500);
+    let damaged = four_segment_log();
     let applied = Position::new(1, 16);
-    let mut expected = contents(&damaged);
+    let mut expected = read_as_model(&damaged);
     expected.apply(&Change::Purge(applied));
     damaged.cut_file(&segment_names(&damaged)[1], 0);
 
@@ -218,25 +230,30 @@ fn rewrite_survives_repeated_faults_at_any_operation() {
 
     let errors = [ErrorKind::StorageFull, ErrorKind::Other].map(Fault::Error);
     for fault in errors.into_iter().chain([Fault::PowerOff]) {
-        // `first` and `second` select the disk operations that fail in two successive repairs. A
-        // repair takes fewer than 22 operations, which the first assertion checks.
-        for (first, second) in
-            (0..23).flat_map(|first| (0..25).step_by(3).map(move |second| (first, second)))
-        {
+        // Two successive repairs each fail at one disk operation. A repair takes fewer than 22
+        // operations, which the first assertion checks.
+        for (first_fault_at, second_fault_at) in (0..23).flat_map(|first_fault_at| {
+            (0..25)
+                .step_by(3)
+                .map(move |second_fault_at| (first_fault_at, second_fault_at))
+        }) {
             let disk = damaged.fork();
-            disk.fail_at(disk.operations() + first, fault);
-            assert!(try_repair(&disk) || first < 22, "there are more operations");
-            disk.crash(Crash::Random(second));
+            disk.fail_at(disk.operations() + first_fault_at, fault);
+            assert!(
+                try_repair(&disk) || first_fault_at < 22,
+                "there are more operations"
+            );
+            disk.crash(Crash::Random(second_fault_at));
 
-            disk.fail_at(disk.operations() + second, fault);
+            disk.fail_at(disk.operations() + second_fault_at, fault);
             try_repair(&disk);
-            disk.crash(Crash::Random(first));
+            disk.crash(Crash::Random(first_fault_at));
 
             assert!(open(&disk).is_ok() || try_repair(&disk));
             assert_eq!(
-                contents(&disk),
+                read_as_model(&disk),
                 expected,
-                "{fault:?} at {first} and {second}"
+                "{fault:?} at {first_fault_at} and {second_fault_at}"
             );
         }
     }
@@ -244,7 +261,7 @@ fn rewrite_survives_repeated_faults_at_any_operation() {
 
 #[test]
 fn the_loss_of_the_newest_segment_is_noticed() {
-    let disk = single_term_log(20, 1500);
+    let disk = four_segment_log();
     let newest = segment_names(&disk).pop().unwrap();
     disk.remove(&newest).unwrap();
 
@@ -260,27 +277,26 @@ fn the_loss_of_the_newest_segment_is_noticed() {
 #[test]
 fn lost_page_is_repairable_only_after_the_vote_was_repeated() {
     // The writer repeats the vote every 64 KiB. Only the longer log gets that far.
-    for (count, expected) in [(30, Err(RewriteError::LostVote)), (200, Ok(()))] {
+    for (entry_count, expected) in [(30, Err(RewriteError::LostVote)), (200, Ok(()))] {
         let disk = SimDisk::new();
-        fill_and_close(
-            &Wal::open(disk.mount(), caller_driven_options(256 << 10))
-                .unwrap()
-                .0,
-            count,
-            500,
-        );
-        let model = contents(&disk);
+        let (segment_bytes, entry_bytes) = (256 << 10, 500);
+        let (wal, _) = Wal::open(disk.mount(), options_without_thread(segment_bytes)).unwrap();
+        fill_and_close(&wal, entry_count, entry_bytes);
+        drop(wal);
+        let model = read_as_model(&disk);
 
+        // Zero the second page of records.
         overwrite(&disk, &segment_names(&disk)[0], 8192, &[0; 4096]);
-        assert_eq!(repair_log(&disk, &model, model.last()), expected);
+        assert_eq!(repair_and_check(&disk, &model, model.last()), expected);
     }
 }
 
 #[test]
 fn repair_rejects_entries_of_a_divergent_history() {
-    let disk = single_term_log(20, 1500);
+    let disk = four_segment_log();
     disk.remove(&segment_names(&disk)[0]).unwrap();
 
+    // The store has applied entry 10 with term 2, but in the log it has term 1.
     let applied = Some(Position::new(2, 10));
     assert_eq!(
         read_salvaged(&disk)
@@ -297,19 +313,17 @@ fn salvage_reads_entries_after_a_missing_segment() {
     assert!(matches!(salvage(&dir), Err(OpenError::Missing)) && !dir.exists());
 
     let disk = Arc::new(RealDisk::new(&dir).unwrap());
-    fill_and_close(
-        &Wal::open(disk.clone(), caller_driven_options(SEGMENT_BYTES))
-            .unwrap()
-            .0,
-        12,
-        1500,
-    );
+    let (wal, _) = Wal::open(disk.clone(), options_without_thread(SEGMENT_BYTES)).unwrap();
+    let (entry_count, entry_bytes) = (12, 1500);
+    fill_and_close(&wal, entry_count, entry_bytes);
+    drop(wal);
     // Each segment holds five entries, so this loses the entries 5 to 9.
     disk.remove("0000000002.wal").unwrap();
 
     let log = salvage(&dir).unwrap();
+    let from_index = 3;
     let indexes: Vec<u64> = log
-        .entries(3)
+        .entries(from_index)
         .map(|entry| entry.unwrap().position.index)
         .collect();
     assert_eq!(indexes, [3, 4, 10, 11]);

@@ -1,8 +1,4 @@
 //! A simple model of the log in a `BTreeMap`, and random requests that are sent to both.
-//!
-//! With `Drive::Caller` the log has no thread: each call of `drive` writes one batch, and returns
-//! `Driven::Worked` if there was one. The committed mark is an opaque value in which the log's user
-//! saves what is committed; it is written with the next batch.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,10 +10,15 @@ use bytes::Bytes;
 use kv_wal::sim::SimDisk;
 use kv_wal::{Disk, Driven, Entry, Options, Position, Wal};
 
+pub(crate) const LOG_ID: u64 = 0xfeed;
+/// Size of the header at the start of a segment. The records follow it.
+pub(crate) const HEADER_BLOCK_BYTES: usize = 4096;
+const RECORD_HEADER_BYTES: usize = 24;
+
 /// Small segments, so that a short run uses many of them.
 pub(crate) fn small_options(segment_bytes: u64) -> Options {
     Options {
-        log_id: 0xfeed,
+        log_id: LOG_ID,
         segment_bytes,
         cache_bytes: 2000,
         max_record_bytes: 2000,
@@ -27,12 +28,19 @@ pub(crate) fn small_options(segment_bytes: u64) -> Options {
     }
 }
 
-/// As `small_options`, driven by the test.
-pub(crate) fn caller_driven_options(segment_bytes: u64) -> Options {
+/// Like `small_options`, for a log without a writer thread. Each call of `Wal::drive` then writes
+/// one batch, and returns `Driven::Worked` if there was one.
+pub(crate) fn options_without_thread(segment_bytes: u64) -> Options {
     Options {
         drive: kv_wal::Drive::Caller,
         ..small_options(segment_bytes)
     }
+}
+
+/// Writes all queued requests of a log without a writer thread, or stops at a full disk or an
+/// error.
+pub(crate) fn write_queued_batches(wal: &Wal) {
+    while wal.drive() == Driven::Worked {}
 }
 
 /// A callback, and the receiver of its result.
@@ -78,17 +86,18 @@ pub(crate) fn segment_names(disk: &SimDisk) -> Vec<String> {
 
 /// Where the records of an undamaged segment end.
 pub(crate) fn records_end(segment: &[u8]) -> usize {
-    // Records follow the header block. Each has a header of 24 bytes with its length and a magic.
-    let mut end = 4096;
+    // The header of a record has the payload length in bytes 4..8, and magic bytes in 9..12. The
+    // payload is padded to a multiple of eight.
+    let mut end = HEADER_BLOCK_BYTES;
     while segment.get(end + 9..end + 12) == Some(b"qWr") {
         let length = segment[end + 4..end + 8].try_into().expect("4 bytes");
-        end += 24 + (u32::from_le_bytes(length) as usize).next_multiple_of(8);
+        end += RECORD_HEADER_BYTES + (u32::from_le_bytes(length) as usize).next_multiple_of(8);
     }
     end
 }
 
-/// Whether something follows the records of the newest segment. Without a crash, it is left from an
-/// earlier use.
+/// Whether any nonzero bytes follow the records of the newest segment. Unless there was a crash,
+/// they are old records, which shows that the segment reuses the file of a purged one.
 pub(crate) fn has_trailing_data(disk: &SimDisk) -> bool {
     let newest = segment_names(disk)
         .pop()
@@ -179,10 +188,11 @@ pub(crate) struct Workload {
     pub(crate) wal: Wal,
     pub(crate) random: SeededRng,
     /// The model after each change, beginning with its initial state.
-    pub(crate) history: Vec<Model>,
+    pub(crate) model_history: Vec<Model>,
     /// How many changes are acknowledged.
-    pub(crate) acked: Arc<AtomicUsize>,
-    /// For each committed mark: how many changes were requested before it.
+    acked: Arc<AtomicUsize>,
+    /// For each call of `Wal::save_committed`: how many changes were requested before it. The saved
+    /// value, the committed mark, is opaque to the log and is written with the next batch.
     pub(crate) committed_marks: Vec<usize>,
     seed: u64,
     term: u64,
@@ -195,7 +205,7 @@ impl Workload {
         Workload {
             wal,
             random: SeededRng(seed),
-            history: vec![initial],
+            model_history: vec![initial],
             acked,
             committed_marks: Vec::new(),
             seed,
@@ -204,45 +214,53 @@ impl Workload {
     }
 
     pub(crate) fn model(&self) -> &Model {
-        &self.history[self.history.len() - 1]
+        &self.model_history[self.model_history.len() - 1]
+    }
+
+    pub(crate) fn requested_changes(&self) -> usize {
+        self.model_history.len() - 1
+    }
+
+    pub(crate) fn acked_changes(&self) -> usize {
+        self.acked.load(Ordering::SeqCst)
     }
 
     fn record_change(&mut self, change: &Change) {
         let mut next = self.model().clone();
         next.apply(change);
-        self.history.push(next);
+        self.model_history.push(next);
     }
 
-    /// The callback of a request whose changes are the last ones in `history`.
+    /// The callback of a request whose changes are the last ones in `model_history`.
     fn ack_callback(&self) -> impl FnOnce(io::Result<()>) + Send + 'static {
         let acked = Arc::clone(&self.acked);
-        let upto = self.history.len() - 1;
+        let change_count = self.requested_changes();
         move |result| {
             if result.is_ok() {
                 assert!(
-                    acked.swap(upto, Ordering::SeqCst) <= upto,
+                    acked.swap(change_count, Ordering::SeqCst) <= change_count,
                     "callbacks are called in order"
                 );
             }
         }
     }
 
-    /// One random request.
+    /// Sends an append (half of the time), a vote, a truncation, a purge or a committed mark.
     pub(crate) fn send_random_request(&mut self) {
         match self.random.next_below(12) {
             0..=5 => self.append(),
             6..=7 => {
-                let vote: Bytes = format!("vote {}", self.history.len()).into();
+                let vote: Bytes = format!("vote {}", self.model_history.len()).into();
                 self.record_change(&Change::Vote(vote.clone()));
                 self.wal.save_vote(vote, self.ack_callback());
             }
             8 => self.truncate(),
             9 => self.purge(),
             _ => {
-                self.committed_marks.push(self.history.len() - 1);
-                let changes = self.history.len() as u64 - 1;
-                // The mark names this run and its number of changes, for `check_committed_mark`.
-                let mark = [self.seed.to_le_bytes(), changes.to_le_bytes()]
+                let changes = self.requested_changes();
+                self.committed_marks.push(changes);
+                // The mark holds the seed and the number of changes, for `check_committed_mark`.
+                let mark = [self.seed.to_le_bytes(), (changes as u64).to_le_bytes()]
                     .concat()
                     .into();
                 // Rejected only after a power cut.
@@ -255,13 +273,14 @@ impl Workload {
         let next = self.model().last().map_or(0, |last| last.index + 1);
         let mut entries = Vec::new();
         for index in next..next + self.random.next_below(6) {
+            // One in ten entries is empty, and one in ten has the maximum size.
             let bytes = match self.random.next_below(10) {
                 0 => 0,
                 1 => 2000,
                 _ => self.random.next_below(600),
             };
-            let fill = self.random.next_below(256) as u8;
-            let entry = entry(self.term, index, &vec![fill; bytes as usize]);
+            let fill_byte = self.random.next_below(256) as u8;
+            let entry = entry(self.term, index, &vec![fill_byte; bytes as usize]);
             self.record_change(&Change::Entry(entry.clone()));
             entries.push(entry);
         }
@@ -306,21 +325,21 @@ impl Workload {
         self.wal.purge(upto, self.ack_callback());
     }
 
-    /// Appends and purges until the newest segment is a recycled one with some records, and with
-    /// old ones after them. Everything is acknowledged then.
+    /// Appends and purges until the newest segment is recycled: it reuses the file of a purged one,
+    /// and old records follow its own. All requests are acknowledged when this returns.
     pub(crate) fn run_until_recycled(&mut self, disk: &SimDisk) {
         loop {
             self.append();
             self.purge();
-            while self.wal.drive() == Driven::Worked {}
+            write_queued_batches(&self.wal);
             if has_trailing_data(disk) {
                 return;
             }
         }
     }
 
-    /// Sends `count` random requests, or fewer if the log fails, and drives the log after every few
-    /// of them.
+    /// Sends `count` random requests, or fewer if the log fails, and writes a batch after about
+    /// every second one.
     pub(crate) fn run_requests(&mut self, count: usize) {
         for _ in 0..count {
             self.send_random_request();
@@ -333,24 +352,24 @@ impl Workload {
             }
         }
 
-        while self.wal.drive() == Driven::Worked {}
+        write_queued_batches(&self.wal);
     }
 
     /// Checks a log that was opened after a crash: it must contain all acknowledged changes, then
     /// some of the following ones, in order. Returns its contents.
     pub(crate) fn check_recovered(&self, wal: &Wal) -> Model {
         let recovered = Model::from_wal(wal).expect("what was recovered can be read");
-        let acked = self.acked.load(Ordering::SeqCst);
+        let acked = self.acked_changes();
 
         // If several states in a row are equal (a vote saved twice, an empty truncation), take the
         // last one, so that a valid committed mark does not seem to refer to lost changes.
-        let recovered_changes = (acked..self.history.len())
+        let recovered_changes = (acked..self.model_history.len())
             .rev()
-            .find(|recovered_changes| self.history[*recovered_changes] == recovered);
+            .find(|recovered_changes| self.model_history[*recovered_changes] == recovered);
         let Some(recovered_changes) = recovered_changes else {
             panic!(
                 "after {acked} acknowledged changes, found {recovered:?}, expected {:?}",
-                self.history[acked]
+                self.model_history[acked]
             );
         };
 

@@ -4,8 +4,8 @@
 //! acknowledged, and otherwise within an interval. A `SalvagedLog` is what can still be read of a
 //! damaged log.
 //!
-//! With `caller_driven_options` the log has no thread, and each call of `drive` writes one batch. A
-//! `Workload` sends the same random requests to the log and to a `Model` of its expected contents.
+//! In a log without a writer thread, each call of `drive` writes one batch. A `Workload` sends the
+//! same random requests to the log and to a `Model` of its expected contents.
 //! `SimDisk::fork` copies a simulated disk, and `entry` takes a term, an index and a payload.
 
 use std::io::ErrorKind;
@@ -18,19 +18,23 @@ use kv_wal::{Disk, Driven, OpenError, Wal};
 
 use crate::repair::overwrite;
 use crate::support::{
-    Model, Workload, caller_driven_options, entry, records_end, segment_names, small_options,
+    HEADER_BLOCK_BYTES, LOG_ID, Model, Workload, entry, options_without_thread, records_end,
+    segment_names, small_options,
 };
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 /// For `plan_rewrite`: no vote is supplied in place of one that may be lost.
 const NO_FALLBACK_VOTE: Option<bytes::Bytes> = None;
-const SEGMENT_HEADER_BYTES: usize = 4096;
 const WATERMARK_FILE: &str = "watermark";
 const LONG_INTERVAL: Duration = Duration::from_secs(3600);
 
-fn open(disk: &SimDisk, interval: Duration) -> Result<Wal, OpenError> {
-    open_with_watermark(disk.mount(), caller_driven_options(SEGMENT_BYTES), interval)
-        .map(|(wal, _)| wal)
+fn open(disk: &SimDisk, watermark_interval: Duration) -> Result<Wal, OpenError> {
+    open_with_watermark(
+        disk.mount(),
+        options_without_thread(SEGMENT_BYTES),
+        watermark_interval,
+    )
+    .map(|(wal, _)| wal)
 }
 
 /// The newest segment, and where its records end.
@@ -67,7 +71,7 @@ fn zeroed_acknowledged_tail_is_reported_as_damage_and_left_unchanged() {
         workload.run_requests(40);
 
         let (name, end) = log_end(&disk);
-        for offset in (SEGMENT_HEADER_BYTES..end).step_by(40) {
+        for offset in (HEADER_BLOCK_BYTES..end).step_by(40) {
             let disk = fork_with_zeroed_tail(&disk, &name, offset);
             let before = disk.contents(&name);
             match open(&disk, Duration::ZERO) {
@@ -92,19 +96,20 @@ fn lost_acknowledged_vote_is_detected_and_cannot_be_repaired() {
     append(&wal, 0);
     let (name, before_vote) = log_end(&disk);
 
-    let (sender, acknowledged) = mpsc::channel();
+    // Copy the disk at the moment when the vote is acknowledged, and erase the vote in the copy.
+    let (sender, disk_at_ack) = mpsc::channel();
     let live_disk = disk.clone();
     wal.save_vote("vote".into(), move |_| {
         sender.send(live_disk.fork()).unwrap()
     });
     wal.drive();
 
-    let disk = fork_with_zeroed_tail(&acknowledged.recv().unwrap(), &name, before_vote);
+    let disk = fork_with_zeroed_tail(&disk_at_ack.recv().unwrap(), &name, before_vote);
     assert!(matches!(
         open(&disk, LONG_INTERVAL),
         Err(OpenError::Damaged { .. })
     ));
-    let log = SalvagedLog::read(&disk, caller_driven_options(SEGMENT_BYTES).log_id).unwrap();
+    let log = SalvagedLog::read(&disk, LOG_ID).unwrap();
     assert!(!log.is_end_certain);
     assert_eq!(
         log.plan_rewrite(log.last, NO_FALLBACK_VOTE).err(),
@@ -114,14 +119,22 @@ fn lost_acknowledged_vote_is_detected_and_cannot_be_repaired() {
 
 #[test]
 fn watermark_covers_the_last_entries_after_close_or_idle_interval() {
+    // Closing the log writes the watermark, however long the interval is.
     let disk = SimDisk::new();
     let wal = open(&disk, LONG_INTERVAL).unwrap();
     append(&wal, 0);
-    let (name, before) = log_end(&disk);
+    let (name, before_last_entry) = log_end(&disk);
     append(&wal, 1);
     wal.close();
-    assert!(open(&fork_with_zeroed_tail(&disk, &name, before), LONG_INTERVAL).is_err());
+    assert!(
+        open(
+            &fork_with_zeroed_tail(&disk, &name, before_last_entry),
+            LONG_INTERVAL
+        )
+        .is_err()
+    );
 
+    // The thread of an idle log writes the watermark once the interval has passed.
     let disk = SimDisk::new();
     let interval = Duration::from_millis(50);
     let (wal, _) =
@@ -147,7 +160,7 @@ fn watermark_covers_the_last_entries_after_close_or_idle_interval() {
 #[test]
 fn watermark_is_never_ahead_of_the_log_after_a_fault() {
     let seed = 1;
-    let run_until = |operation, fault| {
+    let run_with_fault = |operation, fault| {
         let disk = SimDisk::new();
         let mut workload =
             Workload::new(open(&disk, Duration::ZERO).unwrap(), Model::default(), seed);
@@ -157,9 +170,10 @@ fn watermark_is_never_ahead_of_the_log_after_a_fault() {
     };
 
     // A run whose fault is never reached counts the disk operations.
-    for operation in 1..=run_until(u64::MAX, Fault::PowerOff).0.operations() {
+    let (baseline, _workload) = run_with_fault(u64::MAX, Fault::PowerOff);
+    for operation in 1..=baseline.operations() {
         for fault in [Fault::PowerOff, Fault::Error(ErrorKind::Other)] {
-            let (disk, workload) = run_until(operation, fault);
+            let (disk, workload) = run_with_fault(operation, fault);
             for crash in [Crash::KeepAll, Crash::LoseAll, Crash::Random(operation)] {
                 let disk = disk.fork();
                 disk.crash(crash);
@@ -182,9 +196,10 @@ fn corrupt_or_stale_watermark_is_ignored() {
         assert_eq!(open(&disk, LONG_INTERVAL).unwrap().last(), wal.last());
     }
 
-    // Without its only segment, the log is created anew. The second start would fail if the first
+    // Without its only segment, the log is created again. The second start would fail if the first
     // had kept the old watermark.
-    disk.remove(&log_end(&disk).0).unwrap();
+    let (only_segment, _) = log_end(&disk);
+    disk.remove(&only_segment).unwrap();
     for _ in 0..2 {
         assert_eq!(open(&disk, LONG_INTERVAL).unwrap().last(), None);
     }
