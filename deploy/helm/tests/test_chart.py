@@ -1,6 +1,6 @@
-"""The chart's refusals, and its scripts on real nodes.
+"""Tests of the Helm chart: how it validates and renders values, and its scripts on real nodes.
 
-scripts/lib/kube/manifests.py installs it in Kubernetes.
+These tests need no Kubernetes. scripts/lib/kube/manifests.py installs the chart in a real cluster.
 """
 
 import json
@@ -20,7 +20,7 @@ from launcher.processes import HOST, ROOT
 PASSWORD = "a: $(secret)"
 
 
-def install(values):
+def dry_run_install(values):
     """Renders the chart with a dry run of `helm install`, which needs no cluster."""
     command = [programs.helm(), "install", "--dry-run=client", "quorate", CHART, f"--set={values}"]
     return subprocess.run(
@@ -52,15 +52,15 @@ class Values(unittest.TestCase):
             "webapp.enabled=true": "Set balancer.enabled",
         }
 
-        refusal = install(",".join(causes)).stderr
+        refusal = dry_run_install(",".join(causes)).stderr
         for cause in causes.values():
             self.assertIn(cause, refusal)
 
     def test_a_misspelt_value_is_refused(self):
-        self.assertIn("secureTransprot", install("auth.client.secureTransprot=true").stderr)
+        self.assertIn("secureTransprot", dry_run_install("auth.client.secureTransprot=true").stderr)
 
     def test_ineffective_or_risky_values_cause_warnings(self):
-        notes = install(
+        notes = dry_run_install(
             "persistence.enabled=false,defrag.enabled=true,auth.rbac.rootPassword=x"
         ).stdout
         self.assertEqual(
@@ -68,12 +68,13 @@ class Values(unittest.TestCase):
         )
 
     def test_the_alerts_are_those_of_the_release_alone(self):
-        rendered = install(
+        rendered = dry_run_install(
             "metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true"
         ).stdout
         rules = (ROOT / "deploy/observe/rules.yml").read_text()
         self.assertEqual(rendered.count("- alert:"), rules.count("- alert:"))
-        # The chart adds its cluster label to every job selector and every use of a recorded series.
+        # The chart adds its cluster label to every job selector (`job="`) and to every use of a
+        # series from a recording rule (`cluster:METRIC:OPERATION`).
         self.assertEqual(
             rendered.count('cluster="default/quorate"'),
             len(re.findall(r'job="|cluster:\w+:\w+ ', rules)),
@@ -84,7 +85,7 @@ class Values(unittest.TestCase):
             "secureTransport=true existingSecret=tls caFilename=ca clientCertFilename=cert "
             "clientKeyFilename=key crlFilename=crl"
         )
-        rendered = install(
+        rendered = dry_run_install(
             ",".join(["balancer.enabled=true", *(f"auth.client.{value}" for value in tls.split())])
         ).stdout
 
@@ -94,7 +95,7 @@ class Values(unittest.TestCase):
             self.assertIn('{key: "crl", path: client-crl.pem}', manifest)
 
     def test_an_alert_covers_the_backup_job(self) -> None:
-        rendered = install(
+        rendered = dry_run_install(
             "disasterRecovery.enabled=true,metrics.prometheusRule.enabled=true"
         ).stdout
         job = re.search(r'kind: CronJob\nmetadata:\n  name: (".*")', rendered)[1]
@@ -104,27 +105,31 @@ class Values(unittest.TestCase):
         )
 
     def test_passwords_are_the_same_at_each_rendering_or_cannot_be_replaced(self):
-        def secret(values):
+        def rendered_secret(values):
             return next(
-                part for part in install(values).stdout.split("\n---\n") if "kind: Secret" in part
+                part
+                for part in dry_run_install(values).stdout.split("\n---\n")
+                if "kind: Secret" in part
             )
 
-        self.assertEqual(secret("auth.rbac.rootPassword=x"), secret("auth.rbac.rootPassword=x"))
-        self.assertNotIn("immutable", secret("auth.rbac.rootPassword=x"))
+        self.assertEqual(
+            rendered_secret("auth.rbac.rootPassword=x"), rendered_secret("auth.rbac.rootPassword=x")
+        )
+        self.assertNotIn("immutable", rendered_secret("auth.rbac.rootPassword=x"))
         # Without a configured password, the chart generates one. The replica count is irrelevant.
-        self.assertIn("\nimmutable: true\n", secret("replicaCount=3"))
+        self.assertIn("\nimmutable: true\n", rendered_secret("replicaCount=3"))
 
     def test_the_restore_from_an_archive_gets_its_point_and_the_credentials_of_the_nodes(self):
         source = (
             "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,"
             "startFromArchive.to=1000000000123,startFromArchive.timeline=2"
         )
-        rendered = install(
+        rendered = dry_run_install(
             f"{source},extraEnvVarsSecret=s3,extraEnvVars[0].name=AWS_REGION,"
             "extraVolumeMounts[0].name=key"
         ).stdout
 
-        prepare, node = rendered.split("initContainers:")[1].split("containers:")
+        init_container, node_container = rendered.split("initContainers:")[1].split("containers:")
         for expected in [
             'TO, value: "1000000000123"',
             'BUMP, value: "1000000000"',
@@ -132,37 +137,42 @@ class Values(unittest.TestCase):
             "AWS_REGION",
             "name: key",
         ]:
-            self.assertIn(expected, prepare)
-        self.assertIn('TIMELINE, value: "2"', prepare)
-        self.assertIn("restore.quorate", node)
+            self.assertIn(expected, init_container)
+        self.assertIn('TIMELINE, value: "2"', init_container)
+        self.assertIn("restore.quorate", node_container)
 
     def test_every_container_has_one_temporary_directory(self) -> None:
         all_pods = "balancer.enabled=true,webapp.enabled=true,disasterRecovery.enabled=true"
-        own_mount = "extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/tmp"
+        user_tmp_mount = "extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/tmp"
         restore = (
             "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=5"
         )
 
         # Nodes, balancers, web apps and the backup job are 4 kinds of pods with 6 containers.
-        for values in [all_pods, f"{all_pods},{own_mount}", f"{all_pods},{own_mount},{restore}"]:
-            done = install(values)
-            containers = done.stdout.split("imagePullPolicy:")[1:]
+        for values in [
+            all_pods,
+            f"{all_pods},{user_tmp_mount}",
+            f"{all_pods},{user_tmp_mount},{restore}",
+        ]:
+            result = dry_run_install(values)
+            containers = result.stdout.split("imagePullPolicy:")[1:]
             self.assertEqual(
                 [container.count("mountPath: /tmp") for container in containers],
                 [1] * 6,
-                done.stderr,
+                result.stderr,
             )
-            self.assertEqual(done.stdout.count("{name: quorate-tmp, emptyDir: {}}"), 4)
+            self.assertEqual(result.stdout.count("{name: quorate-tmp, emptyDir: {}}"), 4)
 
     def test_at_every_size_the_founders_are_a_majority_and_know_all_pods(self):
         # The founders are the pods that may bootstrap the cluster. There are at most 7 of them,
         # which is a majority of up to 13 pods.
         for size in range(14):
-            rendered = install(f"replicaCount={size}").stdout
+            rendered = dry_run_install(f"replicaCount={size}").stdout
             founders = int(re.search(r'^  count: "(\d+)"', rendered, re.MULTILINE)[1])
             peers = re.search(r'^  peer-urls: "(.*)"', rendered, re.MULTILINE)[1].split(",")
             self.assertIn(f"\n  replicas: {size}\n", rendered)
-            self.assertTrue(size <= 2 * founders - 1 <= len(peers), size)
+            max_size_with_founder_majority = 2 * founders - 1
+            self.assertTrue(size <= max_size_with_founder_majority <= len(peers), size)
 
     def test_the_chart_accepts_the_etcd_values_of_apisix_and_milvus(self):
         apisix = {
@@ -189,14 +199,14 @@ class Values(unittest.TestCase):
 
         for values, mode in [(apisix, "ReadWriteOnce"), (milvus, "ReadWriteOncePod")]:
             (parent / "values.yaml").write_text(json.dumps({"etcd": values}))
-            done = subprocess.run(
+            result = subprocess.run(
                 [programs.helm(), "template", "r", parent],
                 text=True,
                 capture_output=True,
                 check=False,
             )
             for expected in ['name: "r-etcd-headless"', "port: 2479", f'accessModes: ["{mode}"]']:
-                self.assertIn(expected, done.stdout, done.stderr)
+                self.assertIn(expected, result.stdout, result.stderr)
 
     def test_the_chart_has_the_version_of_the_program(self):
         manifest = (ROOT / "Cargo.toml").read_text()
@@ -220,7 +230,7 @@ class Scripts(unittest.TestCase):
             "ETCDCTL_COMMAND_TIMEOUT": "60s",
         }
 
-    def url(self):
+    def unused_url(self):
         """Returns a URL with a newly reserved port, on which nothing listens yet."""
         return f"http://{HOST}:{self.processes.reserve_port()}"
 
@@ -234,13 +244,13 @@ class Scripts(unittest.TestCase):
             check=False,
         )
 
-    def script(self, name, **env):
+    def run_script(self, name, **env):
         """Runs one of the chart's shell scripts with these additional variables."""
         return self.run_program("sh", CHART / f"files/{name}.sh", **env)
 
     def start_node(self, name, peer_url, **more_flags):
         """Starts a cluster of one node, points later commands at it, and returns its client URL."""
-        url = self.env["ETCDCTL_ENDPOINTS"] = self.url()
+        url = self.env["ETCDCTL_ENDPOINTS"] = self.unused_url()
         node = self.processes.add(name)
         flags = {
             "NAME": name,
@@ -276,7 +286,7 @@ class Scripts(unittest.TestCase):
 
         # Without the last lines, which only keep the container running.
         script = (CHART / "files/users.sh").read_text().split("sleep infinity")[0]
-        done = subprocess.run(
+        result = subprocess.run(
             ["sh", "-c", script],
             env=variables,
             text=True,
@@ -285,10 +295,11 @@ class Scripts(unittest.TestCase):
             check=True,
         )
         self.assertTrue(ready.exists())
-        return done.stdout + done.stderr
+        return result.stdout + result.stderr
 
     def test_a_store_is_closed_saved_and_restored(self):
-        url = self.start_node("first", self.url())
+        # Close the store: with authentication enabled, each user can access only its own keys.
+        url = self.start_node("first", self.unused_url())
         self.create_users(PASSWORD)
         self.assertEqual(
             self.create_users(PASSWORD), "Authentication is enabled.\n", "a restart changes nothing"
@@ -303,30 +314,35 @@ class Scripts(unittest.TestCase):
             "permission denied", self.run_program("quorate", "put", "other", "key", **webapp).stderr
         )
 
+        # Save it: the backup job keeps its two newest backups, and ignores files with other names.
+        # A job that fails deletes nothing.
         backups = self.folder / "backups"
-        older, old, foreign = (
+        oldest, newer, manual = (
             backups / name
             for name in ["q-20010101T000000Z.db", "q-20020101T000000Z.db", "q-by-hand.db"]
         )
-        for file in [older, old, foreign]:
+        for file in [oldest, newer, manual]:
             self.run_program(
                 "quorate", "snapshot", "save", file, ETCDCTL_USER="root", ETCDCTL_PASSWORD=PASSWORD
             ).check_returncode()
 
         job = {"BACKUPS": backups, "PREFIX": "q", "KEEP": "2", "ETCDCTL_USER": "root"}
         self.assertNotEqual(
-            self.script("backup", NODES=url, ETCDCTL_PASSWORD="wrong", **job).returncode, 0
+            self.run_script("backup", NODES=url, ETCDCTL_PASSWORD="wrong", **job).returncode, 0
         )
-        self.assertTrue(older.exists())
+        self.assertTrue(oldest.exists())
 
         # Nothing listens at the first address.
-        done = self.script("backup", NODES=f"{self.url()},{url}", ETCDCTL_PASSWORD=PASSWORD, **job)
-        self.assertEqual(done.returncode, 0, done.stderr)
-        (backup,) = set(backups.iterdir()) - {old, foreign}
-        self.assertTrue(old.exists() and foreign.exists() and backup != older)
+        result = self.run_script(
+            "backup", NODES=f"{self.unused_url()},{url}", ETCDCTL_PASSWORD=PASSWORD, **job
+        )
+        self.assertEqual(result.returncode, 0, result.stderr)
+        (backup,) = set(backups.iterdir()) - {newer, manual}
+        self.assertTrue(newer.exists() and manual.exists() and backup != oldest)
 
+        # Restore it: prepare.sh does so only if no cluster is running, and can be run again.
         # FOUNDERS is the number of pods that may bootstrap the cluster.
-        volume, peer_url = self.folder / "second", self.url()
+        volume, peer_url = self.folder / "second", self.unused_url()
         restore = {
             "DATA": volume,
             "SNAPSHOT": backup,
@@ -336,14 +352,15 @@ class Scripts(unittest.TestCase):
             "MEMBERS": f"q-0={peer_url}",
         }
         self.assertIn(
-            "already runs", self.script("prepare", PROBE_URLS=f"{url}/readyz", **restore).stdout
+            "already runs", self.run_script("prepare", PROBE_URLS=f"{url}/readyz", **restore).stdout
         )
         self.assertEqual(list(volume.iterdir()), [])
 
         for _start_of_the_pod in range(2):
-            done = self.script("prepare", PROBE_URLS=f"{self.url()}/readyz", **restore)
-            self.assertEqual(done.returncode, 0, done.stderr)
+            result = self.run_script("prepare", PROBE_URLS=f"{self.unused_url()}/readyz", **restore)
+            self.assertEqual(result.returncode, 0, result.stderr)
 
+        # The restored cluster keeps its data and its old passwords.
         self.start_node("second", peer_url)
         self.assertIn("does not have root's password", self.create_users("that of a new release"))
         self.assertEqual(
@@ -351,39 +368,41 @@ class Scripts(unittest.TestCase):
         )
 
     def test_the_last_backup_of_lost_data_stays(self) -> None:
-        lost = self.folder / "backups/q-20010101T000000Z.db"
-        self.start_node("first", self.url())
-        self.run_program("quorate", "snapshot", "save", lost).check_returncode()
+        last_backup = self.folder / "backups/q-20010101T000000Z.db"
+        self.start_node("first", self.unused_url())
+        self.run_program("quorate", "snapshot", "save", last_backup).check_returncode()
 
         # The second node is a new, empty cluster, as if the first had lost its data.
-        done = self.script(
+        result = self.run_script(
             "backup",
-            NODES=self.start_node("second", self.url()),
-            BACKUPS=lost.parent,
+            NODES=self.start_node("second", self.unused_url()),
+            BACKUPS=last_backup.parent,
             PREFIX="q",
             KEEP="1",
         )
-        self.assertEqual(done.returncode, 0, done.stderr)
-        self.assertTrue(lost.exists())
+        self.assertEqual(result.returncode, 0, result.stderr)
+        self.assertTrue(last_backup.exists())
 
     def test_a_point_of_an_archive_is_restored_with_a_higher_revision(self):
-        def reported(*command):
+        def run_json(*command):
             return json.loads(self.run_program("quorate", *command, "-w", "json").stdout)
 
         def has_archived(revision):
-            archive = reported("status").get("archive") or {}
+            archive = run_json("status").get("archive") or {}
             return bool(archive.get("backup_unix_ms")) and archive["revision"] >= revision
 
         archive = (self.folder / "backups").as_uri()
-        self.start_node("first", self.url(), ARCHIVE=archive)
+        self.start_node("first", self.unused_url(), ARCHIVE=archive)
         self.processes.wait_until("the archive has a backup", lambda: has_archived(1))
 
-        early, late = (
-            reported("put", "key", value)["header"]["revision"] for value in ["early", "late"]
+        early_revision, late_revision = (
+            run_json("put", "key", value)["header"]["revision"] for value in ["early", "late"]
         )
-        self.processes.wait_until("the archive has both writes", lambda: has_archived(late))
+        self.processes.wait_until(
+            "the archive has both writes", lambda: has_archived(late_revision)
+        )
 
-        peer_url = self.url()
+        peer_url = self.unused_url()
         pod = {
             "DATA": "second",
             "POD": "q-0",
@@ -391,26 +410,26 @@ class Scripts(unittest.TestCase):
             "PEER_URL": peer_url,
             "MEMBERS": f"q-0={peer_url}",
         }
-        done = self.script(
+        result = self.run_script(
             "prepare",
             SNAPSHOT=archive,
-            TO=str(early),
+            TO=str(early_revision),
             TIMELINE="1",
             BUMP="1000",
-            PROBE_URLS=f"{self.url()}/readyz",
+            PROBE_URLS=f"{self.unused_url()}/readyz",
             **pod,
         )
-        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertEqual(result.returncode, 0, result.stderr)
 
         self.start_node("second", peer_url)
         self.assertEqual(self.run_program("quorate", "get", "key").stdout, "key\nearly\n")
-        self.assertGreaterEqual(reported("get", "key")["header"]["revision"], early + 1000)
+        self.assertGreaterEqual(run_json("get", "key")["header"]["revision"], early_revision + 1000)
 
     def test_balancers_and_web_apps_listen_on_the_family_of_their_pod(self):
-        def settings(script, address, **env):
+        def exported_settings(script, address, **env):
             return dict(
                 line.split("=", 1)
-                for line in self.script(script, POD_IP=address, **env).stdout.split()
+                for line in self.run_script(script, POD_IP=address, **env).stdout.split()
             )
 
         # Replace the binary with a script that prints the settings it is started with.
@@ -419,23 +438,33 @@ class Scripts(unittest.TestCase):
         program.write_text("#!/bin/sh\nenv | sed -n s/^QUORATE_//p\n")
         program.chmod(0o755)
 
-        self.assertEqual(settings("web", "10.0.0.5"), {"WEB_ADVERTISE": "http://10.0.0.5:3000"})
         self.assertEqual(
-            settings("web", "fd00::5"),
+            exported_settings("web", "10.0.0.5"), {"WEB_ADVERTISE": "http://10.0.0.5:3000"}
+        )
+        self.assertEqual(
+            exported_settings("web", "fd00::5"),
             {"WEB_ADVERTISE": "http://[fd00::5]:3000", "WEB_LISTEN": "[::]:3000"},
         )
 
-        self.assertEqual(settings("balancer", "10.0.0.5"), {})
+        self.assertEqual(exported_settings("balancer", "10.0.0.5"), {})
+        # An address that the user has configured ("own") is not overridden.
         listens = {"LISTEN_CLIENT": "[::]:2379", "LISTEN_HTTP": "own", "LISTEN_STATS": "[::]:8404"}
-        self.assertEqual(settings("balancer", "fd00::5", QUORATE_LISTEN_HTTP="own"), listens)
+        self.assertEqual(
+            exported_settings("balancer", "fd00::5", QUORATE_LISTEN_HTTP="own"), listens
+        )
 
-        rendered = install("balancer.enabled=true,webapp.enabled=true").stdout
+        rendered = dry_run_install("balancer.enabled=true,webapp.enabled=true").stdout
+        # Each command must be followed by POD_IP within the same YAML document.
         for expected in ["exec quorate balancer", "exec quorate web"]:
             self.assertRegex(rendered, rf"(?s){expected}\n(?:(?!\n---).)*name: POD_IP")
 
     def test_only_the_first_pods_may_found_a_cluster(self):
         def prepare(pod, founders, url):
-            """Without a URL, no node answers, and the script is stopped with status 124."""
+            """Runs prepare.sh for a pod. `founders` pods may bootstrap the cluster.
+
+            The script looks for a running cluster at `url`. With `None`, it is expected to wait
+            forever, and is stopped after three seconds with status 124.
+            """
             command = ["sh", CHART / "files/prepare.sh"]
             if url is None:
                 command = ["timeout", "3", *command]
@@ -444,27 +473,28 @@ class Scripts(unittest.TestCase):
                 DATA="second",
                 POD=pod,
                 FOUNDERS=founders,
-                PROBE_URLS=f"{url or self.url()}/readyz",
+                PROBE_URLS=f"{url or self.unused_url()}/readyz",
             )
 
-        self.assertEqual(prepare("q-2", "3", self.url()).returncode, 0)
-        self.assertEqual(prepare("q-3", "3", None).returncode, 124, "it waits")
+        # While no cluster is running, only the founders (q-0 to q-2) start.
+        self.assertEqual(prepare("q-2", founders="3", url=self.unused_url()).returncode, 0)
+        self.assertEqual(prepare("q-3", founders="3", url=None).returncode, 124, "it waits")
 
-        running_url = self.start_node("first", self.url())
-        self.assertEqual(prepare("q-4", "3", running_url).returncode, 0)
+        running_url = self.start_node("first", self.unused_url())
+        self.assertEqual(prepare("q-4", founders="3", url=running_url).returncode, 0)
         # With one more pod, the founders would no longer be a majority.
         for pod, founders in [("q-1", "1"), ("q-5", "3")]:
             self.assertIn("Raise replicaCount", prepare(pod, founders, running_url).stderr)
 
         (self.folder / "second/node-1").mkdir()
         self.assertEqual(
-            prepare("q-1", "1", self.url()).returncode,
+            prepare("q-1", founders="1", url=self.unused_url()).returncode,
             0,
             "a member that has joined earlier still starts",
         )
 
     def test_a_volume_of_etcd_is_refused(self):
         (self.folder / "first/data/member").mkdir(parents=True)
-        done = self.script("prepare", DATA="first")
-        self.assertEqual(done.returncode, 1)
-        self.assertIn("the data of an etcd", done.stderr)
+        result = self.run_script("prepare", DATA="first")
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("the data of an etcd", result.stderr)
