@@ -1,4 +1,4 @@
-// Requests to the library's services, and what their errors mean for people. The files in ../src
+// Requests to the library's services, and the messages shown for their errors. The files in ../src
 // describe the API.
 
 /** Longer than the balancer waits for a service, so that its answer arrives first. */
@@ -7,12 +7,12 @@ const UNKNOWN_OUTCOME = "There was no answer, so this may or may not have worked
 
 /**
  * A request that did not succeed. `field` names the part of it that is wrong, if that is known.
- * `isUnknown` means that the request may have taken effect nevertheless.
+ * `isOutcomeUnknown` means that the request may have taken effect nevertheless.
  */
 export class RequestError extends Error {
-  constructor(message, { field, isUnknown = false } = {}) {
+  constructor(message, { field, isOutcomeUnknown = false } = {}) {
     super(message);
-    Object.assign(this, { field, isUnknown });
+    Object.assign(this, { field, isOutcomeUnknown });
   }
 }
 
@@ -31,28 +31,29 @@ export async function send(method, path, body) {
     response = await fetch(path, { method, headers, body: JSON.stringify(body), cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
     value = response.status === 204 ? null : await response.json();
   } catch {
-    throw method === "GET" ? new RequestError("The library cannot be reached.") : new RequestError(UNKNOWN_OUTCOME, { isUnknown: true });
+    throw method === "GET" ? new RequestError("The library cannot be reached.") : new RequestError(UNKNOWN_OUTCOME, { isOutcomeUnknown: true });
   }
 
   serverTime = Date.parse(response.headers.get("date")) || Date.now();
   if (response.ok) return value;
 
-  if (method !== "GET" && (value.outcome === "unknown" || response.status === 504)) throw new RequestError(UNKNOWN_OUTCOME, { isUnknown: true });
-  // Only the balancer adds an outcome. It answers when the service does not.
-  if (value.outcome || !value.error) throw new RequestError(`The service for ${path.split(/[/?]/)[1]} is not available.`);
+  if (method !== "GET" && (value.outcome === "unknown" || response.status === 504)) throw new RequestError(UNKNOWN_OUTCOME, { isOutcomeUnknown: true });
+  // An error with an `outcome` field comes from the balancer: the service has not answered.
+  const resource = path.split(/[/?]/)[1];
+  if (value.outcome || !value.error) throw new RequestError(`The service for ${resource} is not available.`);
   throw new RequestError(toSentence(value.error), { field: value.field });
 }
 
 /** Names of users and titles of books, by ID. They never change. */
 export const names = { users: new Map(), books: new Map() };
 
-/** Notes the names in a list of `users` or `books`, and returns the list. */
+/** Caches the names in a list, and returns the list. `kind` is "users" or "books". */
 export function cacheNames(kind, list) {
-  for (const one of list) names[kind].set(one.user_id ?? one.book_id, one.name ?? one.title);
+  for (const item of list) names[kind].set(item.user_id ?? item.book_id, item.name ?? item.title);
   return list;
 }
 
-/** Asks for the names that were in no list so far. */
+/** Fetches the names of these IDs that are not cached yet. */
 export async function fetchMissingNames(kind, ids) {
   const missing = [...new Set(ids)].filter((id) => !names[kind].has(id));
   await Promise.all(missing.map(async (id) => cacheNames(kind, [await send("GET", `/${kind}/${encodeURIComponent(id)}`)])));

@@ -1,34 +1,36 @@
-// What the page knows, and what people can do on it.
+// The state of the page, how it is loaded, and the handlers for the actions of the user.
 
 import { fetchMissingNames, names, cacheNames, RequestError, send } from "./api.js";
-import { formatCount, draw, dueDate, find, bidiIsolate, OVERDUE_MAX, showOutcome, titleOf } from "./view.js";
+import { formatCount, draw, formatDueDate, find, bidiIsolate, OVERDUE_SHOWN_MAX, showOutcome, titleOf } from "./view.js";
 
 /** Interval at which the page loads what others have changed. */
 const REFRESH_MS = 4000;
 /** Pause after a keystroke before the search is sent. */
-const TYPING_MS = 150;
+const SEARCH_DELAY_MS = 150;
 /** Number of books that are shown at a time. */
 const PAGE_SIZE = 60;
 /** The longest title or author that the service accepts. */
 const CHARS_MAX = 200;
 
-const search = find("#search").elements.q;
-const address = new URLSearchParams(location.search);
-search.value = address.get("q") ?? "";
+const searchInput = find("#search").elements.q;
+const urlParams = new URLSearchParams(location.search);
+searchInput.value = urlParams.get("q") ?? "";
 
 /** A list is null until it has been loaded. */
 const state = {
-  user: address.get("user") ?? "",
+  /** The ID of the selected user. */
+  user: urlParams.get("user") ?? "",
   users: null,
   books: null,
-  /** The search that `books` is the result of, and how many of them are shown. */
-  searched: "",
-  shown: PAGE_SIZE,
+  /** The search that `books` is the result of. */
+  searchText: "",
+  /** How many of `books` are shown. */
+  shownCount: PAGE_SIZE,
   /** The loans of `user`. */
   loans: null,
   overdue: null,
-  /** Why a part could not be loaded, by its name. */
-  problems: new Map(),
+  /** The error message for each part of the state that could not be loaded. */
+  loadErrors: new Map(),
 };
 
 // --- Loading -------------------------------------------------------------------------------------
@@ -37,8 +39,8 @@ const state = {
 const latestAttempts = new Map();
 
 /**
- * Adds what `read` returns to the state. Each part comes from one service, so the others are shown
- * while that is down.
+ * Loads one part of the state: merges the result of `read` into it, and redraws the page. Parts are
+ * loaded separately, so that the others are still shown while one service is down.
  */
 async function load(part, read) {
   const attempt = read();
@@ -48,63 +50,63 @@ async function load(part, read) {
   // The answer to an earlier search, or for the previous user, can arrive late.
   if (latestAttempts.get(part) !== attempt) return;
 
-  if (reason) state.problems.set(part, reason.message);
-  else state.problems.delete(part);
+  if (reason) state.loadErrors.set(part, reason.message);
+  else state.loadErrors.delete(part);
   Object.assign(state, value);
   draw(state);
 }
 
 const get = (path) => send("GET", path);
-const byDueDate = (loans) => loans.sort((a, b) => Date.parse(a.due_at) - Date.parse(b.due_at));
+const sortByDueDate = (loans) => loans.sort((a, b) => Date.parse(a.due_at) - Date.parse(b.due_at));
 
 const loadBooks = () =>
   load("books", async () => {
-    const searched = search.value.trim();
-    const books = cacheNames("books", await get(`/books?${new URLSearchParams({ q: searched })}`));
-    return { searched, books: books.sort((a, b) => a.title.localeCompare(b.title)) };
+    const searchText = searchInput.value.trim();
+    const books = cacheNames("books", await get(`/books?${new URLSearchParams({ q: searchText })}`));
+    return { searchText, books: books.sort((a, b) => a.title.localeCompare(b.title)) };
   });
 
 async function loadLoans() {
   await Promise.all([
-    load("loans", async () => ({ loans: state.user ? byDueDate(await get(`/loans/${encodeURIComponent(state.user)}`)) : null })),
-    load("overdue", async () => ({ overdue: byDueDate(await get("/loans/overdue")) })),
+    load("loans", async () => ({ loans: state.user ? sortByDueDate(await get(`/loans/${encodeURIComponent(state.user)}`)) : null })),
+    load("overdue", async () => ({ overdue: sortByDueDate(await get("/loans/overdue")) })),
   ]);
 
   await load("names", async () => {
-    const loans = [...(state.loans ?? []), ...(state.overdue ?? []).slice(0, OVERDUE_MAX)];
+    const loans = [...(state.loans ?? []), ...(state.overdue ?? []).slice(0, OVERDUE_SHOWN_MAX)];
     await Promise.all([fetchMissingNames("books", loans.map((loan) => loan.book_id)), fetchMissingNames("users", loans.map((loan) => loan.user_id))]);
   });
 }
 
 async function loadUsers() {
   await load("users", async () => ({ users: cacheNames("users", await get("/users")) }));
-  // The address may name nobody, or a user of another library.
+  // Select the first user if the URL names none, or an unknown one.
   if (state.users && !names.users.has(state.user)) selectUser(state.users[0]?.user_id ?? "");
 }
 
 const refresh = () => Promise.all([loadBooks(), loadUsers().then(loadLoans)]);
 
 /**
- * The address has the user and the search, so they survive a reload, and each tab can be another
- * user.
+ * Stores the user and the search in the URL, so that they survive a reload, and each tab can have a
+ * different user.
  */
-function updateAddress() {
-  const filled = Object.entries({ user: state.user, q: search.value.trim() }).filter(([, value]) => value);
-  history.replaceState(null, "", filled.length ? `?${new URLSearchParams(filled)}` : location.pathname);
+function updateUrl() {
+  const nonEmptyParams = Object.entries({ user: state.user, q: searchInput.value.trim() }).filter(([, value]) => value);
+  history.replaceState(null, "", nonEmptyParams.length ? `?${new URLSearchParams(nonEmptyParams)}` : location.pathname);
 }
 
 function selectUser(user) {
   Object.assign(state, { user, loans: null });
   // Makes `load` ignore a pending response with the previous user's loans.
   latestAttempts.delete("loans");
-  updateAddress();
+  updateUrl();
   draw(state);
 }
 
 function searchFor(text) {
-  if (search.value !== text) search.value = text;
-  state.shown = PAGE_SIZE;
-  updateAddress();
+  if (searchInput.value !== text) searchInput.value = text;
+  state.shownCount = PAGE_SIZE;
+  updateUrl();
   return loadBooks();
 }
 
@@ -112,7 +114,7 @@ function searchFor(text) {
 
 async function borrow(book_id) {
   const loan = await send("POST", "/loans", { user_id: state.user, book_id });
-  return `You have borrowed “${bidiIsolate(titleOf(loan))}”. It is due on ${dueDate(loan)}.`;
+  return `You have borrowed “${bidiIsolate(titleOf(loan))}”. It is due on ${formatDueDate(loan)}.`;
 }
 
 async function returnBook(loan) {
@@ -120,18 +122,19 @@ async function returnBook(loan) {
   return `You have returned “${bidiIsolate(titleOf(loan))}”.`;
 }
 
-/** Calls `work(id)` when the button of a row is pressed, and says how it ended. */
-function onPress(list, work) {
+/** Calls `action(id)` when the button of a row is clicked, and shows its result or error. */
+function onRowButtonClick(list, action) {
   list.addEventListener("click", async (event) => {
     const row = event.target.closest("button")?.closest("li");
-    // The second half of a double click would return the book that the first has borrowed.
-    if (!row || row.ariaBusy || event.detail > 1) return;
+    // The second click of a double click would return the book that the first has borrowed.
+    const isRepeatedClick = event.detail > 1;
+    if (!row || row.ariaBusy || isRepeatedClick) return;
 
     row.ariaBusy = "true";
     try {
-      showOutcome(await work(row.dataset.id), "good");
+      showOutcome(await action(row.dataset.id), "good");
     } catch (problem) {
-      showOutcome(problem.message, problem.isUnknown ? "warn" : "bad");
+      showOutcome(problem.message, problem.isOutcomeUnknown ? "warn" : "bad");
     }
 
     await Promise.all([loadBooks(), loadLoans()]);
@@ -139,8 +142,9 @@ function onPress(list, work) {
   });
 }
 
-onPress(find("#own ul"), (id) => returnBook(state.loans.find((loan) => loan.loan_id === id)));
-onPress(find(".books"), (id) => {
+// "#own" lists the loans of the selected user.
+onRowButtonClick(find("#own ul"), (id) => returnBook(state.loans.find((loan) => loan.loan_id === id)));
+onRowButtonClick(find(".books"), (id) => {
   if (!state.user) throw new RequestError("Add a user first: books are lent to users.");
   const loan = state.loans?.find((loan) => loan.book_id === id);
   return loan ? returnBook(loan) : borrow(id);
@@ -148,7 +152,7 @@ onPress(find(".books"), (id) => {
 
 // --- Forms ---------------------------------------------------------------------------------------
 
-/** What is to be added is already listed. The form then offers to add it anyway. */
+/** The book or user already exists. The form then offers the checkbox `anyway` to add it again. */
 class DuplicateError extends RequestError {}
 
 /** A text without the differences that the search ignores: case, accents and punctuation. */
@@ -161,16 +165,16 @@ async function checkBookIsNew(title, author) {
   if ([title, author].some((text) => [...text].length > CHARS_MAX)) return;
 
   const found = await get(`/books?${new URLSearchParams({ q: `${title} ${author}` })}`);
-  const same = found.filter((book) => normalizeText(book.title) === normalizeText(title) && normalizeText(book.author) === normalizeText(author));
-  if (!same.length) return;
+  const duplicates = found.filter((book) => normalizeText(book.title) === normalizeText(title) && normalizeText(book.author) === normalizeText(author));
+  if (!duplicates.length) return;
 
-  const copies = formatCount(same.reduce((sum, book) => sum + book.copies, 0), "copy", "copies");
-  throw new DuplicateError(`The library already has ${copies} of “${bidiIsolate(same[0].title)}” by ${bidiIsolate(same[0].author)}.`);
+  const copies = formatCount(duplicates.reduce((sum, book) => sum + book.copies, 0), "copy", "copies");
+  throw new DuplicateError(`The library already has ${copies} of “${bidiIsolate(duplicates[0].title)}” by ${bidiIsolate(duplicates[0].author)}.`);
 }
 
 async function checkUserIsNew(name) {
-  const same = (await get("/users")).find((user) => normalizeText(user.name) === normalizeText(name));
-  if (same) throw new DuplicateError(`There is already a user named ${bidiIsolate(same.name)}.`);
+  const duplicate = (await get("/users")).find((user) => normalizeText(user.name) === normalizeText(name));
+  if (duplicate) throw new DuplicateError(`There is already a user named ${bidiIsolate(duplicate.name)}.`);
 }
 
 /**
@@ -194,8 +198,8 @@ function showFormError(form, problem) {
 }
 
 /**
- * Lets a button open the form in a dialog. `save` gets its values, and resolves to what the page
- * then says.
+ * Lets a button open the form in a dialog. `save` receives the values of the form, and resolves to
+ * the success message.
  */
 function bindDialogForm(button, dialog, save) {
   const form = dialog.querySelector("form");
@@ -203,7 +207,8 @@ function bindDialogForm(button, dialog, save) {
     showFormError(form, null);
     dialog.showModal();
   };
-  form.querySelector("button.quiet").onclick = () => dialog.close();
+  const cancelButton = form.querySelector("button.quiet");
+  cancelButton.onclick = () => dialog.close();
 
   form.oninput = ({ target }) => {
     // The choice to add a duplicate anyway applied to the previous text.
@@ -216,7 +221,8 @@ function bindDialogForm(button, dialog, save) {
 
     form.ariaBusy = "true";
     try {
-      showOutcome(await save(Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim()]))), "good");
+      const trimmedValues = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim()]));
+      showOutcome(await save(trimmedValues), "good");
       dialog.close();
       form.reset();
     } catch (problem) {
@@ -232,7 +238,8 @@ bindDialogForm(find("#add-book"), find("#new-book"), async ({ title, author, cop
   if (!anyway) await checkBookIsNew(title, author);
   await send("POST", "/books", { title, author, copies: Number(copies) });
   // In a long list, or during another search, the new book would not be seen, so search for it.
-  searchFor(state.books?.length >= PAGE_SIZE || search.value ? title : "");
+  const mayBeHidden = state.books?.length >= PAGE_SIZE || searchInput.value !== "";
+  searchFor(mayBeHidden ? title : "");
   return `“${bidiIsolate(title)}” has been added.`;
 });
 
@@ -245,23 +252,23 @@ bindDialogForm(find("#add-user"), find("#new-user"), async ({ name, anyway }) =>
 });
 
 let searchTimer;
-search.oninput = () => {
+searchInput.oninput = () => {
   clearTimeout(searchTimer);
-  searchTimer = setTimeout(() => searchFor(search.value), TYPING_MS);
+  searchTimer = setTimeout(() => searchFor(searchInput.value), SEARCH_DELAY_MS);
 };
 find("#search").onsubmit = (event) => {
   event.preventDefault();
-  searchFor(search.value);
+  searchFor(searchInput.value);
 };
 find("#show-all").onclick = () => {
-  search.focus();
+  searchInput.focus();
   searchFor("");
 };
 find("#more").onclick = () => {
-  const first = state.shown;
-  state.shown += PAGE_SIZE;
+  const firstNewIndex = state.shownCount;
+  state.shownCount += PAGE_SIZE;
   draw(state);
-  find(".books").children[first].querySelector("button").focus();
+  find(".books").children[firstNewIndex].querySelector("button").focus();
 };
 find("#user").onchange = ({ target }) => {
   selectUser(target.value);

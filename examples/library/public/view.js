@@ -1,11 +1,11 @@
-// Draws the page from what is known. Titles and names are only ever set as text.
+// Draws the page from its state. Titles and names are always set as text, never as HTML.
 
 import { names, serverTime } from "./api.js";
 
 /** The most books that the service lists. */
 const LIST_MAX = 1000;
 /** Number of overdue loans that are shown. */
-export const OVERDUE_MAX = 20;
+export const OVERDUE_SHOWN_MAX = 20;
 const DAY_MS = 86_400_000;
 
 export const find = (selector) => document.querySelector(selector);
@@ -13,8 +13,8 @@ const cloneTemplate = (template) => find(template).content.firstElementChild.clo
 export const formatCount = (count, one, many = `${one}s`) => `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
 
 /**
- * A user's text within a sentence, whose order it cannot change even if it is written from right to
- * left.
+ * Wraps a user's text in Unicode isolate marks, so that right-to-left text cannot reorder the
+ * sentence around it.
  */
 export const bidiIsolate = (text) => `\u2068${text}\u2069`;
 export const titleOf = (loan) => names.books.get(loan.book_id) ?? "A book";
@@ -29,15 +29,16 @@ function setText(element, text) {
  * moved loses the focus.
  */
 function syncRows(list, items, idOf, template, update) {
-  const wanted = new Set(items.map(idOf));
+  const wantedIds = new Set(items.map(idOf));
   const rows = new Map([...list.children].map((row) => [row.dataset.id, row]));
   for (const [id, row] of rows) {
-    if (wanted.has(id)) continue;
+    if (wantedIds.has(id)) continue;
     // Keep the keyboard focus nearby. Removing the row would reset it to the start of the page.
     if (row.contains(document.activeElement)) list.closest("section").focus({ preventScroll: true });
     row.remove();
   }
 
+  // `next` is the row that currently stands where the next item belongs.
   let next = list.firstElementChild;
   for (const item of items) {
     const row = rows.get(idOf(item)) ?? cloneTemplate(template);
@@ -52,30 +53,32 @@ const dateFormat = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
 const relativeFormat = new Intl.RelativeTimeFormat("en", { numeric: "auto" });
 const midnight = (time) => new Date(time).setHours(0, 0, 0, 0);
 
-export const dueDate = (loan) => dateFormat.format(new Date(loan.due_at)).replaceAll(" ", "\u00a0");
+export const formatDueDate = (loan) => dateFormat.format(new Date(loan.due_at)).replaceAll(" ", "\u00a0");
 
 /** `Due in 14 days, 9 Jan 2027`, or `Overdue since 25 Dec 2026` */
 function describeDueDate(loan) {
-  if (loan.overdue) return `Overdue since ${dueDate(loan)}`;
+  if (loan.overdue) return `Overdue since ${formatDueDate(loan)}`;
   // Rounded, because a day on which the clocks change has 23 or 25 hours.
   const days = Math.round((midnight(loan.due_at) - midnight(serverTime)) / DAY_MS);
-  return `Due ${relativeFormat.format(days, "day")}, ${dueDate(loan)}`;
+  return `Due ${relativeFormat.format(days, "day")}, ${formatDueDate(loan)}`;
 }
 
-/** The same book always has the same colour. */
+/** Hashes a text to a hue from 0 to 359, so that the same book always has the same colour. */
 const hue = (text) => [...text].reduce((sum, char) => (sum * 31 + char.codePointAt(0)) % 360, 0);
 
 /** `loan` is the current user's loan of this book, if there is one. */
 function drawBook(row, book, loan) {
-  const [cover, state, button] = [".cover", ".state", "button"].map((part) => row.querySelector(part));
+  const [cover, statusLabel, button] = [".cover", ".state", "button"].map((part) => row.querySelector(part));
   cover.style.setProperty("--hue", hue(book.title));
+  // The cover shows the first letter or digit of the title, after any leading article.
   cover.dataset.initial = book.title.replace(/^(the|an?) /i, "").match(/[\p{L}\p{N}]/u)?.[0] ?? "";
   setText(row.querySelector("h3 bdi"), book.title);
   setText(row.querySelector(".author bdi"), book.author);
 
-  const shelf = book.available ? `${book.available} of ${book.copies} available` : "No copy available";
-  setText(state, !loan ? shelf : loan.overdue ? "Your copy is overdue" : `Yours until ${dueDate(loan)}`);
-  state.className = `state ${loan?.overdue ? "bad" : loan ? "good" : ""}`;
+  const availability = book.available ? `${book.available} of ${book.copies} available` : "No copy available";
+  if (loan) setText(statusLabel, loan.overdue ? "Your copy is overdue" : `Yours until ${formatDueDate(loan)}`);
+  else setText(statusLabel, availability);
+  statusLabel.className = `state ${loan?.overdue ? "bad" : loan ? "good" : ""}`;
 
   setText(button, loan ? "Return" : "Borrow");
   button.className = loan ? "quiet" : "";
@@ -84,31 +87,33 @@ function drawBook(row, book, loan) {
   button.ariaDisabled = String(!loan && !book.available);
 }
 
-function drawBooks({ books, searched, shown, loans }) {
-  syncRows(find(".books"), books?.slice(0, shown) ?? [], (book) => book.book_id, "#book", (row, book) => {
+function drawBooks({ books, searchText, shownCount, loans }) {
+  syncRows(find(".books"), books?.slice(0, shownCount) ?? [], (book) => book.book_id, "#book", (row, book) => {
     const ownLoan = loans?.find((loan) => loan.book_id === book.book_id);
     drawBook(row, book, ownLoan);
   });
 
   const count = books?.length ?? 0;
-  const total = searched ? formatCount(count, "match", "matches") : formatCount(count, "book");
-  setText(find("#count"), !books ? "" : count < LIST_MAX ? total : `The first ${total}: search to find the others`);
-  find("#more").hidden = count <= shown;
+  const total = searchText ? formatCount(count, "match", "matches") : formatCount(count, "book");
+  const countText = count < LIST_MAX ? total : `The first ${total}: search to find the others`;
+  setText(find("#count"), books ? countText : "");
+  find("#more").hidden = count <= shownCount;
 
   find("#no-books").hidden = count > 0;
-  find("#show-all").hidden = !searched;
-  const none = searched ? `No book matches “${bidiIsolate(searched)}”.` : "There are no books yet. Add the first one.";
-  setText(find("#no-books p"), books ? none : "The books have not been loaded yet.");
+  find("#show-all").hidden = !searchText;
+  const emptyListText = searchText ? `No book matches “${bidiIsolate(searchText)}”.` : "There are no books yet. Add the first one.";
+  setText(find("#no-books p"), books ? emptyListText : "The books have not been loaded yet.");
 }
 
-function drawLoans(section, loans, note, { isOwn }) {
+/** Draws a list of loans, with `note` as a line of text below it. */
+function drawLoans(section, loans, note, { belongToSelectedUser }) {
   syncRows(section.querySelector("ul"), loans, (loan) => loan.loan_id, "#loan", (row, loan) => {
-    const [state, button] = [".state", "button"].map((part) => row.querySelector(part));
+    const [statusLabel, button] = [".state", "button"].map((part) => row.querySelector(part));
     setText(row.querySelector(".title bdi"), titleOf(loan));
-    setText(row.querySelector(".name"), isOwn ? "" : (names.users.get(loan.user_id) ?? "A user"));
-    setText(state, describeDueDate(loan));
-    state.className = `state ${loan.overdue ? "bad" : ""}`;
-    button.hidden = !isOwn;
+    setText(row.querySelector(".name"), belongToSelectedUser ? "" : (names.users.get(loan.user_id) ?? "A user"));
+    setText(statusLabel, describeDueDate(loan));
+    statusLabel.className = `state ${loan.overdue ? "bad" : ""}`;
+    button.hidden = !belongToSelectedUser;
     button.ariaLabel = `Return ${titleOf(loan)}`;
   });
   setText(section.lastElementChild, note);
@@ -134,23 +139,24 @@ function drawUsers({ user }) {
 export function draw(state) {
   drawUsers(state);
   drawBooks(state);
-  drawLoans(find("#own"), state.loans ?? [], loansNote(state), { isOwn: true });
+  drawLoans(find("#own"), state.loans ?? [], loansNote(state), { belongToSelectedUser: true });
 
   const overdue = state.overdue ?? [];
-  const rest = overdue.length - OVERDUE_MAX;
-  drawLoans(find("#overdue"), overdue.slice(0, OVERDUE_MAX), rest > 0 ? `and ${formatCount(rest, "more loan")}` : "", { isOwn: false });
+  const hiddenCount = overdue.length - OVERDUE_SHOWN_MAX;
+  drawLoans(find("#overdue"), overdue.slice(0, OVERDUE_SHOWN_MAX), hiddenCount > 0 ? `and ${formatCount(hiddenCount, "more loan")}` : "", { belongToSelectedUser: false });
   find("#overdue").hidden = !overdue.length;
 
-  const problems = [...new Set(state.problems.values())].join(" ");
+  const problems = [...new Set(state.loadErrors.values())].join(" ");
   setText(find("#problems"), problems && `${problems} This page may be out of date. Retrying.`);
 }
 
-/** Says how an action ended, until the next one. `kind` is `good`, `warn` or `bad`. */
+/** Shows the result of an action, replacing the last one. `kind` is `good`, `warn` or `bad`. */
 export function showOutcome(text, kind) {
   const outcome = cloneTemplate("#outcome");
   outcome.className = kind;
   outcome.firstChild.textContent = text;
-  outcome.lastChild.onclick = () => {
+  const dismissButton = outcome.lastChild;
+  dismissButton.onclick = () => {
     outcome.remove();
     find("#catalogue").focus({ preventScroll: true });
   };

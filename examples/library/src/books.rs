@@ -12,11 +12,10 @@
 //! The last three are only for the service `loans`, which sends a password. Otherwise, anybody
 //! could take copies without a loan.
 //!
-//! Copies have numbers. A copy is taken as long as there is a document with its number, and
-//! documents are created only if there is none, so two users never get the same copy. The document
-//! of a reservation belongs to a lease, with which it disappears.
-//!
-//! `Documents` stores JSON values under a key prefix, and `below(id)` narrows it to `PREFIX/id/`.
+//! The copies of a book are numbered. A copy is taken as long as a document (a JSON value in the
+//! store) exists under its number. Creating a document fails if it already exists, so two users
+//! never get the same copy. The document of a reservation is attached to a lease, and is deleted
+//! when the lease expires.
 
 use std::collections::HashMap;
 
@@ -88,7 +87,7 @@ impl Book {
         Ok(())
     }
 
-    /// The number of a copy that nobody holds.
+    /// The number of a copy that is neither reserved nor lent.
     fn find_free_copy(&self, holders: &[Document<CopyHolder>]) -> Result<String, Problem> {
         let mut copies = (1..=self.copies).map(|copy| copy.to_string());
         let free = copies.find(|copy| holders.iter().all(|holder| holder.name != *copy));
@@ -97,12 +96,12 @@ impl Book {
     }
 }
 
-/// The books.
+/// The service for books.
 #[derive(Clone, Debug)]
 pub(crate) struct Books {
     store: Client,
     books: Documents<Book>,
-    copies: Documents<CopyHolder>,
+    holders: Documents<CopyHolder>,
 }
 
 #[derive(Serialize)]
@@ -114,9 +113,9 @@ struct BookView {
 }
 
 impl BookView {
-    fn new(book: Document<Book>, taken: usize) -> BookView {
+    fn new(book: Document<Book>, taken_copies: usize) -> BookView {
         BookView {
-            available: (book.value.copies as usize).saturating_sub(taken),
+            available: (book.value.copies as usize).saturating_sub(taken_copies),
             book_id: book.name,
             book: book.value,
         }
@@ -134,7 +133,7 @@ impl Books {
         Books {
             store: store.clone(),
             books: Documents::new(store, "library/books/"),
-            copies: Documents::new(store, "library/copies/"),
+            holders: Documents::new(store, "library/copies/"),
         }
     }
 
@@ -148,7 +147,8 @@ impl Books {
 
     /// Adds some books, if there are none.
     pub(crate) async fn add_samples(&self) -> anyhow::Result<()> {
-        if self.books.list(FROM_START, 1).await?.is_empty() {
+        let limit = 1;
+        if self.books.list(FROM_START, limit).await?.is_empty() {
             for (title, author, copies) in SAMPLES {
                 let book = Book {
                     title: title.to_owned(),
@@ -164,22 +164,22 @@ impl Books {
     /// Moves the copy of a loan to a stage. It is safe to repeat.
     pub(crate) async fn set_copy_stage(
         &self,
-        id: &str,
+        book_id: &str,
         loan_id: &str,
         stage: Stage,
     ) -> Result<(), Problem> {
         match stage {
-            Stage::Reserved => self.reserve(id, loan_id).await,
-            Stage::Lent => self.lend(id, loan_id).await,
-            Stage::Returned => self.release_copy(id, loan_id).await,
+            Stage::Reserved => self.reserve(book_id, loan_id).await,
+            Stage::Lent => self.lend(book_id, loan_id).await,
+            Stage::Returned => self.release_copy(book_id, loan_id).await,
         }
     }
 
     /// Reserves a copy, unless the loan already has one.
-    async fn reserve(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
-        let book = self.get(id).await?.value;
+    async fn reserve(&self, book_id: &str, loan_id: &str) -> Result<(), Problem> {
+        let book = self.get(book_id).await?.value;
         loop {
-            let holders = self.holders(id).await?;
+            let holders = self.list_holders(book_id).await?;
             if holders.iter().any(|holder| holder.value.loan_id == loan_id) {
                 return Ok(());
             }
@@ -190,6 +190,7 @@ impl Books {
                 is_lent: false,
             };
 
+            // With the ID 0, the store chooses the ID of the lease.
             let any_lease_id = 0;
             let lease = self
                 .store
@@ -197,13 +198,12 @@ impl Books {
                 .await?
                 .id;
             match self
-                .copies
-                .below(id)
+                .holders_of(book_id)
                 .with_lease(lease)
                 .create(&copy, holder)
                 .await
             {
-                // Somebody else was faster.
+                // Another request has taken this copy, so try again with another one.
                 Err(DocumentError::Exists(_)) => self.store.lease_revoke(lease).await?,
                 created => return Ok(created.map(drop)?),
             };
@@ -212,14 +212,14 @@ impl Books {
 
     /// Lends the reserved copy. The update detaches the document from the reservation's lease, so
     /// the copy stays taken until it is returned.
-    async fn lend(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
-        while let Some(mut copy) = self.find_copy_for_loan(id, loan_id).await? {
+    async fn lend(&self, book_id: &str, loan_id: &str) -> Result<(), Problem> {
+        while let Some(mut copy) = self.find_copy_for_loan(book_id, loan_id).await? {
             if copy.value.is_lent {
                 return Ok(());
             }
 
             copy.value.is_lent = true;
-            match self.copies.below(id).update(copy).await {
+            match self.holders_of(book_id).update(copy).await {
                 // Another request was faster, or the reservation has ended.
                 Err(DocumentError::Changed(_)) => {}
                 updated => return Ok(updated.map(drop)?),
@@ -229,9 +229,9 @@ impl Books {
     }
 
     /// Frees the copy of a loan, if it has one.
-    async fn release_copy(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
-        while let Some(copy) = self.find_copy_for_loan(id, loan_id).await? {
-            match self.copies.below(id).delete(copy).await {
+    async fn release_copy(&self, book_id: &str, loan_id: &str) -> Result<(), Problem> {
+        while let Some(copy) = self.find_copy_for_loan(book_id, loan_id).await? {
+            match self.holders_of(book_id).delete(copy).await {
                 // Another request has changed the document, or its lease has ended. Read it again.
                 Err(DocumentError::Changed(_)) => {}
                 deleted => return Ok(deleted?),
@@ -240,30 +240,37 @@ impl Books {
         Ok(())
     }
 
-    async fn get(&self, id: &str) -> Result<Document<Book>, Problem> {
+    async fn get(&self, book_id: &str) -> Result<Document<Book>, Problem> {
         self.books
-            .get(id)
+            .get(book_id)
             .await?
             .ok_or_else(|| Problem::not_found("such book"))
     }
 
-    /// Who has the copies of a book, by number.
-    async fn holders(&self, id: &str) -> Result<Vec<Document<CopyHolder>>, Problem> {
-        Ok(self.copies.below(id).list(FROM_START, COPIES_MAX).await?)
+    /// The documents of the taken copies of one book, each named after the number of its copy.
+    fn holders_of(&self, book_id: &str) -> Documents<CopyHolder> {
+        self.holders.below(book_id)
+    }
+
+    async fn list_holders(&self, book_id: &str) -> Result<Vec<Document<CopyHolder>>, Problem> {
+        Ok(self
+            .holders_of(book_id)
+            .list(FROM_START, COPIES_MAX)
+            .await?)
     }
 
     async fn find_copy_for_loan(
         &self,
-        id: &str,
+        book_id: &str,
         loan_id: &str,
     ) -> Result<Option<Document<CopyHolder>>, Problem> {
-        let mut holders = self.holders(id).await?.into_iter();
+        let mut holders = self.list_holders(book_id).await?.into_iter();
         Ok(holders.find(|holder| holder.value.loan_id == loan_id))
     }
 
     async fn view(&self, book: Document<Book>) -> Result<BookView, Problem> {
-        let taken = self.holders(&book.name).await?.len();
-        Ok(BookView::new(book, taken))
+        let taken_copies = self.list_holders(&book.name).await?.len();
+        Ok(BookView::new(book, taken_copies))
     }
 
     /// The first books that a search finds, the oldest first.
@@ -275,19 +282,19 @@ impl Books {
         )
         .await?;
 
-        // All at once: a request for each book would take seconds.
-        let holders = list_matching(&self.copies, |_| true, usize::MAX).await?;
-        let mut taken = HashMap::new();
+        // Read the holders of all books at once. One request for each book would take seconds.
+        let holders = list_matching(&self.holders, |_| true, usize::MAX).await?;
+        let mut taken_by_book = HashMap::new();
         for (book, _copy) in holders
             .iter()
             .filter_map(|holder| holder.name.split_once('/'))
         {
-            *taken.entry(book).or_default() += 1;
+            *taken_by_book.entry(book).or_default() += 1;
         }
 
         let views = found.into_iter().map(|book| {
-            let taken = taken.get(book.name.as_str()).copied().unwrap_or(0);
-            BookView::new(book, taken)
+            let taken_copies = taken_by_book.get(book.name.as_str()).copied().unwrap_or(0);
+            BookView::new(book, taken_copies)
         });
         Ok(views.collect())
     }

@@ -1,5 +1,5 @@
-//! What loans need of users and books. This is the only file that knows whether they are in the
-//! same program.
+//! The calls that the loan service makes to the services for users and books. This is the only file
+//! that knows whether they run in the same program.
 
 use std::time::Duration;
 
@@ -13,10 +13,11 @@ use crate::password::authorization_header;
 use crate::rules::{Loan, Stage};
 use crate::users::Users;
 
-/// Shorter than the time that the balancer gives us, so that the client learns which service hangs.
+/// Shorter than the balancer's timeout for the loan service, so that the client learns which
+/// service hangs.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The users and books.
+/// The services for users and books.
 #[derive(Clone, Debug)]
 pub(crate) enum Dependencies {
     /// In this program.
@@ -37,7 +38,10 @@ impl Dependencies {
     pub(crate) async fn check_user(&self, user: &str) -> Result<(), Problem> {
         match self {
             Self::Local { users, .. } => users.get(user).await.map(drop),
-            Self::Remote { http, .. } => send(http, Method::GET, &["users", user], None).await,
+            Self::Remote { http, .. } => {
+                let authorization = None;
+                send(http, Method::GET, &["users", user], authorization).await
+            }
         }
     }
 
@@ -93,9 +97,10 @@ async fn send(
         return Ok(());
     }
 
-    // An error that the service did not send, such as the balancer's, means that it is unreachable.
-    let reported = Problem::reported(&response);
-    Err(reported
+    // Pass on the service's own error. Any other, such as one from the balancer, means that the
+    // service is unreachable.
+    let service_error = Problem::reported(&response);
+    Err(service_error
         .unwrap_or_else(|| unavailable("is not available: try again in a moment".to_owned())))
 }
 

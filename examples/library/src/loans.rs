@@ -7,12 +7,10 @@
 //! | `DELETE /loans/{user}/{book}` | returns the book |
 //! | `GET /loans/overdue` | loans of all users that should have been returned |
 //!
-//! All loans of a user are one document, so the limit of five books holds even if requests arrive
-//! at the same time. The copies of the books belong to another service, and no transaction covers
-//! both. So a loan records its [`Stage`], and what a request leaves unfinished is finished later.
-//!
-//! `Documents` are JSON values under a key prefix, which `mirror` follows in memory. `Dependencies`
-//! calls the services for users and books. A `Problem` is an HTTP error response.
+//! All loans of a user are one document (a JSON value in the store), so the limit of five books
+//! holds even if requests arrive at the same time. The copies of the books belong to another
+//! service, and no transaction covers both. So a loan records its [`Stage`], and a background task
+//! finishes any loan that an interrupted request has left between two steps.
 
 use axum::extract::{Path, State};
 use axum::routing::{delete, get, post};
@@ -31,13 +29,16 @@ const LIST_MAX: u32 = 10_000;
 /// The longest ID of a user or book that a request may contain.
 const ID_BYTES_MAX: usize = 64;
 
-/// The body of a request to borrow a book.
+/// The body of a request to borrow a book. Serde quotes the name of this type in error responses,
+/// so it keeps that name, and the code uses the alias `BorrowRequest`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Wish {
     user_id: String,
     book_id: String,
 }
+
+type BorrowRequest = Wish;
 
 /// A loan as clients see it.
 #[derive(Serialize)]
@@ -55,18 +56,19 @@ impl From<Loan> for LoanView {
     }
 }
 
-/// The loans.
+/// The service for loans.
 #[derive(Clone, Debug)]
 pub(crate) struct Loans {
     store: Client,
-    /// By ID of the user.
+    /// The loans of each user, stored under the ID of the user.
     loans: Documents<Vec<Loan>>,
+    /// The services for users and books.
     dependencies: Dependencies,
     loan_days: u32,
 }
 
 impl Loans {
-    /// Also starts to finish what requests have left unfinished.
+    /// Creates the service, and starts the task that finishes interrupted loans.
     pub(crate) fn start(store: &Client, dependencies: Dependencies, loan_days: u32) -> Loans {
         let loans = Loans {
             store: store.clone(),
@@ -87,22 +89,25 @@ impl Loans {
             .with_state(self)
     }
 
-    /// Applies a rule to the loans of a user. It starts over if somebody else changes them at the
-    /// same time.
+    /// Reads the loans of a user, applies `change` to them, and writes them back. Starts over if
+    /// another request has changed them in the meantime.
     async fn update_loans<T>(
         &self,
         user: &str,
-        rule: impl Fn(&mut Vec<Loan>) -> Result<T, Problem>,
+        change: impl Fn(&mut Vec<Loan>) -> Result<T, Problem>,
     ) -> Result<T, Problem> {
         loop {
             let stored = self.loans.get(user).await?;
-            // `as_read` holds if the document has not changed since it was read.
-            let conditions = vec![self.loans.as_read(user, stored.as_ref())];
+            let unchanged_since_read = self.loans.as_read(user, stored.as_ref());
             let mut loans = stored.map(|stored| stored.value).unwrap_or_default();
-            let outcome = rule(&mut loans)?;
+            let outcome = change(&mut loans)?;
 
-            let changes = vec![self.loans.put(user, &loans)?];
-            if self.store.change_if(conditions, changes).await?.is_some() {
+            let put = self.loans.put(user, &loans)?;
+            let written_revision = self
+                .store
+                .change_if(vec![unchanged_since_read], vec![put])
+                .await?;
+            if written_revision.is_some() {
                 return Ok(outcome);
             }
         }
@@ -111,7 +116,7 @@ impl Loans {
     /// Reserves a copy and stores the loan. If the user already has this book, returns that loan
     /// instead.
     async fn begin_loan(&self, new_loan: Loan) -> Result<Loan, Problem> {
-        // A trial run, so that no copy is reserved needlessly.
+        // First apply the rules without storing the result, so that no copy is reserved needlessly.
         let stored = self.loans.get(&new_loan.user_id).await?;
         let loan = add_loan(
             &mut stored.map(|stored| stored.value).unwrap_or_default(),
@@ -124,13 +129,13 @@ impl Loans {
         self.dependencies
             .set_copy_stage(&new_loan, Stage::Reserved)
             .await?;
-        let admitted = self
+        let store_result = self
             .update_loans(&new_loan.user_id, |loans| add_loan(loans, &new_loan))
             .await;
 
         // A conflict means that the user has reached the limit. After any other error, the loan may
         // have been stored, and then needs its reservation.
-        let is_reservation_unused = match &admitted {
+        let is_reservation_unused = match &store_result {
             Ok(loan) => *loan != new_loan,
             Err(problem) => problem.status == StatusCode::CONFLICT,
         };
@@ -142,7 +147,7 @@ impl Loans {
                 .set_copy_stage(&new_loan, Stage::Returned)
                 .await;
         }
-        admitted
+        store_result
     }
 
     /// Lends the copy of a reserved loan, or frees that of a returned one, and stores the result.
@@ -173,6 +178,7 @@ impl Loans {
     /// Runs forever, and finishes the loans that interrupted requests have left reserved or
     /// returned.
     async fn finish_pending_loans(self) {
+        // The mirror is a copy of all loans in memory, which a watch keeps up to date.
         let mut mirror = self.loans.mirror();
         loop {
             let all_loans = mirror.changed().await;
@@ -187,7 +193,7 @@ impl Loans {
 
 async fn borrow_book(
     State(service): State<Loans>,
-    Input(Wish { user_id, book_id }): Input<Wish>,
+    Input(BorrowRequest { user_id, book_id }): Input<BorrowRequest>,
 ) -> Result<(StatusCode, Json<LoanView>), Problem> {
     for (field, id) in [("user_id", &user_id), ("book_id", &book_id)] {
         if !(1..=ID_BYTES_MAX).contains(&id.len()) {
@@ -229,8 +235,8 @@ async fn list_loans(
 }
 
 async fn list_overdue(State(service): State<Loans>) -> Result<Json<Vec<LoanView>>, Problem> {
-    let after = None;
-    let all_loans = active_loans(service.loans.list(after, LIST_MAX).await?);
+    let start_after = None;
+    let all_loans = active_loans(service.loans.list(start_after, LIST_MAX).await?);
     Ok(Json(all_loans.filter(|loan| loan.overdue).collect()))
 }
 
@@ -246,11 +252,13 @@ async fn return_book(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Clients only see loans that have a copy.
+/// The loans whose copy is currently lent. Clients see no others.
 fn active_loans(
-    users: impl IntoIterator<Item = Document<Vec<Loan>>>,
+    documents: impl IntoIterator<Item = Document<Vec<Loan>>>,
 ) -> impl Iterator<Item = LoanView> {
-    let all_loans = users.into_iter().flat_map(|user_loans| user_loans.value);
+    let all_loans = documents
+        .into_iter()
+        .flat_map(|user_loans| user_loans.value);
     all_loans
         .filter(|loan| loan.stage == Stage::Lent)
         .map(LoanView::from)

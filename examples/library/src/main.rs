@@ -7,9 +7,9 @@
 //! | [`books`] | `/books` | `library/books/`, `library/copies/` |
 //! | [`loans`] | `/loans` | `library/loans/` |
 //!
-//! No module reads the documents of another one. What loans need of users and books is in
-//! [`dependencies`]: function calls as long as everything is one program, and HTTP requests
-//! afterwards. The rules of lending are in [`rules`].
+//! No module reads the documents of another one. Loans reach users and books through
+//! [`dependencies`], which makes function calls if everything is one program, and HTTP requests
+//! otherwise. The rules of lending are in [`rules`].
 
 mod books;
 mod dependencies;
@@ -76,7 +76,9 @@ enum Command {
 async fn main() -> ExitCode {
     let Cli { command, args, log } = example_service::parse();
     log.start(&args.host);
-    log.finish(run(command, args).await)
+    let outcome = run(command, args).await;
+    // This logs any error, and converts the outcome to an exit code.
+    log.finish(outcome)
 }
 
 async fn run(command: Command, args: Args) -> anyhow::Result<()> {

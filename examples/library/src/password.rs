@@ -3,8 +3,8 @@
 use example_service::{Problem, new_secret};
 use kv_client::{Client, Documents};
 
-/// The header with the password that the services share. It is kept in the store, which visitors
-/// cannot reach. The first call creates it.
+/// The value of the `Authorization` header with the password that the services share. The password
+/// is kept in the store, which visitors cannot reach. The first call creates it.
 pub(crate) async fn authorization_header(store: &Client) -> Result<String, Problem> {
     let secrets: Documents<String> = Documents::new(store, "library/secrets/");
     loop {
@@ -12,6 +12,7 @@ pub(crate) async fn authorization_header(store: &Client) -> Result<String, Probl
             return Ok(format!("Bearer {}", password.value));
         }
 
+        // If several services race to create the password, one wins, and all then read its value.
         let changes = vec![secrets.put("password", &new_secret())?];
         store
             .change_if(vec![secrets.absent("password")], changes)

@@ -20,15 +20,15 @@ pub(crate) struct Loan {
     pub(crate) stage: Stage,
 }
 
-/// How far a loan has come.
+/// The progress of a loan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Stage {
-    /// A copy has been reserved, and must be collected before the reservation ends.
+    /// A copy has been reserved, and must be marked as lent before the reservation expires.
     Reserved,
     /// The user has the copy.
     Lent,
-    /// The user has brought the copy back, and it must be put on the shelf.
+    /// The user has brought the copy back, and it must still be made available again.
     Returned,
 }
 
@@ -71,6 +71,9 @@ pub(crate) fn confirm_or_remove(loans: &mut Vec<Loan>, loan: &Loan, has_copy: bo
 mod tests {
     use super::*;
 
+    const HAS_COPY: bool = true;
+    const HAS_NO_COPY: bool = false;
+
     fn loan(book: usize) -> Loan {
         Loan {
             loan_id: example_service::new_id(),
@@ -92,7 +95,8 @@ mod tests {
         assert_eq!(add_loan(&mut loans, &loan(0)), Ok(first.clone()));
         assert!(add_loan(&mut loans, &loan(LOANS_MAX)).is_err());
 
-        confirm_or_remove(&mut loans, &first, true);
+        // A returned book no longer counts towards the limit.
+        confirm_or_remove(&mut loans, &first, HAS_COPY);
         mark_returned(&mut loans, "0").unwrap();
         assert!(add_loan(&mut loans, &loan(LOANS_MAX)).is_ok());
     }
@@ -103,12 +107,12 @@ mod tests {
         let mut loans = vec![reserved.clone()];
         assert!(mark_returned(&mut loans, "0").is_err(), "not collected yet");
 
-        confirm_or_remove(&mut loans, &reserved, true);
+        confirm_or_remove(&mut loans, &reserved, HAS_COPY);
         let returned = mark_returned(&mut loans, "0").unwrap();
-        confirm_or_remove(&mut loans, &reserved, true);
+        confirm_or_remove(&mut loans, &reserved, HAS_COPY);
         assert_eq!(loans[0], returned);
 
-        confirm_or_remove(&mut loans, &returned, false);
+        confirm_or_remove(&mut loans, &returned, HAS_NO_COPY);
         assert_eq!(loans, []);
     }
 }

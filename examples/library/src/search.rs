@@ -5,7 +5,8 @@ use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
 /// The longest search: a title and an author of 200 characters each, and a space between them.
 const CHARS_MAX: usize = 401;
-/// What people leave out or type in several ways. Other signs, as in `C++`, count.
+/// Characters that a search ignores, because people omit them or type them in several ways. Other
+/// symbols, as in `C++`, must match.
 const PUNCTUATION: &str = ".,:;!?()'‘’\"“”„«»-‐–—";
 
 /// Words that must all occur, in any order. Without any, everything matches.

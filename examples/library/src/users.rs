@@ -17,17 +17,17 @@ use serde::{Deserialize, Serialize};
 
 /// The most users that a list contains.
 const LIST_MAX: u32 = 1000;
+/// For `Documents::list`: start with the first document.
 const FROM_START: Option<&str> = None;
 
 /// A user, stored under the ID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct User {
-    /// The name.
     pub(crate) name: String,
 }
 
-/// The users.
+/// The service for users.
 #[derive(Clone, Debug)]
 pub(crate) struct Users(Documents<User>);
 
@@ -52,7 +52,8 @@ impl Users {
 
     /// Adds some users, if there are none.
     pub(crate) async fn add_samples(&self) -> anyhow::Result<()> {
-        if self.0.list(FROM_START, 1).await?.is_empty() {
+        let limit = 1;
+        if self.0.list(FROM_START, limit).await?.is_empty() {
             for name in ["Ada", "Grace"] {
                 let name = name.to_owned();
                 self.0.create(&new_id(), User { name }).await?;
@@ -61,7 +62,7 @@ impl Users {
         Ok(())
     }
 
-    /// A user.
+    /// The user with this ID. Fails with 404 if there is none.
     pub(crate) async fn get(&self, id: &str) -> Result<Document<User>, Problem> {
         self.0
             .get(id)

@@ -1,9 +1,5 @@
 //! The library opens what earlier builds have stored, and continues to lend.
 //! tests/fixtures/README.md describes the data.
-//!
-//! `unpack_for_each_build` yields a directory with the data of each earlier build, and
-//! `read_json_lines` reads the JSON lines with that build's responses. `difference` finds the first
-//! mismatch between two responses, and ignores additional fields.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -114,7 +110,7 @@ impl Library {
     }
 
     /// Asks to borrow a book, and returns the response, which must have this status.
-    async fn borrow(&self, status: u16, user: &str, book: &str) -> Value {
+    async fn borrow_expecting(&self, status: u16, user: &str, book: &str) -> Value {
         let request = json!({"user_id": user, "book_id": book});
         self.send_expecting(status, "POST", "/loans", request).await
     }
@@ -124,6 +120,7 @@ impl Drop for Library {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let logs = fs::read_dir(self.dir.path().join("cluster/logs"));
+            // Skip a directory or an entry that cannot be read.
             let logs = logs
                 .into_iter()
                 .flatten()
@@ -137,22 +134,25 @@ impl Drop for Library {
     }
 }
 
-/// Checks that exactly the recorded loans that are past their due date are listed as overdue. Which
-/// these are depends on the day of the test, so the list cannot be compared with a recording.
+/// Checks that a recorded loan is listed as overdue if and only if it is past its due date. That
+/// depends on the day of the test, so the list cannot be compared with a recording.
 async fn check_overdue_loans(library: &Library, recordings: &[Value]) {
     let lists = recordings
         .iter()
         .filter(|line| line["get"].as_str().unwrap().starts_with("/loans/"));
     let loans = lists.flat_map(|line| line["answer"].as_array().unwrap());
 
+    // The service reads its clock at some time between `before` and `after`.
     let before = Utc::now();
     let overdue = library.get("/loans/overdue").await;
     let after = Utc::now();
 
     for loan in loans {
         let due_at: DateTime<Utc> = loan["due_at"].as_str().unwrap().parse().unwrap();
-        let mut listed = overdue.as_array().unwrap().iter();
-        if listed.any(|listed| listed["loan_id"] == loan["loan_id"] && listed["overdue"] == true) {
+        let mut overdue_loans = overdue.as_array().unwrap().iter();
+        let is_listed_as_overdue = overdue_loans
+            .any(|listed| listed["loan_id"] == loan["loan_id"] && listed["overdue"] == true);
+        if is_listed_as_overdue {
             assert!(due_at <= after, "{loan} is not overdue")
         } else {
             assert!(due_at > before, "{loan} is overdue")
@@ -176,11 +176,18 @@ async fn check_lending_continues(library: &Library) {
         .await;
     let new_book = new_book["book_id"].as_str().unwrap();
 
-    let error = library.borrow(409, newcomer, &lent_book).await.to_string();
+    let error = library
+        .borrow_expecting(409, newcomer, &lent_book)
+        .await
+        .to_string();
     assert!(error.contains("all copies are taken"), "{error}");
-    let error = library.borrow(409, &reader, new_book).await.to_string();
+    let error = library
+        .borrow_expecting(409, &reader, new_book)
+        .await
+        .to_string();
     assert!(error.contains("return one first"), "{error}");
 
+    // Returning the old loan frees the copy, and lets the reader borrow again.
     let loan = format!("/loans/{reader}/{lent_book}");
     library
         .send_expecting(204, "DELETE", &loan, Value::Null)
@@ -190,8 +197,8 @@ async fn check_lending_continues(library: &Library) {
         1
     );
 
-    library.borrow(201, newcomer, &lent_book).await;
-    library.borrow(201, &reader, new_book).await;
+    library.borrow_expecting(201, newcomer, &lent_book).await;
+    library.borrow_expecting(201, &reader, new_book).await;
     let loans = library.get(&format!("/loans/{reader}")).await;
     assert_eq!(loans.as_array().unwrap().len(), 5);
 }
@@ -199,13 +206,16 @@ async fn check_lending_continues(library: &Library) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn library_opens_data_of_earlier_releases() {
     for dir in unpack_for_each_build("library") {
+        // Each recording has the path of a request ("get") and that build's response ("answer").
         let recordings = read_json_lines(&dir.path().join("answers.jsonl"));
+        // The data contains the ports that it was created with, so wait until those are free.
         let (port, _port_lock) = demo::base_port(dir.path()).await;
         let library = Library::open(dir, port).await;
 
         for line in &recordings {
             let path = line["get"].as_str().unwrap();
             let response = library.get(path).await;
+            // `difference` ignores fields that have been added since the recording.
             assert_eq!(difference(&line["answer"], &response), None, "{path}");
         }
 

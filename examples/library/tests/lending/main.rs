@@ -30,11 +30,11 @@ struct Library {
 
 impl Library {
     /// Starts a store, a balancer, and one process of `library` for each subcommand in `parts`.
-    /// Loans are due after `days` days.
-    async fn open(parts: &[&str], days: u32) -> Library {
+    async fn open(parts: &[&str], loan_days: u32) -> Library {
         let library = Path::new(env!("CARGO_BIN_EXE_library"));
         let quorate = programs::build_sibling(library, "quorate");
-        // The demo uses ports up to 61 above the first.
+        // The demo uses ports up to 61 above the first. Its balancer serves the key-value API on
+        // the first, and HTTP on the second.
         let port = kv_process::ports::reserve(64).unwrap();
         let url = format!("http://127.0.0.1:{}", port + 1);
 
@@ -46,14 +46,14 @@ impl Library {
             env!("CARGO_MANIFEST_DIR")
         ));
         for part in parts {
-            let days = if ["all", "loans"].contains(part) {
-                format!("--days {days}")
+            let days_flag = if ["all", "loans"].contains(part) {
+                format!("--days {loan_days}")
             } else {
                 String::new()
             };
-            let store = format!("--store http://127.0.0.1:{port}");
+            let store_flag = format!("--store http://127.0.0.1:{port}");
             arguments.push(format!(
-                "--run={part}={} {part} {days} {store}",
+                "--run={part}={} {part} {days_flag} {store_flag}",
                 library.display()
             ));
         }
@@ -92,7 +92,7 @@ impl Library {
         library
     }
 
-    /// The status of a response and its JSON; status 0 if there is none.
+    /// Sends a request, and returns the status and JSON of the response, or status 0 if none came.
     async fn send(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
         let url = format!("{}{path}", self.url);
         let request = self.http.request(method.parse().unwrap(), url);
@@ -125,7 +125,7 @@ impl Library {
         all.iter().map(|lease| lease.id).collect()
     }
 
-    /// Reserves a copy as the service for loans does, with the password.
+    /// Reserves a copy as the service for loans does, with the password. Returns the HTTP status.
     async fn reserve(&self, book: &str, loan: &str) -> u16 {
         let secrets: Documents<String> = Documents::new(&self.store, "library/secrets/");
         let password = secrets.get("password").await.unwrap().unwrap().value;
@@ -159,6 +159,12 @@ impl Library {
             response["error"].as_str().unwrap_or_default().to_owned(),
         )
     }
+
+    /// Like `borrow`, but returns only the status.
+    async fn borrow_status(&self, user: &str, book: &str) -> u16 {
+        let (status, _) = self.borrow(user, book).await;
+        status
+    }
 }
 
 /// Several users want the only copy of a book. One gets it, until the lease of the reservation
@@ -183,8 +189,9 @@ async fn check_concurrent_reservations(library: &Library, book: &str) {
     assert_eq!(library.available_copies(book).await, 1);
 }
 
-/// Requests have stopped halfway: one after its reservation, one whose reservation has ended since,
-/// and one while returning a book. `unreserved` is the ID of a book that nobody has reserved.
+/// Stores three loans as interrupted requests would leave them: "a" after its reservation, "b" with
+/// a reservation that has since ended, and "c" while its book is being returned. The service must
+/// finish all three. `unreserved` is the ID of a book without a reservation.
 async fn check_interrupted_loans_are_finished(library: &Library, unreserved: &str) {
     let eve = library.add("/users", json!({"name": "Eve"})).await;
     let reserved = library.add_book("Kim").await;
@@ -235,9 +242,9 @@ async fn check_unfinished_loan_is_not_reported_as_failed(library: &Library) {
 
     // Make the balancer route `/books` to a service that has no instances.
     let documents: Documents<Value> = Documents::new(&library.store, "");
-    let path_reservation = json!({"path": "/books"});
+    let service_without_instances = json!({"path": "/books"});
     documents
-        .create("services/other", path_reservation)
+        .create("services/other", service_without_instances)
         .await
         .unwrap();
     eventually("the books are unreachable", || async {
@@ -270,21 +277,21 @@ async fn check_unfinished_loan_is_not_reported_as_failed(library: &Library) {
 }
 
 /// Visitors can neither take a copy without a loan, nor free one that is lent.
-async fn check_copy_routes_need_the_password(library: &Library, loan: &Value, free: &str) {
+async fn check_copy_routes_need_the_password(library: &Library, loan: &Value, free_book: &str) {
     let id = loan["loan_id"].as_str().unwrap();
-    let lent = loan["book_id"].as_str().unwrap();
+    let lent_book = loan["book_id"].as_str().unwrap();
 
     for path in [
-        format!("/books/{free}/loans/invented/reserved"),
-        format!("/books/{free}/loans/invented/lent"),
-        format!("/books/{lent}/loans/{id}/returned"),
+        format!("/books/{free_book}/loans/invented/reserved"),
+        format!("/books/{free_book}/loans/invented/lent"),
+        format!("/books/{lent_book}/loans/{id}/returned"),
     ] {
         let (status, _) = library.send("PUT", &path, Value::Null).await;
         assert_eq!(status, 403, "{path}");
     }
 
-    assert_eq!(library.available_copies(free).await, 1);
-    assert_eq!(library.available_copies(lent).await, 0);
+    assert_eq!(library.available_copies(free_book).await, 1);
+    assert_eq!(library.available_copies(lent_book).await, 0);
 }
 
 async fn check_lending_rules(library: &Library) {
@@ -302,33 +309,35 @@ async fn check_lending_rules(library: &Library) {
         books.push(library.add_book(title).await);
     }
 
-    assert_eq!(library.borrow(&ada, &books[0]).await.0, 201);
+    // Borrowing a book twice makes only one loan.
+    assert_eq!(library.borrow_status(&ada, &books[0]).await, 201);
     assert_eq!(
-        library.borrow(&ada, &books[0]).await.0,
+        library.borrow_status(&ada, &books[0]).await,
         201,
         "again is the same loan"
     );
     assert_eq!(library.available_copies(&books[0]).await, 0);
 
+    // A taken copy, an unknown user or book, and an empty ID are all refused.
     let (status, error) = library.borrow(&bob, &books[0]).await;
     assert!(
         status == 409 && error.contains("all copies are taken"),
         "{error}"
     );
     for (user, book) in [("nobody", &*books[1]), (&ada, "nothing")] {
-        assert_eq!(library.borrow(user, book).await.0, 404);
+        assert_eq!(library.borrow_status(user, book).await, 404);
     }
 
-    assert_eq!(library.borrow("", &books[1]).await.0, 422);
+    assert_eq!(library.borrow_status("", &books[1]).await, 422);
 
-    // Five at a time, even if they are asked for at once.
-    let rest = books[1..].iter().map(|book| library.borrow(&ada, book));
-    let responses = futures::future::join_all(rest).await;
-    let lent = responses
+    // Ada has one book, and asks for five more concurrently. The limit of five allows only four.
+    let requests = books[1..].iter().map(|book| library.borrow(&ada, book));
+    let responses = futures::future::join_all(requests).await;
+    let lent_count = responses
         .iter()
         .filter(|(status, _)| *status == 201)
         .count();
-    assert_eq!(lent, 4, "{responses:?}");
+    assert_eq!(lent_count, 4, "{responses:?}");
     let (_, loans) = library
         .send("GET", &format!("/loans/{ada}"), Value::Null)
         .await;
@@ -340,27 +349,31 @@ async fn check_lending_rules(library: &Library) {
     assert_eq!(loans[0]["overdue"], true);
 
     // The copy that she did not get is not left reserved.
-    let rejected = responses
+    let rejected_index = responses
         .iter()
         .position(|(status, _)| *status == 409)
         .unwrap();
-    assert_eq!(library.available_copies(&books[1 + rejected]).await, 1);
-    check_copy_routes_need_the_password(library, &loans[0], &books[1 + rejected]).await;
+    let rejected_book = &books[1 + rejected_index];
+    assert_eq!(library.available_copies(rejected_book).await, 1);
+    check_copy_routes_need_the_password(library, &loans[0], rejected_book).await;
 
+    // A book can be returned only once, and is then available to others.
     let loan = format!("/loans/{ada}/{}", books[0]);
     assert_eq!(library.send("DELETE", &loan, Value::Null).await.0, 204);
     assert_eq!(library.send("DELETE", &loan, Value::Null).await.0, 404);
-    assert_eq!(library.borrow(&bob, &books[0]).await.0, 201);
+    assert_eq!(library.borrow_status(&bob, &books[0]).await, 201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_program_lends_books() {
-    check_lending_rules(&Library::open(&["all"], 0).await).await;
+    let loan_days = 0;
+    check_lending_rules(&Library::open(&["all"], loan_days).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_services_lend_books() {
-    let library = Library::open(&["users", "books", "loans"], 0).await;
+    let loan_days = 0;
+    let library = Library::open(&["users", "books", "loans"], loan_days).await;
     check_lending_rules(&library).await;
     let book = library.add_book("Persuasion").await;
     check_concurrent_reservations(&library, &book).await;
@@ -372,7 +385,8 @@ async fn three_services_lend_books() {
 /// copies that are taken.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_search_finds_books_beyond_the_list() {
-    let library = Library::open(&["all"], 14).await;
+    let loan_days = 14;
+    let library = Library::open(&["all"], loan_days).await;
     let documents: Documents<Value> = Documents::new(&library.store, "library/");
     let numbers: Vec<u32> = (0..1050).collect();
     for batch in numbers.chunks(50) {
@@ -402,11 +416,8 @@ async fn a_search_finds_books_beyond_the_list() {
         ("?q=zola", 1000),
         ("?q=austen", 0),
     ] {
-        assert_eq!(
-            find(query).await.1.as_array().unwrap().len(),
-            count,
-            "{query}"
-        );
+        let (_, found) = find(query).await;
+        assert_eq!(found.as_array().unwrap().len(), count, "{query}");
     }
 
     let last = json!({"book_id": "1049", "title": "Volume 1049", "author": "Émile Zola", "copies": 3, "available": 2});
@@ -419,8 +430,8 @@ async fn a_search_finds_books_beyond_the_list() {
     }
 }
 
-/// What the steps of the README must have led to.
-const CHECKS: &str = r#"
+/// Shell commands that check the result of the README's steps, using the variables that those set.
+const README_RESULT_CHECKS: &str = r#"
 test "$(curl -fs "$library/books/$book" | jq .available)" = 1
 test "$(curl -fs "$library/loans/$user" | jq -r '.[].book_id')" = "$book"
 curl -fs --cacert certs/client-ca.pem https://localhost:8443/ | cmp - examples/library/public/index.html
@@ -449,6 +460,7 @@ async fn the_steps_of_the_readme_work() {
         .split_once("\n## 1.")
         .unwrap();
     let (steps, _) = steps.split_once("\n## 4.").unwrap();
+    // Every second part between the fences is a code block.
     let blocks = steps.split("```").skip(1).step_by(2);
     let commands: String = blocks
         .map(|block| block.strip_prefix("sh").unwrap())
@@ -464,14 +476,18 @@ async fn the_steps_of_the_readme_work() {
     symlink(examples, dir.path().join("examples")).unwrap();
 
     let folder = dir.path().display();
-    // With -m, programs in the background keep their standard input, and so notice the end of the
-    // test. The function `cargo` skips the README's build step, because the binaries exist.
+    // With `set -m`, programs in the background keep their standard input, and exit when the test
+    // closes it. The function `cargo` skips the README's build step, because the binaries exist.
     let preamble = format!("set -meuo pipefail; ip link set lo up; cd {folder}; cargo() {{ :; }}");
     let program = Program {
         binary: "unshare".into(),
         arguments: [
             &unshare_flags[..],
-            &["bash", "-xc", &format!("{preamble}\n{commands}{CHECKS}")],
+            &[
+                "bash",
+                "-xc",
+                &format!("{preamble}\n{commands}{README_RESULT_CHECKS}"),
+            ],
         ]
         .concat()
         .into_iter()
@@ -482,8 +498,8 @@ async fn the_steps_of_the_readme_work() {
     };
 
     let log = dir.path().join("log");
-    let mut steps = program.start(File::create(&log).unwrap()).unwrap();
-    let exit_status = tokio::time::timeout(DEADLINE, steps.wait()).await;
+    let mut shell = program.start(File::create(&log).unwrap()).unwrap();
+    let exit_status = tokio::time::timeout(DEADLINE, shell.wait()).await;
     assert!(
         matches!(&exit_status, Ok(Ok(status)) if status.success()),
         "{exit_status:?}:\n{}",

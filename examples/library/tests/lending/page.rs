@@ -1,8 +1,6 @@
 //! The page of the library, in a real browser.
 //!
-//! `Browser::wait_for_element` waits for the element at an XPath, `act` also sends it a WebDriver
-//! command, `fill` fills in a form and submits it, and `run` executes JavaScript. The element `own`
-//! lists the loans of the selected user.
+//! `Browser::fill` fills in a form and submits it, and `Browser::run` executes JavaScript.
 
 use kv_client::Documents;
 use quorate_browser::{Browser, ENTER};
@@ -11,11 +9,14 @@ use serde_json::{Value, json};
 use crate::Library;
 
 const PHONE_WIDTH: u32 = 360;
+/// The ID of the section that lists the loans of the selected user.
+const OWN_LOANS_ID: &str = "own";
 const MARKUP: &str = "<img src=x onerror=alert(1)> &amp; <b>";
 /// Sets the browser's clock 30 days ahead. The page must compute due dates by the server's clock.
-const WRONG_CLOCK: &str = "const realNow = Date.now; Date.now = () => realNow() + 30 * 86_400_000";
+const WRONG_CLOCK_SCRIPT: &str =
+    "const realNow = Date.now; Date.now = () => realNow() + 30 * 86_400_000";
 /// Loses the response to the next change, after the service has made it.
-const LOSE_RESPONSE: &str = "const ask = window.fetch;
+const LOSE_RESPONSE_SCRIPT: &str = "const ask = window.fetch;
     window.fetch = async (path, options) => {
         const response = await ask(path, options);
         if (options.method === 'GET') return response;
@@ -29,21 +30,31 @@ async fn wait_for_text(browser: &Browser, id: &str, text: &str) {
     browser.wait_for_element(&path).await;
 }
 
+/// Waits for the element at an XPath, and clicks it.
+async fn click(browser: &Browser, xpath: &str) {
+    browser.act(xpath, "click", json!({})).await;
+}
+
+/// Waits for the input at an XPath, and types a text into it.
+async fn type_into(browser: &Browser, xpath: &str, text: &str) {
+    browser.act(xpath, "value", json!({"text": text})).await;
+}
+
 /// Presses the button of a book in the catalogue, once its last action has ended.
 async fn press_book_button(browser: &Browser, label: &str) {
     let path = format!("//*[@id='catalogue']//li[not(@aria-busy)]//button[@aria-label='{label}']");
-    browser.act(&path, "click", json!({})).await;
+    click(browser, &path).await;
 }
 
 /// From an empty library to the first loan, with the keyboard alone.
 async fn check_first_loan(browser: &Browser) {
     wait_for_text(browser, "no-books", "There are no books yet").await;
-    wait_for_text(browser, "own", "Add a user to borrow books").await;
+    wait_for_text(browser, OWN_LOANS_ID, "Add a user to borrow books").await;
     browser.tab_to("Add a user").await;
     browser.type_keys(&format!("{ENTER}Ada{ENTER}")).await;
-    wait_for_text(browser, "own", "You have no books").await;
+    wait_for_text(browser, OWN_LOANS_ID, "You have no books").await;
 
-    // A mistake is named, and what was typed stays.
+    // The form names the invalid field, and keeps the title that was already typed.
     browser.tab_to("Add a book").await;
     browser.type_keys(&format!("{ENTER}Villette")).await;
     browser.tab_to("Author").await;
@@ -59,7 +70,7 @@ async fn check_first_loan(browser: &Browser) {
 
     browser.tab_to("Borrow Villette").await;
     browser.type_keys(ENTER).await;
-    wait_for_text(browser, "own", "Due in 14 days").await;
+    wait_for_text(browser, OWN_LOANS_ID, "Due in 14 days").await;
     wait_for_text(browser, "catalogue", "Yours until").await;
     let focused = browser.run("return document.activeElement.ariaLabel").await;
     assert_eq!(focused, "Return Villette");
@@ -78,7 +89,7 @@ async fn check_overdue_loan(library: &Library, browser: &Browser) {
     let mut ada_loans = loans.list(after, limit).await.unwrap().remove(0);
     ada_loans.value[0]["due_at"] = json!(chrono::Utc::now() - chrono::TimeDelta::days(3));
     loans.update(ada_loans).await.unwrap();
-    wait_for_text(browser, "own", "Overdue since").await;
+    wait_for_text(browser, OWN_LOANS_ID, "Overdue since").await;
 
     browser.press("Add a user").await;
     browser.fill("New user", &[("name", MARKUP)]).await;
@@ -88,9 +99,9 @@ async fn check_overdue_loan(library: &Library, browser: &Browser) {
     press_book_button(browser, "Borrow Villette").await;
     wait_for_text(browser, "message", "All copies are taken").await;
 
-    browser.act("//option[.='Ada']", "click", json!({})).await;
+    click(browser, "//option[.='Ada']").await;
     let return_button = "//*[@id='own']//button[@aria-label='Return Villette']";
-    browser.act(return_button, "click", json!({})).await;
+    click(browser, return_button).await;
     wait_for_text(browser, "catalogue", "1 of 1 available").await;
     browser
         .wait_for_element("//*[@id='overdue'][@hidden]")
@@ -104,11 +115,12 @@ async fn check_text_is_escaped_and_fits(library: &Library, browser: &Browser) {
     browser.resize(PHONE_WIDTH, 800).await;
     press_book_button(browser, &format!("Borrow {title}")).await;
 
-    for id in ["message", "own", "catalogue"] {
+    for id in ["message", OWN_LOANS_ID, "catalogue"] {
         wait_for_text(browser, id, &title).await;
     }
     wait_for_text(browser, "user", MARKUP).await;
 
+    // No element may have been created from the markup, and the page must not scroll sideways.
     let count_markup_and_overflow = "const { scrollWidth, clientWidth } = document.documentElement;
         return [document.querySelectorAll('b, img[src=x]').length, scrollWidth - clientWidth]";
     assert_eq!(browser.run(count_markup_and_overflow).await, json!([0, 0]));
@@ -116,20 +128,18 @@ async fn check_text_is_escaped_and_fits(library: &Library, browser: &Browser) {
 
 async fn check_search(browser: &Browser) {
     let search = "//input[@type='search']";
-    browser
-        .act(search, "value", json!({"text": "bronte"}))
-        .await;
+    type_into(browser, search, "bronte").await;
     wait_for_text(browser, "count", "1 match").await;
 
-    // After a reload, the search is still there, and so is the title of a loan that it does not
-    // find.
+    // A reload keeps the search. The list of loans still shows the title of a borrowed book that
+    // the search does not match.
     let address = browser.run("return location.href").await;
     browser.go("about:blank").await;
     browser.go(address.as_str().unwrap()).await;
     wait_for_text(browser, "count", "1 match").await;
-    wait_for_text(browser, "own", MARKUP).await;
+    wait_for_text(browser, OWN_LOANS_ID, MARKUP).await;
 
-    browser.act(search, "value", json!({"text": " emma"})).await;
+    type_into(browser, search, " emma").await;
     wait_for_text(browser, "no-books", "No book matches").await;
     browser.press("Show all books").await;
     wait_for_text(browser, "count", "2 books").await;
@@ -151,31 +161,23 @@ async fn check_duplicate_warnings(browser: &Browser) {
     .await;
     wait_for_text(browser, "count", "2 books").await;
 
-    browser
-        .act("//*[@id='new-book']//*[@name='anyway']", "click", json!({}))
-        .await;
+    click(browser, "//*[@id='new-book']//*[@name='anyway']").await;
     browser.press("Add the book").await;
     wait_for_text(browser, "count", "3 books").await;
 
     browser.press("Add a user").await;
     browser.fill("New user", &[("name", "ada")]).await;
     wait_for_text(browser, "new-user-problem", "There is already a user named").await;
-    browser
-        .act(
-            "//*[@id='new-user']//button[.='Cancel']",
-            "click",
-            json!({}),
-        )
-        .await;
+    click(browser, "//*[@id='new-user']//button[.='Cancel']").await;
 }
 
-/// The page never calls an unknown outcome a failure, names a service that is missing, and
-/// recovers.
+/// The page reports a lost response as an unknown outcome, not as a failure. It names a service
+/// that is unavailable, and recovers when the service is back.
 async fn check_failure_handling(library: &Library, browser: &Browser) {
-    browser.run(LOSE_RESPONSE).await;
+    browser.run(LOSE_RESPONSE_SCRIPT).await;
     press_book_button(browser, "Borrow Villette").await;
     wait_for_text(browser, "message", "may or may not have worked").await;
-    wait_for_text(browser, "own", "Villette").await;
+    wait_for_text(browser, OWN_LOANS_ID, "Villette").await;
 
     // Make the balancer route `/books` to a service that has no instances.
     let services: Documents<Value> = Documents::new(&library.store, "services/");
@@ -189,7 +191,7 @@ async fn check_failure_handling(library: &Library, browser: &Browser) {
         "The service for books is not available",
     )
     .await;
-    wait_for_text(browser, "own", "Villette").await;
+    wait_for_text(browser, OWN_LOANS_ID, "Villette").await;
 
     let changes = vec![services.remove("other")];
     library.store.change_if(vec![], changes).await.unwrap();
@@ -206,7 +208,7 @@ async fn people_can_borrow_books() {
     let library = Library::open(&["users", "books", "loans"], loan_days).await;
     let (width, has_scripts) = (1200, true);
     let browser = Browser::open(width, has_scripts).await;
-    browser.add_init_script(WRONG_CLOCK).await;
+    browser.add_init_script(WRONG_CLOCK_SCRIPT).await;
     browser.go(&library.url).await;
 
     check_first_loan(&browser).await;
