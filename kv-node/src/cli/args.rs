@@ -252,7 +252,8 @@ pub struct Args {
     /// Maximum size of a request; more than 32 MiB is never accepted
     #[arg(long, env = "QUORATE_MAX_REQUEST_BYTES", value_name = "BYTES", default_value = "1572864", value_parser = request_limits::parse_request_bytes)]
     pub max_request_bytes: u32,
-    // Before `max_txn_ops`, which takes the value out of the matches.
+    // `--max-txn-ops` before it is capped to `u16`. It must be declared before `max_txn_ops`,
+    // because clap removes the value from its matches when it fills that field.
     #[command(flatten)]
     pub(super) txn_ops: RawTxnOps,
     /// Maximum number of operations in a transaction
@@ -357,9 +358,11 @@ impl Args {
     pub fn log_filter(&self) -> String {
         let mut ignore_warning = drop::<String>;
         let filter = log_level::normalize(&self.log_level, LevelFilter::INFO, &mut ignore_warning);
-        if filter.split(',').any(|level| level == "info") && !filter.contains('=') {
+        let is_info = filter.split(',').any(|level| level == "info");
+        let has_module_levels = filter.contains('=');
+        if is_info && !has_module_levels {
             // openraft's `management` logs an error for each membership change that it rejects,
-            // also if a new leader only has to try again. The node gets the same errors, and
+            // even if a new leader only has to try again. The node gets the same errors, and
             // reports those that matter.
             format!("{filter},openraft=error,openraft::raft::api::management=off")
         } else {

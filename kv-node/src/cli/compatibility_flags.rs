@@ -31,17 +31,18 @@ impl CompatibilityFlags {
         Some(text.strip_prefix('v').unwrap_or(text))
     }
 
-    /// The newest formats that the node may use.
-    /// `copies` has the flags for the archive and for standby replication; its `upstream` is
-    /// `--standby-of`.
-    pub(super) fn formats(&self, copies: &CopyOptions) -> Result<Formats, ConfigError> {
+    /// The newest formats that the node may use. `copy_options` has the settings for the archive
+    /// and for standby replication.
+    pub(super) fn formats(&self, copy_options: &CopyOptions) -> Result<Formats, ConfigError> {
         let Some(release) = self.release() else {
             return Ok(Formats::NEWEST);
         };
 
         let formats =
             Formats::for_release(release).map_err(|reason| ConfigError::Invalid(FLAG, reason))?;
-        if copies.upstream.is_some() && formats.protocol < Feature::Standby.min_protocol() {
+        let is_standby = copy_options.upstream.is_some();
+        let supports_standby = formats.protocol >= Feature::Standby.min_protocol();
+        if is_standby && !supports_standby {
             let reason =
                 format!("release {release} cannot read the log of a cluster with --standby-of");
             return Err(ConfigError::Invalid(FLAG, reason));

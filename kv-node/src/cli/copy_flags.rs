@@ -11,7 +11,7 @@ use kv_client::{
     Client, Credentials,
     internals::{PasswordFile, read_password, set_password_file},
 };
-use kv_process::duration;
+use kv_process::duration::with_days as parse_duration_with_days;
 
 use super::ConfigError;
 use crate::node::change_stream::{CopyOptions, Upstream};
@@ -85,7 +85,7 @@ pub(crate) struct CopyFlags {
 
 fn parse_retention(text: &str) -> Result<Duration, &'static str> {
     let retention =
-        duration::with_days(text.trim()).filter(|retention| *retention >= RETENTION_MIN);
+        parse_duration_with_days(text.trim()).filter(|retention| *retention >= RETENTION_MIN);
     retention.ok_or("expected a duration of at least 10s, such as 36h or 7d")
 }
 
@@ -110,6 +110,8 @@ impl CopyFlags {
 
     /// Checks the flags and reads their files, without contacting the archive or another cluster.
     pub(crate) fn options(&self) -> Result<CopyOptions, ConfigError> {
+        // The value `none` turns archiving or encryption off for the cluster. An absent flag does
+        // not.
         let is_none_keyword = |value: &String| value.trim().eq_ignore_ascii_case("none");
         let stops_encrypting = matches!(&self.encrypt_to[..], [only] if is_none_keyword(only));
         let keys: &[String] = if stops_encrypting {
@@ -141,7 +143,7 @@ impl CopyFlags {
             archive: archive.map(|archive| archive.encrypting(recipients.clone())),
             retention: self.archive_retention,
             recipients,
-            upstream: self.upstream()?,
+            upstream: self.standby_upstream()?,
             stops_archiving,
             stops_encrypting,
             ..CopyOptions::default()
@@ -153,7 +155,8 @@ impl CopyFlags {
     fn standby_credentials(&self) -> Result<Option<Credentials>, ConfigError> {
         let user = self.standby_user.as_deref().filter(|user| !user.is_empty());
         let Some(file) = &self.standby_password_file else {
-            return Ok(user.map(|user| Credentials::new(user, None)));
+            let separate_password = None;
+            return Ok(user.map(|user| Credentials::new(user, separate_password)));
         };
 
         let reason = match (user, read_password(file)) {
@@ -168,7 +171,7 @@ impl CopyFlags {
     }
 
     /// The cluster or the archive that `--standby-of` names.
-    fn upstream(&self) -> Result<Option<Upstream>, ConfigError> {
+    fn standby_upstream(&self) -> Result<Option<Upstream>, ConfigError> {
         let urls: Vec<&str> = self
             .standby_of
             .iter()

@@ -31,7 +31,7 @@ pub enum ConfigError {
     /// A flag, and why its value cannot be used.
     #[error("{0}: {1}")]
     Invalid(&'static str, String),
-    /// The election timeout, followed by the heartbeat interval, in milliseconds.
+    /// The election timeout is too short. Holds it and the heartbeat interval, in milliseconds.
     #[error(
         "--election-timeout {0} is too short for --heartbeat-interval {1}: make it at least {ELECTION_HEARTBEATS_MIN} times as long"
     )]
@@ -42,7 +42,8 @@ pub enum ConfigError {
     /// A URL is malformed.
     #[error(transparent)]
     Url(#[from] UrlError),
-    /// Other machines could inject faults.
+    /// `--demo` is combined with a peer URL that other machines can reach, which would let them
+    /// inject faults.
     #[error(
         "--demo lets other processes inject faults: it requires --listen-peer-urls http://127.0.0.1:PORT"
     )]
@@ -52,12 +53,12 @@ pub enum ConfigError {
         "members cannot use Unix sockets: use http:// or https:// in --listen-peer-urls and --initial-advertise-peer-urls"
     )]
     PeerSocket,
-    /// The members are specified in more than one way.
+    /// The initial members are specified both by `--discovery-srv` and by another flag.
     #[error(
         "--discovery-srv cannot be combined with --join or --initial-cluster: each of them specifies the members"
     )]
     MembersTwice,
-    /// An entry of the static list is malformed.
+    /// An entry of `--initial-cluster` is malformed.
     #[error("--initial-cluster: {0:?} is not NAME=URL")]
     InitialCluster(String),
     /// The TLS flags do not fit together.
@@ -66,29 +67,31 @@ pub enum ConfigError {
     /// An allowed origin is malformed.
     #[error(transparent)]
     Origin(#[from] OriginError),
-    /// The kind of tokens is invalid.
+    /// The value of `--auth-token` is invalid.
     #[error("--auth-token")]
     Token(#[from] TokenOptionsError),
     /// The default data directory cannot be used.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// There are several default data directories, under other names than the current one.
+    /// Neither `--data-dir` nor `--name` is given, and the node could have created either of these
+    /// directories under an earlier host name.
     #[error("both {} and {} may contain the data of this node: choose one with --data-dir", .0.display(), .1.display())]
     WhichDataDir(PathBuf, PathBuf),
-    /// The data directory is new, followed by one with data whose name differs only by stray
-    /// characters.
+    /// The data directory is new, but one with almost the same name has data, which suggests a
+    /// typo. Holds the new directory and the existing one.
     #[error(
         "the data directory {0:?} is new, but {1:?}, whose name differs only by spaces, line ends, punctuation or a comment, contains files: \
          correct --data-dir, or move that directory aside"
     )]
     DataElsewhere(PathBuf, PathBuf),
-    /// A value is ambiguous.
+    /// The value of a setting is ambiguous.
     #[error(transparent)]
     Value(#[from] kv_process::settings::ValueError),
-    /// The member that `snapshot restore` has created cannot be used.
+    /// The file in which `snapshot restore` has recorded the restored member cannot be used.
     #[error("{}: move the data directory aside, and restore the backup again", .0.display())]
     Restored(PathBuf, #[source] std::io::Error),
-    /// The data directory was restored for another member: its name, followed by the one given.
+    /// The data directory was restored for another member. Holds that member's name and the value
+    /// of `--name`.
     #[error(
         "the data directory was restored for member {0:?}, but --name says {1:?}: use this node's own data directory (--data-dir)"
     )]

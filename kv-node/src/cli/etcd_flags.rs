@@ -57,34 +57,41 @@ const fn switch(
     }
 }
 
+// Values for `EtcdFlag::supported_values`.
+const NO_SUPPORTED_VALUES: &[&str] = &[];
+const EMPTY: &[&str] = &[""];
 const OFF: &[&str] = &["false"];
 const ON: &[&str] = &["true"];
-const STORAGE_ENGINE: Unsupported = Unsupported::NoEffect("the store has no such setting");
-const KEEPALIVE: Unsupported = Unsupported::NoEffect("idle connections are probed after 30 s");
-const DISCOVERY: Unsupported =
+
+// Values for `EtcdFlag::on_other_value`.
+const IGNORED_STORAGE_OPTION: Unsupported = Unsupported::NoEffect("the store has no such setting");
+const IGNORED_KEEPALIVE: Unsupported =
+    Unsupported::NoEffect("idle connections are probed after 30 s");
+const REFUSED_DISCOVERY: Unsupported =
     Unsupported::Refused("use --join NAME and --bootstrap-expect N instead");
-const V2_REJECTED: Unsupported = Unsupported::Refused("there is no v2 API");
-const V2_API: Unsupported =
+const REFUSED_V2_API: Unsupported = Unsupported::Refused("there is no v2 API");
+const IGNORED_V2_API: Unsupported =
     Unsupported::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3");
-const V2_PROXY: Unsupported = Unsupported::NoEffect("there is no v2 proxy");
-const TRACING: Unsupported = Unsupported::NoEffect(
+const IGNORED_V2_PROXY: Unsupported = Unsupported::NoEffect("there is no v2 proxy");
+const IGNORED_TRACING: Unsupported = Unsupported::NoEffect(
     "to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the URL of the collector",
 );
-const DURATION_WARNINGS: Unsupported = Unsupported::NoEffect("/metrics shows durations");
-const HASH_CHECKS: Unsupported =
+const IGNORED_DURATION_WARNING: Unsupported = Unsupported::NoEffect("/metrics shows durations");
+const IGNORED_HASH_CHECK: Unsupported =
     Unsupported::NoEffect("--corrupt-check-time compares the data of all members");
-const PEER_CONNECTIONS: Unsupported =
+const IGNORED_PEER_TIMEOUT: Unsupported =
     Unsupported::NoEffect("members notice broken connections by their heartbeats");
-const CLIENT_FILES: Unsupported =
+const IGNORED_CLIENT_CERT: Unsupported =
     Unsupported::NoEffect("the JSON gateway needs no certificate, because it makes no connections");
-const LEASE_CHECKPOINTS: Unsupported = Unsupported::NoEffect(
+const IGNORED_LEASE_CHECKPOINT: Unsupported = Unsupported::NoEffect(
     "a new leader restarts all leases with their full TTL, so a lease does not expire while leaders change more often than that",
 );
-const SAN_VERIFICATION: Unsupported = Unsupported::NoEffect(
+const IGNORED_SAN_VERIFICATION: Unsupported = Unsupported::NoEffect(
     "a member's certificate is accepted from any address; --peer-cert-allowed-hostname restricts the certificates",
 );
-const DISCOVERY_OPTION: Unsupported = Unsupported::NoEffect("there is no discovery service");
-const CATCHUP_ENTRIES: Unsupported =
+const IGNORED_DISCOVERY_OPTION: Unsupported =
+    Unsupported::NoEffect("there is no discovery service");
+const IGNORED_CATCHUP_ENTRIES: Unsupported =
     Unsupported::NoEffect("the log keeps what a slow member needs, if there is space");
 
 /// All flags of etcd 3.5 and 3.6 that are not in [`crate::cli::Args`].
@@ -96,22 +103,46 @@ const FLAGS: &[EtcdFlag] = &[
     ),
     flag(
         "max-snapshots",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect("snapshots are not files"),
     ),
     flag(
         "max-wals",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect(
             "the log is limited by --snapshot-count and by the size of the store",
         ),
     ),
-    flag("backend-bbolt-freelist-type", &[], STORAGE_ENGINE),
-    flag("backend-batch-interval", &[], STORAGE_ENGINE),
-    flag("backend-batch-limit", &[], STORAGE_ENGINE),
-    flag("grpc-keepalive-min-time", &[], KEEPALIVE),
-    flag("grpc-keepalive-interval", &[], KEEPALIVE),
-    flag("grpc-keepalive-timeout", &[], KEEPALIVE),
+    flag(
+        "backend-bbolt-freelist-type",
+        NO_SUPPORTED_VALUES,
+        IGNORED_STORAGE_OPTION,
+    ),
+    flag(
+        "backend-batch-interval",
+        NO_SUPPORTED_VALUES,
+        IGNORED_STORAGE_OPTION,
+    ),
+    flag(
+        "backend-batch-limit",
+        NO_SUPPORTED_VALUES,
+        IGNORED_STORAGE_OPTION,
+    ),
+    flag(
+        "grpc-keepalive-min-time",
+        NO_SUPPORTED_VALUES,
+        IGNORED_KEEPALIVE,
+    ),
+    flag(
+        "grpc-keepalive-interval",
+        NO_SUPPORTED_VALUES,
+        IGNORED_KEEPALIVE,
+    ),
+    flag(
+        "grpc-keepalive-timeout",
+        NO_SUPPORTED_VALUES,
+        IGNORED_KEEPALIVE,
+    ),
     switch(
         "socket-reuse-port",
         OFF,
@@ -122,9 +153,9 @@ const FLAGS: &[EtcdFlag] = &[
         ON,
         Unsupported::NoEffect("this is always enabled"),
     ),
-    flag("discovery", &[""], DISCOVERY),
-    flag("discovery-fallback", &["proxy", "exit"], DISCOVERY),
-    flag("discovery-proxy", &[""], DISCOVERY_OPTION),
+    flag("discovery", EMPTY, REFUSED_DISCOVERY),
+    flag("discovery-fallback", &["proxy", "exit"], REFUSED_DISCOVERY),
+    flag("discovery-proxy", EMPTY, IGNORED_DISCOVERY_OPTION),
     switch(
         "strict-reconfig-check",
         ON,
@@ -138,10 +169,10 @@ const FLAGS: &[EtcdFlag] = &[
         Unsupported::NoEffect("elections always begin with a pre-vote"),
     ),
     // Many set-ups enable it without using it.
-    switch("enable-v2", OFF, V2_API),
+    switch("enable-v2", OFF, IGNORED_V2_API),
     flag(
         "v2-deprecation",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect("there is no v2 store"),
     ),
     switch(
@@ -149,114 +180,186 @@ const FLAGS: &[EtcdFlag] = &[
         OFF,
         Unsupported::NoEffect("there is no profiling endpoint"),
     ),
-    switch("experimental-enable-distributed-tracing", OFF, TRACING),
-    flag("experimental-distributed-tracing-address", &[], TRACING),
+    switch(
+        "experimental-enable-distributed-tracing",
+        OFF,
+        IGNORED_TRACING,
+    ),
+    flag(
+        "experimental-distributed-tracing-address",
+        NO_SUPPORTED_VALUES,
+        IGNORED_TRACING,
+    ),
     flag(
         "experimental-distributed-tracing-service-name",
-        &[],
-        TRACING,
+        NO_SUPPORTED_VALUES,
+        IGNORED_TRACING,
     ),
-    flag("experimental-distributed-tracing-instance-id", &[], TRACING),
-    flag("proxy", &["off"], V2_REJECTED),
-    flag("proxy-failure-wait", &[], V2_PROXY),
-    flag("proxy-refresh-interval", &[], V2_PROXY),
-    flag("proxy-dial-timeout", &[], V2_PROXY),
-    flag("proxy-write-timeout", &[], V2_PROXY),
-    flag("proxy-read-timeout", &[], V2_PROXY),
-    flag("experimental-enable-v2v3", &[""], V2_API),
+    flag(
+        "experimental-distributed-tracing-instance-id",
+        NO_SUPPORTED_VALUES,
+        IGNORED_TRACING,
+    ),
+    flag("proxy", &["off"], REFUSED_V2_API),
+    flag("proxy-failure-wait", NO_SUPPORTED_VALUES, IGNORED_V2_PROXY),
+    flag(
+        "proxy-refresh-interval",
+        NO_SUPPORTED_VALUES,
+        IGNORED_V2_PROXY,
+    ),
+    flag("proxy-dial-timeout", NO_SUPPORTED_VALUES, IGNORED_V2_PROXY),
+    flag("proxy-write-timeout", NO_SUPPORTED_VALUES, IGNORED_V2_PROXY),
+    flag("proxy-read-timeout", NO_SUPPORTED_VALUES, IGNORED_V2_PROXY),
+    flag("experimental-enable-v2v3", EMPTY, IGNORED_V2_API),
     switch(
         "experimental-enable-lease-checkpoint",
         OFF,
-        LEASE_CHECKPOINTS,
+        IGNORED_LEASE_CHECKPOINT,
     ),
-    flag("experimental-compaction-batch-limit", &[], STORAGE_ENGINE),
+    flag(
+        "experimental-compaction-batch-limit",
+        NO_SUPPORTED_VALUES,
+        IGNORED_STORAGE_OPTION,
+    ),
     switch(
         "experimental-peer-skip-client-san-verification",
         ON,
-        SAN_VERIFICATION,
+        IGNORED_SAN_VERIFICATION,
     ),
     flag(
         "experimental-warning-apply-duration",
-        &[],
-        DURATION_WARNINGS,
+        NO_SUPPORTED_VALUES,
+        IGNORED_DURATION_WARNING,
     ),
     flag(
         "experimental-warning-unary-request-duration",
-        &[],
-        DURATION_WARNINGS,
+        NO_SUPPORTED_VALUES,
+        IGNORED_DURATION_WARNING,
     ),
-    flag("warning-apply-duration", &[], DURATION_WARNINGS),
-    flag("warning-unary-request-duration", &[], DURATION_WARNINGS),
-    switch("experimental-compact-hash-check-enabled", OFF, HASH_CHECKS),
-    flag("experimental-compact-hash-check-time", &[], HASH_CHECKS),
-    switch("compact-hash-check-enabled", OFF, HASH_CHECKS),
-    flag("compact-hash-check-time", &[], HASH_CHECKS),
+    flag(
+        "warning-apply-duration",
+        NO_SUPPORTED_VALUES,
+        IGNORED_DURATION_WARNING,
+    ),
+    flag(
+        "warning-unary-request-duration",
+        NO_SUPPORTED_VALUES,
+        IGNORED_DURATION_WARNING,
+    ),
+    switch(
+        "experimental-compact-hash-check-enabled",
+        OFF,
+        IGNORED_HASH_CHECK,
+    ),
+    flag(
+        "experimental-compact-hash-check-time",
+        NO_SUPPORTED_VALUES,
+        IGNORED_HASH_CHECK,
+    ),
+    switch("compact-hash-check-enabled", OFF, IGNORED_HASH_CHECK),
+    flag(
+        "compact-hash-check-time",
+        NO_SUPPORTED_VALUES,
+        IGNORED_HASH_CHECK,
+    ),
     flag(
         "experimental-snapshot-catchup-entries",
-        &[],
-        CATCHUP_ENTRIES,
+        NO_SUPPORTED_VALUES,
+        IGNORED_CATCHUP_ENTRIES,
     ),
-    flag("snapshot-catchup-entries", &[], CATCHUP_ENTRIES),
-    flag("compaction-batch-limit", &[], STORAGE_ENGINE),
-    flag("compaction-sleep-interval", &[], STORAGE_ENGINE),
+    flag(
+        "snapshot-catchup-entries",
+        NO_SUPPORTED_VALUES,
+        IGNORED_CATCHUP_ENTRIES,
+    ),
+    flag(
+        "compaction-batch-limit",
+        NO_SUPPORTED_VALUES,
+        IGNORED_STORAGE_OPTION,
+    ),
+    flag(
+        "compaction-sleep-interval",
+        NO_SUPPORTED_VALUES,
+        IGNORED_STORAGE_OPTION,
+    ),
     flag(
         "experimental-compaction-sleep-interval",
-        &[],
-        STORAGE_ENGINE,
+        NO_SUPPORTED_VALUES,
+        IGNORED_STORAGE_OPTION,
     ),
-    switch("experimental-memory-mlock", OFF, STORAGE_ENGINE),
-    switch("memory-mlock", OFF, STORAGE_ENGINE),
-    switch("enable-distributed-tracing", OFF, TRACING),
-    flag("distributed-tracing-address", &[], TRACING),
-    flag("distributed-tracing-service-name", &[], TRACING),
-    flag("distributed-tracing-instance-id", &[], TRACING),
-    flag("distributed-tracing-sampling-rate", &[], TRACING),
+    switch("experimental-memory-mlock", OFF, IGNORED_STORAGE_OPTION),
+    switch("memory-mlock", OFF, IGNORED_STORAGE_OPTION),
+    switch("enable-distributed-tracing", OFF, IGNORED_TRACING),
+    flag(
+        "distributed-tracing-address",
+        NO_SUPPORTED_VALUES,
+        IGNORED_TRACING,
+    ),
+    flag(
+        "distributed-tracing-service-name",
+        NO_SUPPORTED_VALUES,
+        IGNORED_TRACING,
+    ),
+    flag(
+        "distributed-tracing-instance-id",
+        NO_SUPPORTED_VALUES,
+        IGNORED_TRACING,
+    ),
+    flag(
+        "distributed-tracing-sampling-rate",
+        NO_SUPPORTED_VALUES,
+        IGNORED_TRACING,
+    ),
     flag(
         "experimental-distributed-tracing-sampling-rate",
-        &[],
-        TRACING,
+        NO_SUPPORTED_VALUES,
+        IGNORED_TRACING,
     ),
     flag(
         "feature-gates",
-        &[""],
+        EMPTY,
         Unsupported::NoEffect(
             "use --initial-corrupt-check and --corrupt-check-time for checks of the data; there are no lease checkpoints, so a new leader restarts all leases with their full TTL",
         ),
     ),
     flag(
         "max-concurrent-streams",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect("clients share the available streams"),
     ),
     flag(
         "downgrade-check-time",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect("the Downgrade call is always rejected"),
     ),
     flag(
         "bootstrap-defrag-threshold-megabytes",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect("disk space is freed while the node runs"),
     ),
     flag(
         "experimental-wait-cluster-ready-timeout",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect("calls are rejected until the node is ready"),
     ),
     switch(
         "experimental-enable-lease-checkpoint-persist",
         OFF,
-        LEASE_CHECKPOINTS,
+        IGNORED_LEASE_CHECKPOINT,
     ),
     switch(
         "experimental-stop-grpc-service-on-defrag",
         OFF,
         Unsupported::NoEffect("a defragmentation does not block other requests"),
     ),
-    switch("peer-skip-client-san-verification", ON, SAN_VERIFICATION),
+    switch(
+        "peer-skip-client-san-verification",
+        ON,
+        IGNORED_SAN_VERIFICATION,
+    ),
     flag(
         "experimental-downgrade-check-time",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect("the Downgrade call is always rejected"),
     ),
     switch(
@@ -271,31 +374,59 @@ const FLAGS: &[EtcdFlag] = &[
         OFF,
         Unsupported::NoEffect("a warning that repeats more than 20 times a minute is only counted"),
     ),
-    flag("raft-read-timeout", &[], PEER_CONNECTIONS),
-    flag("raft-write-timeout", &[], PEER_CONNECTIONS),
-    flag("client-cert-file", &[""], CLIENT_FILES),
-    flag("client-key-file", &[""], CLIENT_FILES),
-    flag("discovery-dial-timeout", &[], DISCOVERY_OPTION),
-    flag("discovery-request-timeout", &[], DISCOVERY_OPTION),
-    flag("discovery-keepalive-time", &[], DISCOVERY_OPTION),
-    flag("discovery-keepalive-timeout", &[], DISCOVERY_OPTION),
-    switch("discovery-insecure-transport", ON, DISCOVERY_OPTION),
-    switch("discovery-insecure-skip-tls-verify", OFF, DISCOVERY_OPTION),
-    flag("discovery-cert", &[""], DISCOVERY_OPTION),
-    flag("discovery-key", &[""], DISCOVERY_OPTION),
-    flag("discovery-cacert", &[""], DISCOVERY_OPTION),
-    flag("discovery-user", &[""], DISCOVERY_OPTION),
-    flag("discovery-password", &[""], DISCOVERY_OPTION),
-    flag("discovery-token", &[""], DISCOVERY),
-    flag("discovery-endpoints", &[""], DISCOVERY),
+    flag(
+        "raft-read-timeout",
+        NO_SUPPORTED_VALUES,
+        IGNORED_PEER_TIMEOUT,
+    ),
+    flag(
+        "raft-write-timeout",
+        NO_SUPPORTED_VALUES,
+        IGNORED_PEER_TIMEOUT,
+    ),
+    flag("client-cert-file", EMPTY, IGNORED_CLIENT_CERT),
+    flag("client-key-file", EMPTY, IGNORED_CLIENT_CERT),
+    flag(
+        "discovery-dial-timeout",
+        NO_SUPPORTED_VALUES,
+        IGNORED_DISCOVERY_OPTION,
+    ),
+    flag(
+        "discovery-request-timeout",
+        NO_SUPPORTED_VALUES,
+        IGNORED_DISCOVERY_OPTION,
+    ),
+    flag(
+        "discovery-keepalive-time",
+        NO_SUPPORTED_VALUES,
+        IGNORED_DISCOVERY_OPTION,
+    ),
+    flag(
+        "discovery-keepalive-timeout",
+        NO_SUPPORTED_VALUES,
+        IGNORED_DISCOVERY_OPTION,
+    ),
+    switch("discovery-insecure-transport", ON, IGNORED_DISCOVERY_OPTION),
+    switch(
+        "discovery-insecure-skip-tls-verify",
+        OFF,
+        IGNORED_DISCOVERY_OPTION,
+    ),
+    flag("discovery-cert", EMPTY, IGNORED_DISCOVERY_OPTION),
+    flag("discovery-key", EMPTY, IGNORED_DISCOVERY_OPTION),
+    flag("discovery-cacert", EMPTY, IGNORED_DISCOVERY_OPTION),
+    flag("discovery-user", EMPTY, IGNORED_DISCOVERY_OPTION),
+    flag("discovery-password", EMPTY, IGNORED_DISCOVERY_OPTION),
+    flag("discovery-token", EMPTY, REFUSED_DISCOVERY),
+    flag("discovery-endpoints", EMPTY, REFUSED_DISCOVERY),
     switch(
         "experimental-txn-mode-write-with-shared-buffer",
         ON,
-        STORAGE_ENGINE,
+        IGNORED_STORAGE_OPTION,
     ),
     flag(
         "experimental-bootstrap-defrag-threshold-megabytes",
-        &[],
+        NO_SUPPORTED_VALUES,
         Unsupported::NoEffect("disk space is freed while the node runs"),
     ),
     switch(
@@ -322,7 +453,7 @@ pub(super) fn is_ignored(name: &str) -> bool {
 pub(crate) struct EtcdFlags(Vec<(&'static str, String)>);
 
 impl EtcdFlags {
-    /// Logs a warning that names each flag without effect.
+    /// Checks the given flags, and logs a warning that names each flag without effect.
     ///
     /// # Errors
     /// When a flag is not supported; the message names it and says why.
@@ -341,7 +472,7 @@ impl EtcdFlags {
                     warnings.push(format!("--{name} has no effect: {why}"))
                 }
                 Unsupported::Refused(why) => {
-                    // Whoever knows the token or the URL of a discovery can join the cluster.
+                    // A discovery token or URL is enough to join the cluster, so do not print it.
                     let is_secret = name.starts_with("discovery");
                     let value = if is_secret { "…" } else { value }.to_owned();
                     return Err(ConfigError::Unsupported { name, value, why });

@@ -35,7 +35,7 @@ const WAITING_FOR_MEMORY: &str = "quorate_requests_waiting_for_memory";
 pub(super) struct Metrics {
     recorder: Arc<PrometheusRecorder>,
     alarms: AlarmGauges,
-    defragmentations: Gauge,
+    running_defragmentations: Gauge,
     methods: GrpcMetrics,
     /// Responses of the REST API by status class, from 2xx to 5xx.
     rest_responses: [Counter; 4],
@@ -54,7 +54,7 @@ impl Metrics {
     /// Registers all metrics with the value zero.
     pub(super) fn new(node: &Node, profile: EtcdProfile) -> Metrics {
         // Histograms are metrics of the process, which merges their samples regularly.
-        let durations: Vec<_> = Method::ALL
+        let call_histograms: Vec<_> = Method::ALL
             .iter()
             .copied()
             .map(process_metrics::call_histogram)
@@ -80,8 +80,8 @@ impl Metrics {
             Metrics {
                 recorder: recorder.clone(),
                 alarms: AlarmGauges::default(),
-                defragmentations: gauge!("etcd_disk_defrag_inflight"),
-                methods: GrpcMetrics::new(|method| durations[method as usize].clone()),
+                running_defragmentations: gauge!("etcd_disk_defrag_inflight"),
+                methods: GrpcMetrics::new(|method| call_histograms[method as usize].clone()),
                 rest_responses: ["2xx", "3xx", "4xx", "5xx"]
                     .map(|class| counter!("quorate_rest_requests_total", "code" => class)),
                 gauges: NodeGauges::new(),
@@ -100,14 +100,15 @@ impl Metrics {
 
     /// Counts a response of the REST API.
     pub(super) fn count_rest_response(&self, status: http::StatusCode) {
-        let class = usize::from(status.as_u16() / 100);
-        self.rest_responses[class.clamp(2, 5) - 2].increment(1);
+        // The counters begin with the class 2xx. A 1xx status is counted there too.
+        let status_class = usize::from(status.as_u16() / 100).clamp(2, 5);
+        self.rest_responses[status_class - 2].increment(1);
     }
 
     /// Counts a defragmentation until the result is dropped.
     pub(super) fn start_defragmentation(&self) -> InFlightGuard<'_> {
-        self.defragmentations.increment(1);
-        InFlightGuard(&self.defragmentations)
+        self.running_defragmentations.increment(1);
+        InFlightGuard(&self.running_defragmentations)
     }
 
     /// Renders the page.
@@ -121,7 +122,7 @@ impl Metrics {
     }
 }
 
-/// Work that a gauge counts.
+/// Decrements a gauge of work in progress when it is dropped.
 pub(super) struct InFlightGuard<'a>(&'a Gauge);
 
 impl Drop for InFlightGuard<'_> {

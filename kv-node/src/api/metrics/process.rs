@@ -15,10 +15,10 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub(super) struct ProcessGauges {
     resident_memory: Gauge,
     virtual_memory: Gauge,
-    /// With the names of Prometheus and of etcd.
+    /// Both file descriptor metrics are exported twice: under Prometheus's name and under etcd's.
     open_fds: [Gauge; 2],
     max_fds: [Gauge; 2],
-    cpu: Gauge,
+    cpu_seconds: Gauge,
 }
 
 impl ProcessGauges {
@@ -28,7 +28,7 @@ impl ProcessGauges {
             virtual_memory: gauge!("process_virtual_memory_bytes"),
             open_fds: [gauge!("process_open_fds"), gauge!("os_fd_used")],
             max_fds: [gauge!("process_max_fds"), gauge!("os_fd_limit")],
-            cpu: gauge!("process_cpu_seconds_total"),
+            cpu_seconds: gauge!("process_cpu_seconds_total"),
         }
     }
 
@@ -51,7 +51,7 @@ impl ProcessGauges {
                 .for_each(|gauge| set_if_known(gauge, max));
         }
         if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
-            set_if_known(&self.cpu, cpu_seconds(&stat));
+            set_if_known(&self.cpu_seconds, cpu_seconds(&stat));
         }
 
         // Do not count the file descriptor that is opened to read the directory.

@@ -12,9 +12,9 @@ pub(in crate::api) struct WatchGauges {
     streams: Gauge,
     watches: Gauge,
     slow_watches: Gauge,
-    waiting_bytes: Gauge,
+    queued_event_bytes: Gauge,
     events: Counter,
-    fell_behind: Counter,
+    times_fell_behind: Counter,
 }
 
 impl WatchGauges {
@@ -48,9 +48,9 @@ impl WatchGauges {
             streams: gauge!("etcd_debugging_mvcc_watch_stream_total"),
             watches: gauge!("etcd_debugging_mvcc_watcher_total"),
             slow_watches: gauge!("etcd_debugging_mvcc_slow_watcher_total"),
-            waiting_bytes: gauge!("quorate_watch_waiting_bytes"),
+            queued_event_bytes: gauge!("quorate_watch_waiting_bytes"),
             events: counter!("etcd_debugging_mvcc_events_total"),
-            fell_behind: counter!("quorate_watch_fell_behind_total"),
+            times_fell_behind: counter!("quorate_watch_fell_behind_total"),
         }
     }
 
@@ -58,8 +58,8 @@ impl WatchGauges {
         self.streams.set(stats.feeds as f64);
         self.watches.set(stats.watches as f64);
         self.slow_watches.set(stats.behind as f64);
-        self.waiting_bytes.set(stats.waiting_bytes as f64);
+        self.queued_event_bytes.set(stats.waiting_bytes as f64);
         self.events.absolute(stats.events);
-        self.fell_behind.absolute(stats.fell_behind);
+        self.times_fell_behind.absolute(stats.fell_behind);
     }
 }

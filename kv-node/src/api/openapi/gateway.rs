@@ -8,8 +8,9 @@ use kv_proto::Method;
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Value, json};
 
-/// Adds all methods that have a path. `notes` is `gateway.yaml`: what the descriptors do not say.
-pub(super) fn add_paths(document: &mut Value, notes: &Value) {
+/// Adds all methods that have a path. `annotations` is the parsed `gateway.yaml`, with the
+/// descriptions, examples and access rules that the descriptors lack.
+pub(super) fn add_paths(document: &mut Value, annotations: &Value) {
     let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET);
     let pool = pool.expect("the generated descriptors are valid");
 
@@ -23,7 +24,8 @@ pub(super) fn add_paths(document: &mut Value, notes: &Value) {
         let descriptor = descriptor.expect("every method has a descriptor");
 
         for (index, path) in method.gateway_paths().iter().enumerate() {
-            let mut operation = build_operation(&descriptor, &notes["methods"][method.name()]);
+            let mut operation =
+                build_operation(&descriptor, &annotations["methods"][method.name()]);
             // A method's further paths are older aliases. Each needs a unique operation ID.
             if index > 0 {
                 let primary_path = method.gateway_paths()[0];
@@ -37,14 +39,14 @@ pub(super) fn add_paths(document: &mut Value, notes: &Value) {
                 add_schema(
                     &mut document["components"]["schemas"],
                     &message,
-                    &notes["fields"],
+                    &annotations["fields"],
                 );
             }
         }
     }
 }
 
-fn build_operation(method: &MethodDescriptor, note: &Value) -> Value {
+fn build_operation(method: &MethodDescriptor, annotation: &Value) -> Value {
     let (description, schema) = if method.is_server_streaming() {
         (
             "A stream with one such object in each line. An error ends it.",
@@ -57,7 +59,10 @@ fn build_operation(method: &MethodDescriptor, note: &Value) -> Value {
         ("The response.", schema_ref(&method.output()))
     };
 
-    let example = note.get("example").cloned().unwrap_or_else(|| json!({}));
+    let example = annotation
+        .get("example")
+        .cloned()
+        .unwrap_or_else(|| json!({}));
     let mut operation = json!({
         "operationId": method.name(),
         "tags": [format!("etcd {}", method.parent_service().name())],
@@ -71,7 +76,7 @@ fn build_operation(method: &MethodDescriptor, note: &Value) -> Value {
     });
 
     for field in ["summary", "description", "x-access", "security"] {
-        if let Some(value) = note.get(field) {
+        if let Some(value) = annotation.get(field) {
             operation[field] = value.clone();
         }
     }
@@ -82,9 +87,9 @@ fn schema_ref(message: &MessageDescriptor) -> Value {
     json!({"$ref": format!("#/components/schemas/{}", message.full_name())})
 }
 
-/// Adds the schema of a message, and those of all messages in it. `notes` has the descriptions of
-/// fields, under `Message.field` or, for all messages, under `field`.
-fn add_schema(schemas: &mut Value, message: &MessageDescriptor, notes: &Value) {
+/// Adds the schema of a message, and those of all messages in it. `field_descriptions` is keyed
+/// by `Message.field` or, for a field of that name in any message, by `field`.
+fn add_schema(schemas: &mut Value, message: &MessageDescriptor, field_descriptions: &Value) {
     let name = message.full_name();
     // This also ends the recursion, because a transaction can contain transactions.
     if schemas.get(name).is_some() {
@@ -103,14 +108,17 @@ fn add_schema(schemas: &mut Value, message: &MessageDescriptor, notes: &Value) {
 
     for field in message.fields() {
         let mut schema = field_schema(&field);
-        let specific_note = notes.get(format!("{}.{}", message.name(), field.name()));
-        if let Some(note) = specific_note.or_else(|| notes.get(field.name())) {
-            schema["description"] = note.clone();
+        let qualified_name = format!("{}.{}", message.name(), field.name());
+        let description = field_descriptions
+            .get(qualified_name)
+            .or_else(|| field_descriptions.get(field.name()));
+        if let Some(description) = description {
+            schema["description"] = description.clone();
         }
         schemas[name]["properties"][field.name()] = schema;
 
         if let Kind::Message(inner) = field.kind() {
-            add_schema(schemas, &inner, notes);
+            add_schema(schemas, &inner, field_descriptions);
         }
     }
 }

@@ -12,10 +12,11 @@ use crate::{
     telemetry::audit::{AuditKeys, AuditOperation, AuditRecord},
 };
 
-/// A line lists this many operations of a transaction: all, with the default of `--max-txn-ops`.
-const OPERATIONS_MAX: usize = 128;
+/// How many operations of a transaction an audit record lists. This is the default of
+/// `--max-txn-ops`.
+const LISTED_OPERATIONS_MAX: usize = 128;
 
-/// Who has sent a request to a node.
+/// The sender of a request, and the node that records it.
 pub(in crate::api) struct AuditContext<'a> {
     pub(in crate::api) node: &'a Node,
     /// The name of the user, if its credentials have been verified.
@@ -26,9 +27,11 @@ pub(in crate::api) struct AuditContext<'a> {
 /// The operation for which the node generated a transaction on behalf of a client.
 #[derive(Clone, Copy)]
 pub(in crate::api) struct TxnPurpose<'a> {
+    /// The action in the audit log, which replaces `txn`.
     pub(in crate::api) action: &'static str,
     pub(in crate::api) detail: &'a str,
-    /// The suffix that is appended to the author's address in the history.
+    /// Appended to the client's address in the key history, to mark the write as an undo, a revert
+    /// or an import. Empty for other purposes.
     pub(in crate::api) address_suffix: &'a str,
 }
 
@@ -41,7 +44,8 @@ pub(in crate::api) fn user_name(caller: &Caller) -> Option<&str> {
 }
 
 impl<'a> AuditContext<'a> {
-    /// Counts a request for its client, but only while somebody views the status of the cluster.
+    /// Counts a request for its client. The counts are only enabled while an operator views the
+    /// status of the cluster.
     fn count_request(&self, key: Option<&[u8]>, is_write: bool) {
         let instruments = self.node.instruments();
         if instruments.is_enabled() {
@@ -93,6 +97,7 @@ impl<'a> AuditContext<'a> {
         keys: KeyRange<'_>,
         error: Option<&ApiError>,
     ) {
+        // In etcd's encoding, an empty `range_end` means one key, and a zero byte means no end.
         let (key, range_end) = match keys {
             KeyRange::One(key) => (key, &[][..]),
             KeyRange::From(key) => (key, &[0][..]),
@@ -114,11 +119,12 @@ impl<'a> AuditContext<'a> {
         let is_write = false;
         self.count_request(first_key(txn), is_write);
         if self.should_log_read(error) {
-            self.log("txn", error, |line| list_operations(txn, None, line));
+            let response = None;
+            self.log("txn", error, |line| list_operations(txn, response, line));
         }
     }
 
-    /// Notes the keys whose values a report shows.
+    /// Records a read of the keys whose values the report of an undo, revert or import shows.
     pub(in crate::api) fn record_shown_keys<'k>(
         &self,
         action: &str,
@@ -127,8 +133,9 @@ impl<'a> AuditContext<'a> {
     ) {
         let is_write = false;
         self.count_request(None, is_write);
-        if self.should_log_read(None) {
-            self.log(action, None, |line| {
+        let error = None;
+        if self.should_log_read(error) {
+            self.log(action, error, |line| {
                 line.detail = Some(detail.to_owned());
                 line.operations.extend(keys.map(|key| AuditOperation {
                     action: "get",
@@ -145,7 +152,7 @@ impl<'a> AuditContext<'a> {
             .is_some_and(|audit| audit.should_log_reads() || is_denied)
     }
 
-    /// Notes a write that is about to be proposed.
+    /// Counts a write that is about to be proposed. The result logs it once its outcome is known.
     pub(in crate::api) fn begin_write(
         self,
         purpose: Option<TxnPurpose<'a>>,
@@ -181,8 +188,9 @@ struct UnloggedWrite<'a> {
 }
 
 impl PendingWrite<'_> {
+    /// Logs the write with its result, which is the revision and the response, or an error.
     pub(in crate::api) fn end(mut self, result: Result<&(i64, Response), &ApiError>) {
-        let has_purpose = self.0.as_ref().is_some_and(|write| write.purpose.is_some());
+        let is_generated_by_node = self.0.as_ref().is_some_and(|write| write.purpose.is_some());
 
         match result {
             // The node generated the comparisons of this transaction, so the client sees their
@@ -192,15 +200,21 @@ impl PendingWrite<'_> {
                 Response::Txn {
                     succeeded: false, ..
                 },
-            )) if has_purpose => self.log(None, None, |line| {
-                line.outcome = "refused";
-                line.error = Some("changed");
-            }),
+            )) if is_generated_by_node => self.log_with_outcome("refused", "changed"),
             Ok((revision, response)) => {
                 self.log(None, Some(response), |line| line.revision = Some(*revision))
             }
             Err(error) => self.log(Some(error), None, |_| {}),
         }
+    }
+
+    /// Logs a write that has neither a response to describe nor an [`ApiError`].
+    fn log_with_outcome(&mut self, outcome: &'static str, error_name: &'static str) {
+        let (error, response) = (None, None);
+        self.log(error, response, |line| {
+            line.outcome = outcome;
+            line.error = Some(error_name);
+        });
     }
 
     /// Logs the write, unless that has been done. `response` is `None` if the write has failed, or
@@ -231,10 +245,7 @@ impl PendingWrite<'_> {
 
 impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
-        self.log(None, None, |line| {
-            line.outcome = "unknown";
-            line.error = Some("cancelled");
-        });
+        self.log_with_outcome("unknown", "cancelled");
     }
 }
 
@@ -261,6 +272,7 @@ fn action_name(command: &Command) -> &'static str {
         Command::DeleteRange(_) => "delete",
         Command::Txn(_) => "txn",
         Command::Compact(_) => "compact",
+        // A change of a prefix quota is encoded as an `Auth` command.
         Command::Auth(_) => QuotaChange::from_command(command)
             .as_ref()
             .map_or("auth", quota_action_name),
@@ -358,11 +370,12 @@ fn list_operations(txn: &Txn, response: Option<&Response>, line: &mut AuditRecor
             }
         };
 
-        if line.operations.len() < OPERATIONS_MAX {
+        if line.operations.len() < LISTED_OPERATIONS_MAX {
             let keys = AuditKeys::new(key, range_end);
             line.operations.push(AuditOperation { action, keys });
         } else {
-            // Further operations are only counted, and `keys` becomes a range that covers them.
+            // Further operations are only counted, in `more`, and `keys` becomes a range that
+            // covers them.
             line.more += 1;
             AuditKeys::widen(&mut line.keys, key, range_end);
         }

@@ -4,8 +4,9 @@
 //! These operations are separate from `session`, because probes and metrics use them without a
 //! caller.
 //!
-//! A read of a single key runs on the worker thread, which hands its other tasks over only if the
-//! kernel has not cached the value. Scans and transactions go through [`block_in_place`].
+//! A read of a single key runs on the tokio worker thread. That thread moves its other tasks to
+//! another thread only if the value is not in the page cache. Scans and transactions always go
+//! through [`block_in_place`].
 //!
 //! A standby is a cluster that replicates another one, its source. It rejects linearizable reads
 //! until it is promoted to primary. A former primary is *superseded* once another cluster has taken
@@ -59,19 +60,19 @@ struct ApiInner {
     cluster_id: u64,
     member_id: u64,
     core_limits: kv_core::Limits,
-    writes: WriteQueue,
+    write_queue: WriteQueue,
     scan_permits: FairQueue,
     rewrite_permits: Semaphore,
     upload_permits: Semaphore,
     encoding_permits: FairSemaphore,
     version: EtcdVersion,
-    admission: MemoryAdmission,
+    memory_admission: MemoryAdmission,
 }
 
 /// Decides whether a read may proceed, once it knows how many bytes it will take.
 type AdmitFn<'a> = &'a mut dyn FnMut(usize) -> Result<(), ApiError>;
 
-/// Ranges of keys that are read at the same time. Each can block a thread, and the number of
+/// How many ranges of keys can be read at the same time. Each can block a thread, and the number of
 /// threads is limited.
 const SCANS_MAX: u32 = 16;
 
@@ -115,7 +116,7 @@ impl Api {
         let identity = node.identity();
         let metrics = Metrics::new(&node, profile);
         Api(Shared::new(ApiInner {
-            admission: MemoryAdmission::new(
+            memory_admission: MemoryAdmission::new(
                 memory::read_limit_bytes(),
                 metrics.waiting_for_memory.clone(),
             ),
@@ -125,7 +126,7 @@ impl Api {
             core_limits: kv_core::Limits {
                 max_txn_ops: node.limits().max_txn_ops,
             },
-            writes: WriteQueue::new(),
+            write_queue: WriteQueue::new(),
             scan_permits: FairQueue::new(SCANS_MAX),
             rewrite_permits: Semaphore::new(REWRITES_MAX),
             upload_permits: Semaphore::new(REWRITES_MAX),
@@ -192,8 +193,9 @@ impl Api {
         }
     }
 
-    /// For a stream that must not miss writes: waits for an election in progress, and fails if the
-    /// stream would end at once, see [`Api::wait_until_cut_off`].
+    /// Waits for an election in progress, and fails if there is no leader or if the cluster is
+    /// superseded. A stream that must not miss writes calls this first, because
+    /// [`Api::wait_until_cut_off`] would end it under the same conditions.
     pub(in crate::api) async fn require_leader(&self) -> Result<(), ApiError> {
         if !self.0.node.wait_for_leader().await {
             return Err(ReadBarrierError::NoLeader.into());
@@ -216,7 +218,7 @@ impl Api {
             tokio::select! {
                 biased;
                 () = node.wait_until_superseded() => ApiError::not_promoted(),
-                () = wait_until_set_for(node.subscribe_leaderless(), grace) => ReadBarrierError::NoLeader.into(),
+                () = wait_until_flag_stays_set(node.subscribe_leaderless(), grace) => ReadBarrierError::NoLeader.into(),
             }
         })
     }
@@ -257,14 +259,13 @@ impl Api {
         // The future holds the node, because that keeps the sender of the flag alive.
         let node = self.0.node.clone();
         Box::pin(async move {
-            wait_until_set_for(lagging, grace).await;
+            wait_until_flag_stays_set(lagging, grace).await;
             drop(node);
             ApiError::CatchingUp
         })
     }
 
-    /// Fails if a new watch would stay silent, because another cluster has taken over and this one
-    /// does not follow it.
+    /// Fails if the cluster is retired, because a new watch would never receive an event.
     pub(in crate::api) fn require_cluster_not_replaced(&self) -> Result<(), ApiError> {
         if self.0.node.is_retired() {
             Err(ApiError::not_promoted())
@@ -293,7 +294,7 @@ impl Api {
         self.0.version
     }
 
-    /// The permits that clients need to have large responses encoded.
+    /// The permits that limit how many large responses are encoded at the same time.
     pub(in crate::api) fn encoding_permits(&self) -> &FairSemaphore {
         &self.0.encoding_permits
     }
@@ -332,16 +333,17 @@ impl Api {
         }
     }
 
-    /// Runs a read once there is memory for it. A read that has to wait keeps nothing meanwhile,
-    /// and is planned again, so compactions cannot overtake it. `is_scan` says that the read may
-    /// visit many keys, and therefore needs a scan permit.
+    /// Runs a read once there is memory for it. `read` must pass the size of its result to the
+    /// [`AdmitFn`] before it loads the values. If memory is short, the read is abandoned and later
+    /// starts again, so a compaction during the wait cannot invalidate it. `is_scan` says that the
+    /// read may visit many keys, and therefore needs a scan permit.
     async fn read_when_admitted<T>(
         &self,
         claim: &mut MemoryClaim,
         is_scan: bool,
         read: impl Fn(AdmitFn<'_>) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
-        let admission = &self.0.admission;
+        let admission = &self.0.memory_admission;
         let source = claim.source();
         loop {
             let mut attempt = || read(&mut |bytes| admission.admit(claim, bytes));
@@ -393,6 +395,7 @@ impl Api {
         let read = self
             .read_when_admitted(claim, is_scan, |admit: AdmitFn<'_>| {
                 let started_at = std::time::Instant::now();
+                // `range_if` reads the values only if `admit` accepts their size.
                 let read = store.range_if(caller, range, admit);
                 // A read that lacks memory is retried, and only the retry is measured.
                 if !matches!(read, Err(ApiError::NoMemory)) {
@@ -404,7 +407,8 @@ impl Api {
         Ok((read.header_revision, read.result))
     }
 
-    /// Plans a validated range that is fetched in pieces, with the caller's permissions.
+    /// Prepares a validated range whose result is read and streamed in several pieces, with the
+    /// caller's permissions.
     pub(in crate::api) async fn range_pieces_as_caller(
         &self,
         claim: &mut MemoryClaim,
@@ -459,13 +463,13 @@ impl Api {
         source: Source,
         command: &Command,
     ) -> Result<(i64, Response), ApiError> {
-        let slots = match self.0.writes.try_admit(command) {
+        let slots = match self.0.write_queue.try_admit(command) {
             Some(slots) => slots,
             // Boxed, so that writes that do not wait have small futures.
             None => Box::pin(self.wait_for_write_slots(source, command)).await?,
         };
 
-        // Watches that lag behind send their events first, or they would fall further behind.
+        // Let lagging watches send their events first, or they would fall further behind.
         self.0.node.hub().priority().yield_to_watches().await;
         // In the log, a command that needs a damaged value would block all later entries.
         self.0.node.reject_if_value_damaged(command)?;
@@ -491,7 +495,12 @@ impl Api {
         source: Source,
         command: &Command,
     ) -> Result<SemaphorePermit<'_>, ProposeError> {
-        if let Some(slots) = self.0.writes.admit(source, command, self.deadline()).await {
+        if let Some(slots) = self
+            .0
+            .write_queue
+            .admit(source, command, self.deadline())
+            .await
+        {
             return Ok(slots);
         }
 
@@ -526,6 +535,7 @@ impl Api {
             match step.map_err(|error| ApiError::Store(error.to_string()))?? {
                 SweepStep::Removed => tokio::task::yield_now().await,
                 SweepStep::Clean => return Ok(()),
+                // An open snapshot may still contain the compacted revisions.
                 SweepStep::Pinned if Instant::now() < snapshot_deadline => {
                     tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await
                 }
@@ -535,8 +545,9 @@ impl Api {
     }
 }
 
-/// Resolves once a flag has been set for `grace`. Its sender must outlive the wait.
-async fn wait_until_set_for(mut flag: watch::Receiver<bool>, grace: Duration) {
+/// Resolves once a flag has been set without interruption for `grace`. Its sender must outlive the
+/// wait.
+async fn wait_until_flag_stays_set(mut flag: watch::Receiver<bool>, grace: Duration) {
     loop {
         let _ = flag.wait_for(|is_set| *is_set).await;
         let cleared = flag.wait_for(|is_set| !is_set);
@@ -553,11 +564,14 @@ mod tests {
 
     use super::*;
 
-    /// The hold is how long a lagging node keeps a watch open.
+    /// `DEFAULT_HOLD`, one minute, is how long a lagging node keeps a watch open.
     #[tokio::test(start_paused = true)]
     async fn the_hold_of_a_watch_ends_after_a_minute_of_uninterrupted_lag() {
         let is_lagging = watch::Sender::new(true);
-        let mut end = Box::pin(wait_until_set_for(is_lagging.subscribe(), DEFAULT_HOLD));
+        let mut end = Box::pin(wait_until_flag_stays_set(
+            is_lagging.subscribe(),
+            DEFAULT_HOLD,
+        ));
         assert!(timeout(Duration::from_secs(59), &mut end).await.is_err());
 
         is_lagging.send_replace(false);

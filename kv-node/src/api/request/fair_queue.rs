@@ -1,6 +1,6 @@
-//! A semaphore at which a client with many requests mostly delays itself.
+//! A fair semaphore: a client that sends many requests mostly delays its own.
 //!
-//! While permits are free, anybody takes them without further bookkeeping. Otherwise requests wait
+//! While permits are free, a request takes them without any bookkeeping. Otherwise requests wait
 //! in one shared queue, in which each peer has a limited share. Its other requests wait outside, so
 //! that other peers overtake them. A client behind a proxy gets half of the proxy's share. A peer
 //! therefore gains nothing by claiming to be a proxy.
@@ -11,10 +11,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::{api::large_responses::KeyedQueues, security::auth::Source};
 
-/// Permits that clients share. A request for more than all of them takes all.
+/// Permits that clients share. A request for more permits than `capacity` takes all of them.
 pub(super) struct FairQueue {
     capacity: u32,
     permits: Semaphore,
+    /// A semaphore for each peer and proxied client, which limits its share of the shared queue.
     shares: KeyedQueues<Source>,
 }
 
@@ -27,7 +28,7 @@ impl FairQueue {
         }
     }
 
-    /// Takes permits if they are free, which they are not while the shared queue has requests.
+    /// Takes permits without waiting. Fails if too few are free, or if other requests are waiting.
     pub(super) fn try_acquire(&self, count: u32) -> Option<SemaphorePermit<'_>> {
         self.permits.try_acquire_many(count.min(self.capacity)).ok()
     }
@@ -40,7 +41,8 @@ impl FairQueue {
             ..client
         };
 
-        let _client_share = if client == peer {
+        let is_direct_client = client == peer;
+        let _client_share = if is_direct_client {
             None
         } else {
             Some(self.acquire_share(client, self.capacity / 2, count).await)
@@ -51,9 +53,16 @@ impl FairQueue {
         permit.expect("the semaphore is never closed")
     }
 
-    async fn acquire_share(&self, owner: Source, size: u32, count: u32) -> OwnedSemaphorePermit {
-        let share = self.shares.get_or_create_with_permits(owner, size as usize);
-        let permit = share.acquire_many_owned(count.min(size)).await;
+    async fn acquire_share(
+        &self,
+        owner: Source,
+        share_size: u32,
+        count: u32,
+    ) -> OwnedSemaphorePermit {
+        let share = self
+            .shares
+            .get_or_create_with_permits(owner, share_size as usize);
+        let permit = share.acquire_many_owned(count.min(share_size)).await;
         permit.expect("the semaphore is never closed")
     }
 }
@@ -76,15 +85,19 @@ pub(super) mod tests {
         }
     }
 
-    /// How many of 25 earlier requests are served before one of another client.
-    async fn served_before(other: Source, flood: fn(u8) -> Source) -> usize {
+    /// Queues a flood of 25 requests, whose sources `flood_source` derives from their numbers, and
+    /// then one from `other`. Returns how many of the flood are served before that one.
+    async fn count_served_before(other: Source, flood_source: fn(u8) -> Source) -> usize {
         let queue = &FairQueue::new(CAPACITY);
         let served = &Mutex::new(Vec::new());
-        let requests = (0..25).map(flood).chain([other]).map(|source| async move {
-            let _permit = queue.acquire(source, 1).await;
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            served.lock().push(source);
-        });
+        let requests = (0..25)
+            .map(flood_source)
+            .chain([other])
+            .map(|source| async move {
+                let _permit = queue.acquire(source, 1).await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                served.lock().push(source);
+            });
         join_all(requests).await;
 
         let position = served.lock().iter().position(|source| *source == other);
@@ -93,9 +106,11 @@ pub(super) mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn other_clients_overtake_a_flood_even_if_it_forges_addresses() {
-        let direct = served_before(source(2, None), |_| source(1, None)).await;
-        let proxied = served_before(source(1, Some(2)), |_| source(1, Some(1))).await;
-        let forged = served_before(source(2, None), |client| source(1, Some(client))).await;
+        // The flood comes from a direct client, from a client behind the same proxy as the other
+        // one, and from a peer that claims to forward each request for a different client.
+        let direct = count_served_before(source(2, None), |_| source(1, None)).await;
+        let proxied = count_served_before(source(1, Some(2)), |_| source(1, Some(1))).await;
+        let forged = count_served_before(source(2, None), |client| source(1, Some(client))).await;
 
         // Three groups of at most `CAPACITY` requests can finish first: those in progress, the
         // flood's share of the queue, and those that run together with the other client's.

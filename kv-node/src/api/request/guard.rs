@@ -31,8 +31,8 @@ pub(in crate::api) async fn authorize_call(
     next: Next,
 ) -> Response {
     let method = Method::of_path(request.uri().path());
-    // Tells the method how long the call may wait for a leader. A call from the JSON gateway keeps
-    // the policy that it comes with.
+    // The hold policy says how long the call may wait for a leader. A call from the JSON gateway
+    // already has one.
     let policy = HoldPolicy::new(method, request.headers());
     request.extensions_mut().get_or_insert(policy);
 
@@ -71,7 +71,8 @@ pub(in crate::api) async fn authorize_call(
             Request::from_parts(head, Body::from(message)),
         )
     } else if matches!(method, Some(Method::MemberList | Method::Status)) {
-        // These calls also accept the token of a login without a leader, to diagnose an outage.
+        // To let operators diagnose an outage, these calls also accept a token that a node issued
+        // while it had no leader.
         (session.authorize_status_access(action).await, request)
     } else {
         (session.authorize_action(action, access).await, request)
@@ -92,7 +93,8 @@ async fn authorize_membership_change(session: &Session, action: &str) -> Result<
         return Err(ReadBarrierError::NoLeader.into());
     }
 
-    // Unlike a timeout, "no leader" says that nothing was changed.
+    // Report any failure of the barrier as "no leader". Unlike a timeout, that tells the client
+    // that nothing was changed.
     session
         .retry_while_leaderless(|| {
             session

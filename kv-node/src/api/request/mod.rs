@@ -8,7 +8,7 @@
 //! | `accounting` | records requests in the audit log and the per-client counts |
 //! | `watch_permit` | checks the permission of a watch for as long as it is open |
 //! | `fair_queue`, `write_queue` | make clients take turns at scans and writes |
-//! | `no_space` | tells an exceeded prefix quota from a full store |
+//! | `no_space` | distinguishes an exceeded prefix quota from a full store |
 
 pub(super) mod accounting;
 pub(super) mod calls;

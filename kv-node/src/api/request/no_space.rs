@@ -1,5 +1,5 @@
-//! Tells an exceeded prefix quota from a full store. The state machine returns
-//! [`Error::NoSpace`] for both, because its errors are a released format.
+//! Distinguishes an exceeded prefix quota from a full store. The state machine returns
+//! [`Error::NoSpace`] for both, because its errors are a released format that cannot be extended.
 
 use std::time::Duration;
 
@@ -17,8 +17,9 @@ pub(super) async fn identify_cause(node: &Node, command: &Command, revision: i64
     let is_store_full = node
         .store()
         .with_state(|state| state.alarms().any(|alarm| alarm.kind == AlarmKind::NoSpace));
-    // Prefix quotas only reject puts and transactions.
-    if is_store_full || !matches!(command.bare(), Command::Put(_) | Command::Txn(_)) {
+    let without_caller = command.bare();
+    let is_subject_to_quotas = matches!(without_caller, Command::Put(_) | Command::Txn(_));
+    if is_store_full || !is_subject_to_quotas {
         return Error::NoSpace.into();
     }
 

@@ -20,18 +20,19 @@ pub(in crate::api) async fn read_torn_range(
         return api.range_for_internal_use(caller, range).await;
     }
 
-    let (_, first) = api.range_for_internal_use(caller, range).await?;
+    let (_, earlier) = api.range_for_internal_use(caller, range).await?;
     // Leave time for a write between the two reads.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let (revision, mut second) = api.range_for_internal_use(caller, range).await?;
+    let (revision, mut later) = api.range_for_internal_use(caller, range).await?;
 
-    let half = first.kvs.len() / 2;
-    let stale_kvs = first.kvs[..half].iter().cloned();
-    second
+    // Replace the first half of the later result with that of the earlier one.
+    let half = earlier.kvs.len() / 2;
+    let stale_kvs = earlier.kvs[..half].iter().cloned();
+    later
         .kvs
-        .retain(|kv| first.kvs[..half].iter().all(|old| old.key != kv.key));
-    second.kvs.splice(0..0, stale_kvs);
-    Ok((revision, second))
+        .retain(|kv| earlier.kvs[..half].iter().all(|old| old.key != kv.key));
+    later.kvs.splice(0..0, stale_kvs);
+    Ok((revision, later))
 }
 
 /// Evaluates the compares of a transaction before it is proposed, and removes them if they hold. A

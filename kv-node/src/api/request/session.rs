@@ -59,13 +59,16 @@ use crate::{
 /// `authorization`.
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("token");
 
+/// For a command that the client has sent itself, unlike a transaction that the node has generated.
+const NO_PURPOSE: Option<TxnPurpose<'static>> = None;
+
 /// Whether the client prefers an error to waiting for a leader.
 pub(in crate::api) fn needs_leader(headers: &HeaderMap) -> bool {
     let method = None;
     HoldPolicy::new(method, headers).requires_leader
 }
 
-/// Whether a login accepts a token that only shows the state of the cluster, if there is no leader.
+/// Whether a login request accepts a diagnosis token if there is no leader.
 pub(in crate::api) fn is_for_diagnosis(headers: &HeaderMap) -> bool {
     // The second name is that of the JSON gateway.
     ["quorate-scope", "grpc-metadata-quorate-scope"]
@@ -79,7 +82,7 @@ pub(in crate::api) struct Session {
     api: Api,
     credentials: Credentials,
     source: Source,
-    policy: HoldPolicy,
+    hold_policy: HoldPolicy,
 }
 
 /// The credentials of a request, not checked yet.
@@ -108,9 +111,10 @@ impl PresentedToken {
     }
 }
 
-/// Measures a request while somebody follows the cluster's live status, as the console does.
+/// Measures the latency of a request, but only while a client, such as the console, follows the
+/// cluster's live status.
 struct RequestTimer<'a> {
-    meter: &'a LatencyHistogram,
+    histogram: &'a LatencyHistogram,
     started_at: Option<Instant>,
 }
 
@@ -118,7 +122,7 @@ impl RequestTimer<'_> {
     fn start_read(session: &Session) -> RequestTimer<'_> {
         let instruments = session.api.node().instruments();
         RequestTimer {
-            meter: instruments.reads(),
+            histogram: instruments.reads(),
             started_at: instruments.start_timer(),
         }
     }
@@ -126,7 +130,7 @@ impl RequestTimer<'_> {
     fn start_write(session: &Session) -> RequestTimer<'_> {
         let instruments = session.api.node().instruments();
         RequestTimer {
-            meter: instruments.writes(),
+            histogram: instruments.writes(),
             started_at: instruments.start_timer(),
         }
     }
@@ -134,7 +138,7 @@ impl RequestTimer<'_> {
     /// Counts the request, unless it has failed.
     fn end<T, E>(self, result: &Result<T, E>) {
         if result.is_ok() {
-            self.meter.record(self.started_at);
+            self.histogram.record(self.started_at);
         }
     }
 }
@@ -181,7 +185,7 @@ impl Api {
             self.node().extend_token(token.bytes());
         }
 
-        // The gateway and the guard know more about the call than its metadata tells.
+        // Prefer a policy from the JSON gateway or from `guard.rs`, which also know the method.
         let policy = extensions.get::<HoldPolicy>().copied();
         let unknown_method = None;
         let policy = policy.unwrap_or_else(|| HoldPolicy::new(unknown_method, headers));
@@ -190,7 +194,8 @@ impl Api {
             api: self.clone(),
             credentials,
             source: Source::from_request(headers, extensions),
-            policy: policy.after_admission(),
+            // Once this node has accepted a stream or a lock request, a balancer cannot repeat it.
+            hold_policy: policy.after_admission(),
         }
     }
 }
@@ -199,13 +204,13 @@ impl Session {
     /// Sets the method on which the hold policy depends. `guard.rs` does that for other services,
     /// but calls of the KV service bypass it.
     pub(in crate::api) fn with_method(mut self, method: Method) -> Session {
-        self.policy.method = Some(method);
+        self.hold_policy.method = Some(method);
         self
     }
 
     /// The kind of client that has sent the request.
     pub(in crate::api) fn client(&self) -> Client {
-        self.policy.client
+        self.hold_policy.client
     }
 
     /// Identifies the caller. Tokens are ignored while authentication is disabled.
@@ -232,8 +237,7 @@ impl Session {
         Ok(token.caller.get_or_init(|| caller).clone())
     }
 
-    /// The token of the request, if it only shows the state of the cluster. [`Session::caller`]
-    /// rejects it.
+    /// The token of the request, if it is a diagnosis token. [`Session::caller`] rejects those.
     pub(in crate::api) fn diagnosis_token(&self) -> Option<&[u8]> {
         match &self.credentials {
             Credentials::Token(token) => {
@@ -244,7 +248,7 @@ impl Session {
     }
 
     /// Returns an error unless the caller may see the state of the cluster. Every user may, also
-    /// after a login without a leader.
+    /// with a diagnosis token.
     pub(in crate::api) async fn check_diagnosis_access(&self) -> Result<(), ApiError> {
         let node = self.node();
         match self.diagnosis_token() {
@@ -258,15 +262,18 @@ impl Session {
         }
     }
 
-    /// Whether only a leader could confirm the token of the console or of our client. After a
-    /// rejection, these log in for diagnosis, which needs no leader.
+    /// Whether to reject the token, so that its client logs in again for a diagnosis token. This
+    /// applies if the token cannot be verified without a leader, and there is none. Only the
+    /// console and Quorate's own client can log in that way.
     fn needs_diagnosis_login(&self) -> bool {
         let Credentials::Token(token) = &self.credentials else {
             return false;
         };
+        let supports_diagnosis_login = matches!(self.client(), Client::Quorate | Client::Rest);
+        let is_verified = token.caller.get().is_some();
         // An idle token has expired, unless it was used on another member.
-        matches!(self.client(), Client::Quorate | Client::Rest)
-            && token.caller.get().is_none()
+        supports_diagnosis_login
+            && !is_verified
             && self.node().no_leader_reason().is_some()
             && self.node().use_token(token.bytes()) == TokenStatus::Idle
     }
@@ -284,12 +291,14 @@ impl Session {
     /// has long had none. If the request waited, the client's deadline could come first, and it
     /// would not learn that nothing was executed.
     pub(in crate::api) fn lacks_required_leader(&self) -> bool {
-        self.policy.requires_leader && self.node().is_leaderless()
+        self.hold_policy.requires_leader && self.node().is_leaderless()
     }
 
-    /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is
-    /// repeated for as long as the call is to be held. If the client only retries after "there is
-    /// no connection available", the final error is replaced with that one.
+    /// Runs an operation that needs a leader. An operation that finds none has had no effect, so it
+    /// is repeated for as long as the hold policy allows.
+    ///
+    /// For some methods, etcd's Go client retries only after the error "there is no connection
+    /// available". In that case, the final error is replaced with that one.
     pub(in crate::api) async fn retry_while_leaderless<T, E, F>(
         &self,
         operation: impl Fn() -> F,
@@ -307,14 +316,14 @@ impl Session {
                     | ApiError::Read(
                         ReadBarrierError::NoLeader | ReadBarrierError::TimedOut,
                     )),
-                ) if !self.policy.requires_leader => error,
+                ) if !self.hold_policy.requires_leader => error,
                 result => return result.inspect_err(|error| self.record_if_queue_full(error)),
             };
 
             // Clients of etcd rely on its request timeout to leave a member that is cut off.
             let deadline = started_at
                 + self
-                    .policy
+                    .hold_policy
                     .hold_duration()
                     .min(self.node().leader_wait_max());
             // Boxed, so that requests that do not wait have small futures.
@@ -322,7 +331,7 @@ impl Session {
                 continue;
             }
 
-            if self.policy.needs_no_connection_error() {
+            if self.hold_policy.needs_no_connection_error() {
                 return Err(ApiError::NoConnection);
             }
             return Err(error);
@@ -334,27 +343,36 @@ impl Session {
     /// etcd never ends a watch at a member that has fallen behind, and most of its clients would
     /// not resume one. Their watches are held like calls, unless they require a leader.
     pub(in crate::api) fn watch_termination(&self) -> BoxFuture<'static, ApiError> {
-        // A cluster is retired if another one has taken over from it, and it does not follow that
-        // one.
-        let (cut_off, lag_grace) = match (self.policy.requires_leader, self.client()) {
+        // The watch ends when `cut_off` resolves, or when this node has lagged behind the cluster
+        // for `lag_grace`.
+        let requires_leader = self.hold_policy.requires_leader;
+        let (cut_off, lag_grace) = match (requires_leader, self.client()) {
             // After the error of `wait_until_lagging`, etcd's Go client resumes on another member.
             // Other clients that require a leader get "no leader" from a lagging member.
-            (true, Client::EtcdGo) => (self.wait_until_cut_off(self.watch_grace()), Duration::ZERO),
-            (true, _) => return self.wait_until_missing_changes(self.watch_grace()),
+            (true, Client::EtcdGo) => (
+                self.wait_until_cut_off(self.leaderless_watch_grace()),
+                Duration::ZERO,
+            ),
+            (true, _) => return self.wait_until_missing_changes(self.leaderless_watch_grace()),
+            // Other watches survive the loss of the leader. They are cut off if the cluster is
+            // retired: another one has taken over, and this one does not replicate it.
             (false, Client::Etcd) => (self.wait_until_retired(), DEFAULT_HOLD),
             (false, _) => (self.wait_until_retired(), Duration::ZERO),
         };
         select(cut_off, self.wait_until_lagging(lag_grace))
-            .map(|ended| ended.factor_first().0)
+            .map(|either| {
+                let (error, _unfinished) = either.factor_first();
+                error
+            })
             .boxed()
     }
 
     /// How much longer than other streams a watch that requires a leader stays open without one.
     ///
     /// etcd ends such a watch after three to five election timeouts, and its clients do not resume
-    /// it. Streams end after three here, so those clients get two more.
-    fn watch_grace(&self) -> Duration {
-        if self.policy.is_held() {
+    /// it. Quorate ends streams after three, so etcd's clients, whose calls are held, get two more.
+    fn leaderless_watch_grace(&self) -> Duration {
+        if self.hold_policy.is_held() {
             2 * self.node().inner.leadership.election_timeout()
         } else {
             Duration::ZERO
@@ -447,8 +465,8 @@ impl Session {
     }
 
     /// Returns an error if the caller lacks permission, according to the locally applied state. The
-    /// audit log does not learn of it, so this is for checks that are repeated, or that only decide
-    /// how much is shown.
+    /// check is not audited, so use it only for repeated checks, and for those that decide how much
+    /// of a response is shown.
     pub(in crate::api) async fn check_permission(
         &self,
         request: Request<'_>,
@@ -520,7 +538,7 @@ impl Session {
 
     /// Like [`Session::authorize_action`], for actions that require the role root and are not
     /// checked again in the log. A member that has just joined does not know yet that
-    /// authentication is enabled, and must not let anybody pass.
+    /// authentication is enabled, so the check waits until it has caught up.
     ///
     /// # Errors
     /// Also if this node has not had a quorum since its start.
@@ -529,7 +547,8 @@ impl Session {
         self.authorize_action(action, Request::Admin).await
     }
 
-    /// Like [`Session::range_with_claim`], for a service that looks at a few keys itself.
+    /// Like [`Session::range_with_claim`], without waiting for memory. For services that read a
+    /// few keys for their own use.
     pub(in crate::api) async fn range(
         &self,
         range: &Range,
@@ -539,8 +558,8 @@ impl Session {
             .await
     }
 
-    /// Reads keys, once there is memory for the response. Returns the current revision and the
-    /// result.
+    /// Reads keys, once `claim` has reserved memory for the response. Returns the current revision
+    /// and the result.
     pub(in crate::api) async fn range_with_claim(
         &self,
         claim: &mut MemoryClaim,
@@ -605,7 +624,8 @@ impl Session {
         Ok((revision, by_expiry.into_iter().map(|(_, id)| id).collect()))
     }
 
-    /// Lists one level of a hierarchy of keys. Returns the current revision as well.
+    /// Lists one level of a hierarchy of keys, like the entries of a directory. Returns the current
+    /// revision as well.
     pub(in crate::api) async fn list_level(
         &self,
         request: &LevelRequest<'_>,
@@ -665,12 +685,13 @@ impl Session {
         let validation = command.validate(self.core_limits()).map_err(ApiError::from);
         validation.and(caller).inspect_err(|error| {
             self.audit_context()
-                .begin_write(None, command)
+                .begin_write(NO_PURPOSE, command)
                 .end(Err(error))
         })
     }
 
-    /// Proposes a valid command as it is. `purpose` is for the audit log and the history.
+    /// Proposes a command that is already validated. `purpose` is for the audit log and the
+    /// history.
     pub(in crate::api) async fn propose_as_caller(
         &self,
         caller: Caller,
@@ -708,13 +729,14 @@ impl Session {
         let timer = RequestTimer::start_write(self);
         let caller = self.prepare_write(&command).await?;
 
-        // Authentication is disabled here, but this node may not have applied yet that it was
-        // enabled. The command is then rejected, although its token is valid.
+        // This node has ignored the token, because it considers authentication disabled. If it has
+        // not yet applied the entry that enables it, the command is rejected as anonymous. In that
+        // case, catch up and propose it again with the token's user.
         let may_have_stale_auth =
             matches!(self.credentials, Credentials::Token(_)) && caller == Caller::Anonymous;
         let retry_command = may_have_stale_auth.then(|| command.clone());
 
-        let mut result = self.propose_as_caller(caller, None, command).await;
+        let mut result = self.propose_as_caller(caller, NO_PURPOSE, command).await;
         if let Some(command) = retry_command
             && matches!(
                 result,
@@ -722,7 +744,8 @@ impl Session {
             )
         {
             self.read_barrier().await?;
-            result = Box::pin(self.propose_as_caller(self.caller().await?, None, command)).await;
+            result =
+                Box::pin(self.propose_as_caller(self.caller().await?, NO_PURPOSE, command)).await;
         }
 
         timer.end(&result);
@@ -743,7 +766,7 @@ impl Session {
             self.prepare_write(&fence).await?,
             self.source.to_address(),
         );
-        let pending = self.audit_context().begin_write(None, &fence);
+        let pending = self.audit_context().begin_write(NO_PURPOSE, &fence);
 
         let amendment = expected_config.prepare_fence(node.role(), fence.clone());
         let proposal = async {

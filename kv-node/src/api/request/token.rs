@@ -27,8 +27,8 @@ impl Api {
         if !matches!(status, TokenStatus::Valid(..) | TokenStatus::Ignored) {
             status = Box::pin(self.recheck_token(token)).await?;
         }
-        // Less than half of the token's lifetime was left, so the other members must learn of the
-        // extension before the client's next call.
+        // `ExtendedLate` means that less than half of the token's lifetime was left. The other
+        // members must then learn of the extension before the client's next call.
         if let TokenStatus::Valid(_, LifetimeChange::ExtendedLate) = status {
             Box::pin(self.node().wait_until_tokens_shared()).await;
         }

@@ -16,12 +16,13 @@ use crate::{
     watch::{Account, AccountEnd, Hub, Interest},
 };
 
-/// Pause while the applier is between storing a batch and publishing it.
+/// How often to check whether a batch of writes that is already in the store has been published to
+/// the watch hub.
 const PUBLICATION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The permission to watch a range of keys.
 pub(in crate::api) struct WatchPermit {
-    interest: Interest,
+    watched_keys: Interest,
     /// The watch's user, which stays the same across password changes but not across a deletion.
     /// `None` if the watch has not needed a user yet.
     account: Option<Arc<Account>>,
@@ -31,16 +32,16 @@ impl WatchPermit {
     /// Checks a new watch, and records it in the audit log.
     pub(in crate::api) async fn authorize(
         session: &Session,
-        interest: &Interest,
+        watched_keys: &Interest,
     ) -> Result<WatchPermit, ApiError> {
-        let result = WatchPermit::acquire(session, interest).await;
+        let result = WatchPermit::acquire(session, watched_keys).await;
         session
             .audit_context()
-            .record_read("watch", interest.range(), result.as_ref().err());
+            .record_read("watch", watched_keys.range(), result.as_ref().err());
         result
     }
 
-    async fn acquire(session: &Session, interest: &Interest) -> Result<WatchPermit, ApiError> {
+    async fn acquire(session: &Session, watched_keys: &Interest) -> Result<WatchPermit, ApiError> {
         // Find the account before the check. If the user is deleted and created again in between,
         // the check rejects the old token, so the watch never gets the account of the new user.
         let caller = session.caller().await?;
@@ -50,9 +51,9 @@ impl WatchPermit {
         };
 
         let store = session.node().store();
-        store.authorize(&caller, Request::Read(interest.range()))?;
+        store.authorize(&caller, Request::Read(watched_keys.range()))?;
         Ok(WatchPermit {
-            interest: interest.clone(),
+            watched_keys: watched_keys.clone(),
             account,
         })
     }
@@ -71,12 +72,13 @@ impl WatchPermit {
         let Some(account) = &self.account else {
             // Authentication was enabled after the watch began. The watch can continue if its
             // stream has a certificate, or a token that this node has ignored so far.
-            let permit = Box::pin(WatchPermit::acquire(session, &self.interest)).await;
+            let permit = Box::pin(WatchPermit::acquire(session, &self.watched_keys)).await;
             *self = permit.map_err(|_| ApiError::LoginRequired)?;
             return Ok(());
         };
 
-        store.authorize(&account.caller, Request::Read(self.interest.range()))?;
+        store.authorize(&account.caller, Request::Read(self.watched_keys.range()))?;
+        // `end` is set once the account no longer stands for the current user of that name.
         match account.end.get() {
             None => Ok(()),
             Some(AccountEnd::Deleted) => Err(AuthError::PermissionDenied.into()),
@@ -87,7 +89,8 @@ impl WatchPermit {
     }
 }
 
-/// Tells a stream when to recheck its permits. It must be created before them.
+/// Notifies a stream of changes to users and roles, after which it must recheck its permits. Create
+/// it before the permits, so that no change is missed.
 pub(in crate::api) struct AuthChanges {
     /// Also keeps the sender of `changes` alive.
     hub: Hub,
@@ -104,15 +107,17 @@ impl AuthChanges {
     /// Waits until there is a change for [`AuthChanges::changed_before`].
     pub(in crate::api) async fn wait(&mut self) {
         if self.changes.changed().await.is_ok() {
-            // `changed` has consumed the change, but `take` must still see it.
+            // `changed` has consumed the change, but `changed_before` must still see it.
             self.changes.mark_changed();
         }
     }
 
-    /// Whether users or roles may have changed since the last call. `revision` is that of the
-    /// latest write that is about to be sent, if any, and no change before it is missed.
+    /// Whether users or roles may have changed since the last call, which marks them as seen.
+    ///
+    /// `revision` is that of the latest write that the stream is about to send, if any. The call
+    /// waits until the hub has published that revision, so that it sees all earlier changes.
     pub(in crate::api) async fn changed_before(&mut self, revision: Option<i64>) -> bool {
-        // A write can be read from the store shortly before the applier reports its batch.
+        // A write can be read from the store shortly before its batch is published.
         while revision.is_some_and(|revision| revision > self.hub.published()) {
             Box::pin(tokio::time::sleep(PUBLICATION_POLL_INTERVAL)).await;
         }

@@ -1,8 +1,9 @@
 //! Keeps one client's writes from filling the leader's queues.
 //!
-//! The leader rejects whatever arrives while its queues are full, whoever has filled them. So each
-//! node proposes only part of what they hold, and further writes wait in a [`FairQueue`]. A write
-//! takes slots in proportion to its size, which limits both the number of writes and their bytes.
+//! While its queues are full, the leader rejects all writes, no matter which client has filled
+//! them. So each node uses only part of their capacity, and further writes wait in a
+//! [`FairQueue`]. A write takes slots in proportion to its size, which limits both the number of
+//! writes and their bytes.
 //!
 //! A peer is the host at the other end of a connection: a client, or a proxy for several.
 
@@ -36,7 +37,8 @@ pub(super) struct WriteQueue {
 #[derive(Default)]
 struct Backlog {
     total_bytes: usize,
-    bytes_by_owner: HashMap<Source, usize>,
+    /// A write from a client behind a proxy counts for both the client and the proxy.
+    bytes_by_sender: HashMap<Source, usize>,
 }
 
 /// Counts a write in the backlog until it is dropped.
@@ -74,21 +76,22 @@ impl WriteQueue {
             .ok()
     }
 
-    /// Adds a write to the backlog; `None` if there is no room for it. The bytes that its peer
-    /// already has there count twice, so a peer can fill only half of the free space. Those of a
-    /// client behind a proxy count three times, so it is rejected before the proxy's other clients.
+    /// Adds a write to the backlog; `None` if there is no room for it.
     fn join_backlog(&self, source: Source, bytes: usize) -> Option<BacklogGuard<'_>> {
         let mut backlog = self.backlog.lock();
-        let held_bytes: usize = owners(source)
-            .filter_map(|owner| backlog.bytes_by_owner.get(&owner))
+        // The sender's own waiting bytes are added to the total once more for its peer, and again
+        // for a client behind a proxy. A peer can therefore fill only half of the free space, and
+        // such a client a third, so it is rejected before the proxy's other clients.
+        let fairness_penalty_bytes: usize = peer_and_client(source)
+            .filter_map(|sender| backlog.bytes_by_sender.get(&sender))
             .sum();
-        if backlog.total_bytes + held_bytes + bytes > WRITE_BACKLOG_BYTES_MAX {
+        if backlog.total_bytes + fairness_penalty_bytes + bytes > WRITE_BACKLOG_BYTES_MAX {
             return None;
         }
 
         backlog.total_bytes += bytes;
-        for owner in owners(source) {
-            *backlog.bytes_by_owner.entry(owner).or_default() += bytes;
+        for sender in peer_and_client(source) {
+            *backlog.bytes_by_sender.entry(sender).or_default() += bytes;
         }
         Some(BacklogGuard {
             backlog: &self.backlog,
@@ -103,18 +106,18 @@ impl Drop for BacklogGuard<'_> {
         let mut backlog = self.backlog.lock();
         backlog.total_bytes -= self.bytes;
 
-        for owner in owners(self.source) {
-            let held_bytes = backlog.bytes_by_owner.entry(owner).or_default();
-            *held_bytes -= self.bytes;
-            if *held_bytes == 0 {
-                backlog.bytes_by_owner.remove(&owner);
+        for sender in peer_and_client(self.source) {
+            let sender_bytes = backlog.bytes_by_sender.entry(sender).or_default();
+            *sender_bytes -= self.bytes;
+            if *sender_bytes == 0 {
+                backlog.bytes_by_sender.remove(&sender);
             }
         }
     }
 }
 
 /// The peer of a request, and the client behind it if there is one.
-fn owners(source: Source) -> impl Iterator<Item = Source> {
+fn peer_and_client(source: Source) -> impl Iterator<Item = Source> {
     let client = source.normalized();
     let peer = Source {
         client: None,
@@ -124,7 +127,8 @@ fn owners(source: Source) -> impl Iterator<Item = Source> {
 }
 
 fn slot_count(command: &Command) -> u32 {
-    let bytes = match command.bare() {
+    let without_caller = command.bare();
+    let bytes = match without_caller {
         Command::Put(put) => put.key.len() + put.value.len(),
         Command::DeleteRange(range) => range.key.len() + range.range_end.len(),
         Command::Txn(txn) => txn_bytes(txn),
@@ -164,11 +168,12 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// How many MiB of a flood may wait. Checks that the other client may still wait too.
-    fn accepted_mib(other: Source, flood: fn(u8) -> Source) -> usize {
+    /// Floods the backlog with writes of 1 MiB, whose sources `flood_source` derives from their
+    /// numbers. Returns how many are accepted, and asserts that `other` still finds room.
+    fn accepted_mib(other: Source, flood_source: fn(u8) -> Source) -> usize {
         let queue = WriteQueue::new();
         let waiting: Vec<_> = (0..=u8::MAX)
-            .filter_map(|number| queue.join_backlog(flood(number), MIB))
+            .filter_map(|number| queue.join_backlog(flood_source(number), MIB))
             .collect();
         assert!(queue.join_backlog(other, MIB).is_some());
         waiting.len()
@@ -203,7 +208,7 @@ mod tests {
                 .is_none()
         );
         assert_eq!(queue.backlog.lock().total_bytes, 0);
-        assert!(queue.backlog.lock().bytes_by_owner.is_empty());
+        assert!(queue.backlog.lock().bytes_by_sender.is_empty());
 
         drop(first);
         assert!(queue.try_admit(&put).is_some());

@@ -25,11 +25,11 @@ pub(super) struct Cursor {
 impl Cursor {
     /// Encodes the cursor as text.
     pub(super) fn encode(&self) -> String {
-        let prefix_bytes =
+        let prefix_len =
             u32::try_from(self.prefix.len()).expect("a prefix fits into a request line");
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&self.revision.to_be_bytes());
-        bytes.extend_from_slice(&prefix_bytes.to_be_bytes());
+        bytes.extend_from_slice(&prefix_len.to_be_bytes());
         bytes.extend_from_slice(&self.prefix);
         bytes.extend_from_slice(&self.start);
 
@@ -48,9 +48,9 @@ impl Cursor {
 
         let (&version, rest) = body.split_first()?;
         let (revision, rest) = rest.split_first_chunk::<8>()?;
-        let (prefix_bytes, rest) = rest.split_first_chunk::<4>()?;
-        let prefix_bytes = usize::try_from(u32::from_be_bytes(*prefix_bytes)).ok()?;
-        let (prefix, start) = rest.split_at_checked(prefix_bytes)?;
+        let (prefix_len, rest) = rest.split_first_chunk::<4>()?;
+        let prefix_len = usize::try_from(u32::from_be_bytes(*prefix_len)).ok()?;
+        let (prefix, start) = rest.split_at_checked(prefix_len)?;
 
         let cursor = Cursor {
             revision: i64::from_be_bytes(*revision),
@@ -141,8 +141,8 @@ mod tests {
         fn decoding_never_panics(bytes: Vec<u8>, text: String) {
             let _ = Cursor::decode(&text);
             let _ = Cursor::decode(&URL_SAFE_NO_PAD.encode(&bytes));
-            let checked = [bytes.as_slice(), &crc32c::crc32c(&bytes).to_be_bytes()].concat();
-            let _ = Cursor::decode(&URL_SAFE_NO_PAD.encode(checked));
+            let with_checksum = [bytes.as_slice(), &crc32c::crc32c(&bytes).to_be_bytes()].concat();
+            let _ = Cursor::decode(&URL_SAFE_NO_PAD.encode(with_checksum));
         }
     }
 }

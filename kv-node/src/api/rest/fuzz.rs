@@ -93,11 +93,13 @@ fn handle_request(
     body: &[u8],
 ) -> Result<(), Problem> {
     let key = key_from_path(uri.path())?;
-    match (method, key.is_empty()) {
+    let is_list = key.is_empty();
+    match (method, is_list) {
         (&Method::GET, true) => {
             let query = Query::parse(uri, list::PARAMETERS)?;
             query.consistency(headers)?;
             let cursor = page_start(&query)?;
+            // Paging must make progress.
             assert!(successor_key(&cursor.start) > cursor.start && query.limit() > 0);
             plan_read(&Range {
                 range_end: prefix_end(&cursor.prefix),
@@ -110,6 +112,7 @@ fn handle_request(
         (&Method::GET, false) => {
             let query = Query::parse(uri, &["rev", "consistency"])?;
             query.consistency(headers)?;
+            // Any revision will do. This one matches an ETag in the seeds.
             let mod_revision = 7;
             single::is_cached_by_client(headers, mod_revision);
             plan_read(&Range {
@@ -122,7 +125,7 @@ fn handle_request(
             let put = Put {
                 key,
                 value: Bytes::copy_from_slice(body),
-                prev_kv: Query::parse(uri, &["prev"])?.prev,
+                prev_kv: Query::parse(uri, &["prev"])?.with_prev,
                 ..Put::default()
             };
             check_proposal(&KeyWrite::Put(put).into_command(Precondition::from_headers(headers)?));
@@ -131,7 +134,7 @@ fn handle_request(
             let delete = DeleteRange {
                 key,
                 range_end: Bytes::new(),
-                prev_kv: Query::parse(uri, &["prev"])?.prev,
+                prev_kv: Query::parse(uri, &["prev"])?.with_prev,
             };
             check_proposal(
                 &KeyWrite::Delete(delete).into_command(Precondition::from_headers(headers)?),

@@ -26,7 +26,7 @@ use crate::api::{
 };
 
 /// Default number of keys that a revision lists.
-const KEYS_DEFAULT: usize = 100;
+const KEYS_PER_REVISION_DEFAULT: usize = 100;
 
 pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     let (head, _) = request.into_parts();
@@ -72,6 +72,7 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
         .authorize_action("history", AuthRequest::Read(keys.range()))
         .await?;
 
+    // Converts a time in `until` to a revision in `query.rev`.
     let query = query.resolve_revision(session).await?;
     // If no revision is later than `since`, the page is empty.
     let first_revision = match query.since {
@@ -86,8 +87,8 @@ async fn get_history(session: &Session, head: &Parts) -> Result<Response, Proble
         exclude: query.exclude.clone(),
         revisions: first_revision..=query.rev.unwrap_or(i64::MAX),
         limit: query.limit(),
-        keys_per_revision: query.keys.unwrap_or(KEYS_DEFAULT),
-        with_values: query.values,
+        keys_per_revision: query.listed_keys_max.unwrap_or(KEYS_PER_REVISION_DEFAULT),
+        with_values: query.with_values,
         // Only callers with the root role see the network addresses of authors.
         with_addresses: session.check_permission(AuthRequest::Admin).await.is_ok(),
     };

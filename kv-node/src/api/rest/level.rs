@@ -1,4 +1,5 @@
-//! Lists one level of keys, as a file manager shows a folder.
+//! Lists one level of a hierarchy of keys, like the entries of a directory. Keys in which the
+//! delimiter follows the prefix are grouped by their common prefix, as in an S3 listing.
 
 use axum::{
     Json,
@@ -9,7 +10,7 @@ use http::HeaderValue;
 use kv_core::{LevelEntry, LevelRequest};
 use serde::Serialize;
 
-use super::{cursor::Cursor, query::Query, single::REVISION, text::KeyJson};
+use super::{cursor::Cursor, query::Query, single::REVISION_HEADER, text::KeyJson};
 use crate::api::{
     request::{calls::Consistency, session::Session},
     web::problem::Problem,
@@ -23,12 +24,13 @@ struct LevelPage {
     items: Vec<KeyJson>,
     /// The common prefixes of all other keys.
     prefixes: Vec<KeyJson>,
+    /// Whether another page follows.
     more: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
 }
 
-/// Returns a page.
+/// Returns the page that begins at `position`.
 pub(super) async fn get(
     session: &Session,
     mut position: Cursor,
@@ -69,7 +71,7 @@ pub(super) async fn get(
             .map(|start| Cursor { start, ..position }.encode()),
     };
     Ok((
-        [(REVISION, HeaderValue::from(current_revision))],
+        [(REVISION_HEADER, HeaderValue::from(current_revision))],
         Json(page),
     )
         .into_response())

@@ -9,7 +9,7 @@ use http::{HeaderValue, request::Parts};
 use kv_core::{KeyValue, Range, prefix_end};
 use serde::Serialize;
 
-use super::{cursor::Cursor, level, query::Query, single::REVISION, text::KeyValueJson};
+use super::{cursor::Cursor, level, query::Query, single::REVISION_HEADER, text::KeyValueJson};
 use crate::{
     api::{
         errors::ApiError,
@@ -22,8 +22,8 @@ use crate::{
 
 /// A page ends when its keys and values exceed this size.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// Bytes of keys and values that are read at a time.
-const PIECE_BYTES: usize = 512 << 10;
+/// A page is read from the store in pieces with about this many bytes of keys and values.
+const READ_PIECE_BYTES: usize = 512 << 10;
 
 /// The supported query parameters.
 pub(super) const PARAMETERS: &[&str] = &[
@@ -42,6 +42,7 @@ struct Page {
     /// The revision that the page shows.
     revision: i64,
     items: Vec<KeyValueJson>,
+    /// Whether another page follows.
     more: bool,
     /// Number of keys after this page.
     remaining: i64,
@@ -49,8 +50,7 @@ struct Page {
     cursor: Option<String>,
 }
 
-/// Returns a page.
-/// A `Problem` becomes an error response.
+/// Returns the page that the query asks for. A `Problem` becomes an error response.
 pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, PARAMETERS)?
         .resolve_revision(session)
@@ -61,24 +61,25 @@ pub(super) async fn get(session: &Session, head: &Parts) -> Result<Response, Pro
     // The contents of a revision never change. If this node has applied the cursor's revision, it
     // needs no quorum for further pages. If not, it must catch up first, whatever the request says.
     if query.cursor.is_some() {
-        consistency =
-            Consistency::from_serializable(session.node().store().revision() >= position.revision);
+        let is_revision_applied = session.node().store().revision() >= position.revision;
+        consistency = Consistency::from_serializable(is_revision_applied);
     }
     // With a delimiter, only one level of keys is listed, like the entries of a directory.
     if let Some(delimiter) = &query.delimiter {
         return level::get(session, position, delimiter, &query, consistency).await;
     }
 
-    // Reserves memory for the response, on the account of the client (`source`).
+    // The claim reserves memory for the response, and charges it to the client.
     let mut claim = MemoryClaim::new(
         session.source(),
         &head.headers,
         &head.extensions,
         ResponseEncoding::Json,
     );
-    // A page can exceed its limit by one piece, and a piece by one value.
-    claim
-        .limit_held_bytes(PAGE_BYTES_MAX + PIECE_BYTES + session.node().limits().max_request_bytes);
+    // Reserve memory for one page, not for the whole range. A page can exceed its limit by one
+    // piece, and a piece by one value.
+    let value_bytes_max = session.node().limits().max_request_bytes;
+    claim.limit_held_bytes(PAGE_BYTES_MAX + READ_PIECE_BYTES + value_bytes_max);
     let contents = read_page(session, &mut claim, &position, &query, consistency).await?;
 
     let permit = session
@@ -157,8 +158,11 @@ async fn read_page(
         ..PageContents::default()
     };
 
+    // Stop once all pieces have been fetched, or the page is full.
     while !pieces.is_fetched() && contents.bytes < PAGE_BYTES_MAX {
-        let piece = session.run_scan(|| pieces.next_piece(PIECE_BYTES)).await;
+        let piece = session
+            .run_scan(|| pieces.next_piece(READ_PIECE_BYTES))
+            .await;
         let piece = piece.map_err(ApiError::from)?;
         contents.bytes += piece
             .iter()
@@ -167,7 +171,8 @@ async fn read_page(
         contents.kvs.extend(piece);
     }
 
-    contents.remaining = pieces.count() - contents.kvs.len() as i64;
+    let keys_in_range = pieces.count();
+    contents.remaining = keys_in_range - contents.kvs.len() as i64;
     Ok(contents)
 }
 
@@ -201,7 +206,7 @@ impl PageContents {
             remaining: self.remaining,
             cursor: more.then(|| position.encode()),
         };
-        let headers = [(REVISION, HeaderValue::from(self.current_revision))];
+        let headers = [(REVISION_HEADER, HeaderValue::from(self.current_revision))];
         (headers, Json(page)).into_response()
     }
 }
@@ -269,6 +274,7 @@ mod tests {
             );
         }
 
+        // The suffix `x` corrupts the cursor itself.
         for suffix in ["&prefix=b", "&rev=8", "x"] {
             assert!(
                 page_start(&parse_query(&format!("cursor={text}{suffix}"))).is_err(),

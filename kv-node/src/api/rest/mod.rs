@@ -39,13 +39,13 @@ use super::{
 };
 
 /// The part of the path before the key.
-const PREFIX: &str = "/v1/kv/";
+const KEY_PATH_PREFIX: &str = "/v1/kv/";
 
 /// The routes.
 pub(super) fn router() -> Router<Api> {
     Router::new()
         .route("/v1/kv", any(serve))
-        .route(PREFIX, any(serve))
+        .route(KEY_PATH_PREFIX, any(serve))
         .route("/v1/kv/{*key}", any(serve))
         .route("/v1/history", get(history::serve))
         .route("/v1/revision", get(history::serve))
@@ -73,12 +73,14 @@ async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     response
 }
 
+/// Calls the handler for a request below `/v1/kv`. A GET without a key lists keys.
 async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
     let session = &api.session_from_parts(&head.headers, &head.extensions);
     let key = key_from_path(head.uri.path())?;
 
-    match (&head.method, key.is_empty()) {
+    let is_key_empty = key.is_empty();
+    match (&head.method, is_key_empty) {
         (&Method::GET | &Method::HEAD, _) if query::is_watch_request(&head.uri) => {
             Box::pin(watch::get(session, key, &head)).await
         }
@@ -101,7 +103,7 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
 }
 
 fn key_from_path(path: &str) -> Result<Bytes, Problem> {
-    let encoded = path.strip_prefix(PREFIX).unwrap_or_default();
+    let encoded = path.strip_prefix(KEY_PATH_PREFIX).unwrap_or_default();
     let key = text::percent_decode(encoded).ok_or_else(|| {
         Problem::bad_request(
             "bad_key",

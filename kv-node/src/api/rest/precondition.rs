@@ -21,7 +21,7 @@ impl Precondition {
     /// Parses the headers of a write.
     ///
     /// # Errors
-    /// 400 for a header that is not one of the three, or if both headers are set.
+    /// 400 for a header that matches no variant, or if both headers are set.
     pub(super) fn from_headers(headers: &HeaderMap) -> Result<Option<Precondition>, Problem> {
         match (
             single_header_value(headers, header::IF_MATCH)?,
@@ -44,6 +44,7 @@ impl Precondition {
     }
 
     fn to_compare(self, key: Bytes) -> Compare {
+        // As in etcd, a key that does not exist has version 0.
         let (result, target) = match self {
             Precondition::Exists => (CompareResult::NotEqual, CompareTarget::Version(0)),
             Precondition::Absent => (CompareResult::Equal, CompareTarget::Version(0)),
@@ -71,7 +72,7 @@ pub(super) enum KeyWrite {
 
 impl KeyWrite {
     /// Converts the write to a command. With a precondition, it is a transaction that reads the key
-    /// if the condition does not hold.
+    /// if the condition does not hold, so that the error can report the key's revision.
     pub(super) fn into_command(self, precondition: Option<Precondition>) -> Command {
         let Some(precondition) = precondition else {
             return match self {

@@ -16,7 +16,7 @@ use crate::api::{
 const LIMIT_DEFAULT: usize = 100;
 /// Maximum number of keys on a page.
 const LIMIT_MAX: usize = 1000;
-/// Maximum size of a part of a rewrite. With its last key, it must fit into one revision.
+/// Maximum size of one part of a large undo, revert or import. A part is written as one revision.
 const PART_BYTES_MAX: usize = 8 << 20;
 /// The header that can be used instead of `?consistency=`.
 const CONSISTENCY_HEADER: &str = "quorate-consistency";
@@ -34,11 +34,11 @@ pub(super) struct Query {
     /// `since`: the revision or time at which a history begins.
     pub(super) since: Option<When>,
     /// `keys`: how many keys to list for each revision of a history, or in a report.
-    pub(super) keys: Option<usize>,
+    pub(super) listed_keys_max: Option<usize>,
     /// `values`: include the values in a history.
-    pub(super) values: bool,
+    pub(super) with_values: bool,
     /// `prev`: return the previous value.
-    pub(super) prev: bool,
+    pub(super) with_prev: bool,
     /// `decode`: show a Kubernetes object as lines of text.
     pub(super) decode: bool,
     /// `prefix`: any bytes.
@@ -60,11 +60,13 @@ pub(super) struct Query {
     pub(super) rewrite: RewriteQuery,
 }
 
-/// The parameters of undo, revert and import, by their names.
+/// The parameters of undo, revert and import. A field has the name of its parameter, unless its
+/// comment gives another one.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RewriteQuery {
-    /// The revision of a dry run. The request fails if a key to be written has changed since.
-    pub(super) previewed: Option<i64>,
+    /// `previewed`: the revision of an earlier dry run. The request fails if a key to be written
+    /// has changed since.
+    pub(super) preview_revision: Option<i64>,
     pub(super) dry_run: bool,
     /// Also undo keys that have changed since the revision to undo.
     pub(super) force: bool,
@@ -82,11 +84,14 @@ pub(super) struct RewriteQuery {
     pub(super) glob: bool,
     /// Replace the keys' leases with those in the import.
     pub(super) restore: bool,
-    /// Marks one part of a large change, with the revision before its first part. The part has the
-    /// keys in `from..before`, up to about `part_bytes`.
+    /// Set if the request is one part of a change that is too large for one revision. The value
+    /// identifies that change: it is the revision that was current before its first part.
     pub(super) part_of: Option<i64>,
-    pub(super) from: Option<Bytes>,
-    pub(super) before: Option<Bytes>,
+    /// `from`: the first key of the part.
+    pub(super) part_start: Option<Bytes>,
+    /// `before`: the exclusive end of the part's keys.
+    pub(super) part_end: Option<Bytes>,
+    /// The approximate size at which the part ends.
     pub(super) part_bytes: Option<usize>,
 }
 
@@ -140,10 +145,13 @@ impl Query {
                 }
             }
             "since" => self.since = Some(parse_revision_or_time(name, text()?)?),
-            "keys" => self.keys = Some(parse_number(name, text()?, 0, history::LISTED_KEYS_MAX)?),
-            "values" => self.values = parse_flag(name, text()?)?,
+            "keys" => {
+                self.listed_keys_max =
+                    Some(parse_number(name, text()?, 0, history::LISTED_KEYS_MAX)?)
+            }
+            "values" => self.with_values = parse_flag(name, text()?)?,
             "decode" => self.decode = parse_flag(name, text()?)?,
-            "prev" => self.prev = parse_flag(name, text()?)?,
+            "prev" => self.with_prev = parse_flag(name, text()?)?,
             "prefix" => self.prefix = Some(value.into()),
             "exclude" if value.is_empty() => {
                 return Err(bad_query("exclude must not be empty".into()));
@@ -158,7 +166,9 @@ impl Query {
             "delimiter" => self.delimiter = Some(value.into()),
             "ttl" => self.ttl_s = Some(parse_ttl_s(text()?)?),
             "key" => self.key = Some(value.into()),
-            "previewed" => self.rewrite.previewed = Some(parse_number(name, text()?, 1, i64::MAX)?),
+            "previewed" => {
+                self.rewrite.preview_revision = Some(parse_number(name, text()?, 1, i64::MAX)?)
+            }
             "dry_run" => self.rewrite.dry_run = parse_flag(name, text()?)?,
             "force" => self.rewrite.force = parse_flag(name, text()?)?,
             "keep_later" => self.rewrite.keep_later = parse_flag(name, text()?)?,
@@ -169,12 +179,12 @@ impl Query {
             "glob" => self.rewrite.glob = parse_flag(name, text()?)?,
             "restore" => self.rewrite.restore = parse_flag(name, text()?)?,
             "part_of" => self.rewrite.part_of = Some(parse_number(name, text()?, 1, i64::MAX)?),
-            "from" => self.rewrite.from = Some(value.into()),
-            "before" => self.rewrite.before = Some(value.into()),
+            "from" => self.rewrite.part_start = Some(value.into()),
+            "before" => self.rewrite.part_end = Some(value.into()),
             "part_bytes" => {
                 self.rewrite.part_bytes = Some(parse_number(name, text()?, 1, PART_BYTES_MAX)?)
             }
-            // `is_watch_request` has chosen the handler.
+            // Only validated here. `is_watch_request` has already used it to choose the handler.
             "watch" => parse_flag(name, text()?).map(drop)?,
             _ => unreachable!("unhandled query parameter: {name}"),
         }
@@ -192,7 +202,10 @@ impl Query {
 
     /// The revision at which a watch begins: the given one, or the one after a time. `None` if the
     /// query has neither.
-    pub(super) async fn first_revision(&self, session: &Session) -> Result<Option<i64>, Problem> {
+    pub(super) async fn watch_start_revision(
+        &self,
+        session: &Session,
+    ) -> Result<Option<i64>, Problem> {
         match self.time {
             Some(time) => Ok(Some(history::revision_at(session, time).await? + 1)),
             None => match self.rev {
@@ -238,6 +251,7 @@ pub(super) fn is_watch_request(uri: &Uri) -> bool {
 }
 
 fn parse_revision_or_time(name: &str, text: &str) -> Result<When, Problem> {
+    // Unlike `When::parse`, `When::read` gives the reason for a failure.
     let use_local_zone = false;
     let parsed = When::read(text, use_local_zone).or_else(|error| {
         // The plus of an offset that was not percent-encoded has become a space.
@@ -291,7 +305,7 @@ fn parse_number<N>(name: &str, text: &str, min: N, max: N) -> Result<N, Problem>
 where
     N: std::str::FromStr + PartialOrd + std::fmt::Display + Copy,
 {
-    // Thousands separators are allowed, as in `1,433`.
+    // `ungrouped` removes thousands separators, as in `1,433`.
     match kv_process::numbers::ungrouped(text).parse::<N>() {
         Ok(number) if number >= min && number <= max => Ok(number),
         _ => Err(bad_query(format!(
@@ -330,7 +344,7 @@ mod tests {
         let expected = Query {
             consistency: Some(Consistency::Serializable),
             rev: Some(7),
-            prev: true,
+            with_prev: true,
             prefix: Some(Bytes::from_static(b"a/b \xff")),
             limit: Some(5),
             cursor: Some("x".into()),
@@ -348,6 +362,7 @@ mod tests {
         );
         assert_eq!(parse("").unwrap().limit(), LIMIT_DEFAULT);
 
+        // Each is 2,000 ms after the epoch. In the first and the last, the plus becomes a space.
         for time in [
             "1970-01-01T01:00:02+01:00",
             "1970-01-01T01:00:02%2B01:00",

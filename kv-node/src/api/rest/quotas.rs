@@ -34,7 +34,7 @@ use crate::{
     node::features::NOT_UPGRADED,
 };
 
-/// Maximum size of a body, which has two numbers.
+/// Maximum size of the body of a PUT, which only contains the two limits.
 const LIMITS_BODY_BYTES_MAX: usize = 1 << 10;
 
 pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
@@ -75,7 +75,7 @@ async fn list(session: &Session, uri: &Uri) -> Result<Response, Problem> {
     });
 
     let list = QuotaList {
-        quotas: statuses.iter().map(to_entry).collect(),
+        quotas: statuses.iter().map(to_list_entry).collect(),
         // Quotas are suspended while a member runs a release without them.
         enforced: !node.inner.space.are_prefix_quotas_suspended(),
     };
@@ -100,7 +100,7 @@ async fn set(session: &Session, uri: &Uri, body: Body) -> Result<Response, Probl
     let status = session
         .run_scan(|| store.with_state(|state| current_status(state, quota)))
         .await;
-    Ok(Json(to_entry(&status)).into_response())
+    Ok(Json(to_list_entry(&status)).into_response())
 }
 
 async fn remove(session: &Session, uri: &Uri, body: Body) -> Result<Response, Problem> {
@@ -132,7 +132,8 @@ async fn propose_change(session: &Session, change: &QuotaChange) -> Result<(), P
 
     let result = session.propose(change.to_command()).await;
     if let Err(ApiError::Refused(Error::Auth(AuthError::InvalidManagement))) = result {
-        // A concurrent change came first. The state machine's error does not name the conflict.
+        // A concurrent change came first. The state machine's generic error does not name the
+        // conflict, so repeat the check to get a precise one.
         check_change(session, change).await?;
     }
     result?;
@@ -154,6 +155,7 @@ async fn check_change(session: &Session, change: &QuotaChange) -> Result<(), Pro
         .with_state(|state| check_quota_change(state, change))
         .map_err(to_problem)?;
 
+    // If the feature is not known to be usable, this asks all members whether they support it.
     if !node.may_use_after_poll(Feature::PrefixQuotas).await {
         let message = format!(
             "{NOT_UPGRADED}, uses --compatible-with, or is down: all members must confirm that \
@@ -205,7 +207,7 @@ fn current_status(state: &kv_core::State, quota: Quota) -> QuotaStatus {
     })
 }
 
-fn to_entry(status: &QuotaStatus) -> QuotaEntry {
+fn to_list_entry(status: &QuotaStatus) -> QuotaEntry {
     QuotaEntry {
         prefix: String::from_utf8_lossy(&status.quota.prefix).into_owned(),
         bytes: status.usage.bytes,

@@ -32,10 +32,11 @@ use crate::api::{
     },
 };
 
-/// The size of a part, unless the client chooses one. Other writes wait behind it.
-const PART_BYTES: usize = 128 << 10;
-/// An import of up to this size does not wait for a turn to upload, which a client on a slow link
-/// can hold for minutes.
+/// The size of a part, unless the client chooses one. It is small, because other writes wait while
+/// a part is applied.
+const PART_BYTES_DEFAULT: usize = 128 << 10;
+/// An import of up to this size needs no upload permit. Otherwise it could wait for minutes, while
+/// clients on slow links hold all permits.
 const SMALL_UPLOAD_BYTES: u64 = 1 << 20;
 
 const UNDO_PARAMETERS: &[&str] = &[
@@ -121,10 +122,10 @@ async fn run_with_permit(
 }
 
 fn parse_options(query: &Query) -> Result<Options, Problem> {
-    let keys = query.keys;
+    let listed_keys_max = query.listed_keys_max.unwrap_or(REPORTED_KEYS_MAX);
     let query = &query.rewrite;
-    let has_part_parameters = query.from.is_some()
-        || query.before.is_some()
+    let has_part_parameters = query.part_start.is_some()
+        || query.part_end.is_some()
         || query.part_bytes.is_some()
         || query.all_parts;
     if has_part_parameters && query.part_of.is_none() {
@@ -134,16 +135,16 @@ fn parse_options(query: &Query) -> Result<Options, Problem> {
     }
 
     let part = query.part_of.map(|_| Part {
-        from: query.from.clone().unwrap_or_default(),
-        before: query.before.clone(),
-        bytes: query.part_bytes.unwrap_or(PART_BYTES),
+        start_key: query.part_start.clone().unwrap_or_default(),
+        end_key: query.part_end.clone(),
+        bytes_max: query.part_bytes.unwrap_or(PART_BYTES_DEFAULT),
     });
     Ok(Options {
         dry_run: query.dry_run,
-        preview_revision: query.previewed,
-        listed_keys_max: keys.unwrap_or(REPORTED_KEYS_MAX).min(REPORTED_KEYS_MAX),
+        preview_revision: query.preview_revision,
+        listed_keys_max: listed_keys_max.min(REPORTED_KEYS_MAX),
         part_of: query.part_of,
-        undone_revision: None,
+        requested_undo_revision: None,
         part,
     })
 }
@@ -152,9 +153,8 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
     let revision = query
         .rev
         .ok_or_else(|| bad_query("the query needs revision"))?;
-    // A conflict is a key that has changed since that revision. `Resume` rejects it unless the key
-    // already has the wanted value, which an earlier attempt may have written. A part always
-    // resumes, because the client may send it again.
+    // A conflict is a key that has changed since that revision. With `resume`, and in a part, which
+    // the client may send twice, an earlier attempt may already have restored the key.
     let on_conflict = match query.rewrite {
         RewriteQuery {
             force: true,
@@ -164,19 +164,19 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
         RewriteQuery { force: true, .. } => ConflictPolicy::Overwrite,
         RewriteQuery {
             keep_later: true, ..
-        } => ConflictPolicy::Keep,
+        } => ConflictPolicy::KeepLaterChange,
         RewriteQuery { resume: true, .. }
         | RewriteQuery {
             part_of: Some(_), ..
-        } => ConflictPolicy::Resume,
+        } => ConflictPolicy::RejectUnlessRestored,
         _ => ConflictPolicy::Reject,
     };
 
     let mut options = parse_options(&query)?;
     // With `all_parts`, each request undoes one whole revision rather than a range of keys.
     match options.part.take_if(|_| query.rewrite.all_parts) {
-        Some(Part { from, .. }) => {
-            undo_next_part(session, revision, on_conflict, &from, &options).await
+        Some(part) => {
+            undo_next_part(session, revision, on_conflict, &part.start_key, &options).await
         }
         None => {
             run_with_permit(
@@ -192,19 +192,20 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
     }
 }
 
-/// Undoes one part of the multi-part rewrite that a revision belongs to. Here, `from` is not a key
-/// but the revision of that part, in decimal. It is empty for the first part.
+/// Undoes one part of the multi-part rewrite that a revision belongs to. `cursor` is the query
+/// parameter `from`. Here it is not a key but the revision of that part in decimal, copied from
+/// `next` in the previous report. It is empty for the first part.
 async fn undo_next_part(
     session: &Session,
     revision: i64,
     on_conflict: ConflictPolicy,
-    from: &[u8],
+    cursor: &[u8],
     options: &Options,
 ) -> Result<Report, Problem> {
-    let from = if from.is_empty() {
+    let min_revision = if cursor.is_empty() {
         0
     } else {
-        str::from_utf8(from)
+        str::from_utf8(cursor)
             .ok()
             .and_then(|text| text.parse().ok())
             .ok_or_else(|| bad_query("from must be the next of a report"))?
@@ -213,31 +214,32 @@ async fn undo_next_part(
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
-    // Finds the first revision of that rewrite from `from` on, and the one after it.
-    let (part, next) = session
-        .run_scan(|| mark::next_parts(session.node().store(), revision, from))
+    let parts = session
+        .run_scan(|| mark::find_next_parts(session.node().store(), revision, min_revision))
         .await?;
 
     let options = Options {
-        undone_revision: Some(revision),
+        requested_undo_revision: Some(revision),
         ..options.clone()
     };
     let undo_part = Rewrite::Undo {
-        revision: part,
+        revision: parts.first_revision,
         on_conflict,
     };
     let mut report = run_with_permit(session, &undo_part, &options).await?;
 
-    report.next = next.map(|next| Data(next.to_string().into()));
-    // The client goes on to undo the other parts, so the report must not warn that they remain.
+    report.next = parts
+        .second_revision
+        .map(|next| Data(next.to_string().into()));
+    // The client will also undo the other parts, so the report must not warn that they remain.
     report.leaves_other_parts = false;
     Ok(report)
 }
 
 async fn revert(session: &Session, query: Query) -> Result<Report, Problem> {
-    let text = query.key.clone().xor(query.prefix.clone());
+    let key_or_prefix = query.key.clone().xor(query.prefix.clone());
     let keys = KeySelector {
-        text: text.ok_or_else(|| bad_query("the query needs either key or prefix"))?,
+        text: key_or_prefix.ok_or_else(|| bad_query("the query needs either key or prefix"))?,
         is_prefix: query.prefix.is_some(),
         is_glob: query.rewrite.glob,
     };
@@ -260,7 +262,7 @@ async fn revert(session: &Session, query: Query) -> Result<Report, Problem> {
 async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Problem> {
     let query = Query::parse(uri, IMPORT_PARAMETERS)?;
     let options = parse_options(&query)?;
-    let import = upload::ImportOptions {
+    let import_options = upload::ImportOptions {
         prune: query.rewrite.prune,
         is_prefix: !query.rewrite.exact,
         is_glob: query.rewrite.glob,
@@ -277,7 +279,7 @@ async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Prob
         json => json?,
     };
 
-    // A permission may have been granted through another node.
+    // Catch up before checking permissions, which may have been granted through another node.
     session
         .wait_until_readable(Consistency::Linearizable)
         .await?;
@@ -288,7 +290,7 @@ async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Prob
         .run_scan(move || {
             let entry_bytes_max = node.limits().max_request_bytes;
             let dump = upload::parse(node.store(), &caller, &json, entry_bytes_max)?;
-            import.build_rewrite(dump)
+            import_options.build_rewrite(dump)
         })
         .await;
     let rewrite = parsed.inspect_err(|problem| {

@@ -26,11 +26,14 @@ use crate::api::{
 };
 
 /// The store's current revision.
-pub(super) const REVISION: HeaderName = HeaderName::from_static("quorate-revision");
-const MOD_REVISION: HeaderName = HeaderName::from_static("quorate-mod-revision");
-const CREATE_REVISION: HeaderName = HeaderName::from_static("quorate-create-revision");
-const VERSION: HeaderName = HeaderName::from_static("quorate-version");
-const LEASE: HeaderName = HeaderName::from_static("quorate-lease");
+pub(super) const REVISION_HEADER: HeaderName = HeaderName::from_static("quorate-revision");
+const MOD_REVISION_HEADER: HeaderName = HeaderName::from_static("quorate-mod-revision");
+const CREATE_REVISION_HEADER: HeaderName = HeaderName::from_static("quorate-create-revision");
+const VERSION_HEADER: HeaderName = HeaderName::from_static("quorate-version");
+const LEASE_HEADER: HeaderName = HeaderName::from_static("quorate-lease");
+
+/// The lease ID of a key without a lease.
+const NO_LEASE: i64 = 0;
 
 /// Reads a key.
 pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
@@ -99,20 +102,21 @@ pub(super) async fn put(
         .check_size(key.len().saturating_add(value.len()))
         .await?;
 
+    // With `?ttl=`, the node grants a lease for this key alone.
     let lease = match query.ttl_s {
         Some(ttl_s) => Box::pin(grant_implicit_lease(session, &key, ttl_s)).await?,
-        None => 0,
+        None => NO_LEASE,
     };
 
     let put = Put {
         key,
         value,
         lease,
-        prev_kv: query.prev,
+        prev_kv: query.with_prev,
         ..Put::default()
     };
     let result = propose_write(session, KeyWrite::Put(put), precondition).await;
-    if lease != 0 && result.as_ref().is_err_and(Problem::is_not_executed) {
+    if lease != NO_LEASE && result.as_ref().is_err_and(Problem::is_not_executed) {
         // No key uses the lease that was granted for this put. If revoking it fails too, it still
         // expires.
         let _ = Box::pin(session.propose(Command::LeaseRevoke(LeaseRevoke { id: lease }))).await;
@@ -128,14 +132,14 @@ pub(super) async fn put(
             };
 
             let mut headers = revision_headers(revision);
-            headers.insert(MOD_REVISION, HeaderValue::from(revision));
+            headers.insert(MOD_REVISION_HEADER, HeaderValue::from(revision));
             headers.insert(header::ETAG, etag(revision));
-            if lease != 0 {
-                headers.insert(LEASE, HeaderValue::from(lease));
+            if lease != NO_LEASE {
+                headers.insert(LEASE_HEADER, HeaderValue::from(lease));
             }
 
             let deleted = None;
-            let json = write_response_json(revision, query.prev, prev_kv, deleted);
+            let json = write_response_json(revision, query.with_prev, prev_kv, deleted);
             Ok((status, headers, Json(json)).into_response())
         }
         _ => Err(ApiError::UnexpectedResponse.into()),
@@ -160,13 +164,13 @@ pub(super) async fn delete(
     let delete = DeleteRange {
         key,
         range_end: Bytes::new(),
-        prev_kv: query.prev,
+        prev_kv: query.with_prev,
     };
     match propose_write(session, KeyWrite::Delete(delete), precondition).await? {
         (revision, CommandResponse::DeleteRange { deleted: 0, .. }) => Err(key_not_found(revision)),
         (revision, CommandResponse::DeleteRange { deleted, prev_kvs }) => {
             let prev = prev_kvs.into_iter().next();
-            let json = write_response_json(revision, query.prev, prev, Some(deleted));
+            let json = write_response_json(revision, query.with_prev, prev, Some(deleted));
             Ok((revision_headers(revision), Json(json)).into_response())
         }
         _ => Err(ApiError::UnexpectedResponse.into()),
@@ -228,18 +232,21 @@ fn write_response_json(
 
 fn revision_headers(revision: i64) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(8);
-    headers.insert(REVISION, HeaderValue::from(revision));
+    headers.insert(REVISION_HEADER, HeaderValue::from(revision));
     headers
 }
 
 /// The headers that describe a key.
 fn metadata_headers(revision: i64, kv: &KeyValue) -> HeaderMap {
     let mut headers = revision_headers(revision);
-    headers.insert(MOD_REVISION, HeaderValue::from(kv.mod_revision));
-    headers.insert(CREATE_REVISION, HeaderValue::from(kv.create_revision));
-    headers.insert(VERSION, HeaderValue::from(kv.version));
-    if kv.lease != 0 {
-        headers.insert(LEASE, HeaderValue::from(kv.lease));
+    headers.insert(MOD_REVISION_HEADER, HeaderValue::from(kv.mod_revision));
+    headers.insert(
+        CREATE_REVISION_HEADER,
+        HeaderValue::from(kv.create_revision),
+    );
+    headers.insert(VERSION_HEADER, HeaderValue::from(kv.version));
+    if kv.lease != NO_LEASE {
+        headers.insert(LEASE_HEADER, HeaderValue::from(kv.lease));
     }
     headers.insert(header::ETAG, etag(kv.mod_revision));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -272,7 +279,7 @@ fn key_not_found(revision: i64) -> Problem {
         "key_not_found",
         "there is no such key",
     )
-    .header(REVISION, HeaderValue::from(revision))
+    .header(REVISION_HEADER, HeaderValue::from(revision))
 }
 
 fn precondition_failed(revision: i64, current: Option<&KeyValue>) -> Problem {
@@ -284,12 +291,12 @@ fn precondition_failed(revision: i64, current: Option<&KeyValue>) -> Problem {
             let message = format!("the key was last written at revision {}", kv.mod_revision);
             Problem::new(status, name, message)
                 .header(header::ETAG, etag(kv.mod_revision))
-                .header(MOD_REVISION, HeaderValue::from(kv.mod_revision))
+                .header(MOD_REVISION_HEADER, HeaderValue::from(kv.mod_revision))
         }
     };
 
     problem
-        .header(REVISION, HeaderValue::from(revision))
+        .header(REVISION_HEADER, HeaderValue::from(revision))
         .with_field("mod_revision", current.map(|kv| kv.mod_revision))
 }
 
@@ -323,16 +330,19 @@ mod tests {
             ..KeyValue::default()
         };
 
+        let (with_prev, without_prev) = (true, false);
+        let (no_previous_value, no_deleted_count) = (None, None);
+
         assert_eq!(
-            write_response_json(3, false, Some(kv.clone()), None),
+            write_response_json(3, without_prev, Some(kv.clone()), no_deleted_count),
             json!({"revision": 3})
         );
         assert_eq!(
-            write_response_json(3, true, None, Some(1)),
+            write_response_json(3, with_prev, no_previous_value, Some(1)),
             json!({"revision": 3, "deleted": 1, "prev": null})
         );
         assert_eq!(
-            write_response_json(3, true, Some(kv), None)["prev"]["value"],
+            write_response_json(3, with_prev, Some(kv), no_deleted_count)["prev"]["value"],
             "v"
         );
     }

@@ -1,9 +1,9 @@
 //! Watches as server-sent events, for `curl -N` and a browser's `EventSource`.
 //!
-//! The ID of an event says how far its client is: `12` after all events of revision 12, and `12.3`
+//! The ID of an event is the client's position: `12` after all events of revision 12, and `12.3`
 //! within that revision. A client that sends it back as `Last-Event-ID` continues exactly there, on
-//! any node. An idle watch gets IDs without data, so that compactions do not overtake it, and a
-//! last one before the server ends it.
+//! any node. An idle watch gets IDs without data, so that its position is not compacted by the time
+//! it reconnects. It also gets one just before the server ends the stream.
 //!
 //! The node's hub distributes events to feeds. A `Feed` has the watches of one stream, here only
 //! one, and an `Interest` is the watched key range. A cluster is retired if another cluster has
@@ -59,12 +59,12 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
 
     // A browser reconnects with its first URL, so the header takes precedence.
     let resume_from = parse_resume_position(&head.headers)?;
-    let from = match resume_from {
+    let start = match resume_from {
         None => query
-            .first_revision(session)
+            .watch_start_revision(session)
             .await?
             .map(|main| Revision { main, sub: 0 }),
-        from => from,
+        position => position,
     };
 
     let consistency = query.consistency(&head.headers)?;
@@ -73,29 +73,31 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     let auth_changes = AuthChanges::new(session);
     let permit = WatchPermit::authorize(session, &interest).await?;
 
-    // A watch that asks for a future revision with `rev` gets the ID just before that revision, so
-    // it may resume from there although the store has not reached it.
-    if let Some(next) = resume_from.filter(|next| Some(next.main) != query.rev) {
-        reject_future_event_id(session, next).await?;
+    // An event ID must not be in the future. The exception is a watch that asks for a future
+    // revision with `rev`: its first ID is the one just before that revision.
+    if let Some(position) = resume_from
+        && Some(position.main) != query.rev
+    {
+        reject_future_event_id(session, position).await?;
     }
-    if from.is_some_and(|from| from.main < session.node().store().compacted()) {
+    if start.is_some_and(|start| start.main < session.node().store().compacted()) {
         return Err(ApiError::from(Error::Compacted).into());
     }
 
-    let too_many = || reject_watch(session);
-    let mut feed = session.node().hub().feed().ok_or_else(too_many)?;
+    let too_many_watches = || reject_watch(session);
+    let mut feed = session.node().hub().feed().ok_or_else(too_many_watches)?;
     let spec = WatchSpec {
         interest,
-        start_revision: from.map_or(0, |from| from.main),
+        start_revision: start.map_or(0, |start| start.main),
         filter: Filter::default(),
-        previous: query.prev,
+        previous: query.with_prev,
         // Tags tell the watches of a feed apart, and this feed has only one.
         tag: 0,
     };
     let (_, added_at_revision) = feed
         .add_for_client(spec, session.client_id())
-        .map_err(|_| too_many())?;
-    let from = from.unwrap_or(Revision {
+        .map_err(|_| too_many_watches())?;
+    let start = start.unwrap_or(Revision {
         main: added_at_revision + 1,
         sub: 0,
     });
@@ -106,8 +108,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         feed,
         permit,
         auth_changes,
-        from,
-        with_prev: query.prev,
+        start,
+        with_prev: query.with_prev,
         disconnect_signal: match consistency {
             Consistency::Linearizable => session.wait_until_missing_changes(grace_period),
             Consistency::Serializable => session.wait_until_retired(),
@@ -115,28 +117,30 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         has_ended: false,
     };
 
-    let first = Message::default()
+    let opening_message = Message::default()
         .retry(RECONNECT_AFTER)
-        .id(event_id_before(from));
-    let rest = stream::unfold(Box::new(watch), |mut watch| async move {
+        .id(event_id_before(start));
+    let batches = stream::unfold(Box::new(watch), |mut watch| async move {
         Some((stream::iter(watch.next().await?), watch))
     });
-    let messages = stream::iter([first])
-        .chain(rest.flatten())
+    let messages = stream::iter([opening_message])
+        .chain(batches.flatten())
         .map(Ok::<_, Infallible>);
     Ok((NO_BUFFERING_HEADERS, Sse::new(messages)).into_response())
 }
 
-/// Refuses the ID of an event that has not happened here. It is from another history, such as that
-/// before a restore, and the watch would be silent until the revisions have caught up.
+/// Rejects the ID of an event that has not happened in this cluster. Such an ID may date from
+/// before a restore, and the watch would be silent until the revisions have caught up. `next` is
+/// the position of the first write that the client has not seen.
 async fn reject_future_event_id(session: &Session, next: Revision) -> Result<(), Problem> {
+    // The revision of the last event that the client has seen.
     let last = if next.sub == 0 {
         next.main - 1
     } else {
         next.main
     };
     if last > session.node().store().revision() {
-        // This node may only be behind.
+        // This node may just be lagging, so catch up before the final check.
         session.read_barrier().await?;
     }
 
@@ -216,7 +220,7 @@ struct WatchStream {
     permit: WatchPermit,
     auth_changes: AuthChanges,
     /// The first write that the client wants.
-    from: Revision,
+    start: Revision,
     with_prev: bool,
     /// Ends the stream if this node may miss writes, so that the client can find another one.
     disconnect_signal: BoxFuture<'static, ApiError>,
@@ -224,23 +228,26 @@ struct WatchStream {
 }
 
 impl WatchStream {
-    /// The next messages; `None` at the end. The client learns why when it reconnects.
+    /// The next messages; `None` at the end of the stream. If an error has ended it, the client
+    /// receives that error when it reconnects.
     async fn next(&mut self) -> Option<Messages> {
         if self.has_ended {
             return None;
         }
 
-        let stopping = self.session.node().shutdown_token();
-        let ending = async {
+        let shutdown = self.session.node().shutdown_token();
+        let wait_for_end = async {
             tokio::select! {
                 _ = &mut self.disconnect_signal => {}
-                () = stopping.cancelled() => {}
+                () = shutdown.cancelled() => {}
             }
             self.has_ended = true;
         };
+        // Without a notification, the client is sent its position. The feed has only one watch, so
+        // it returns at most one notification.
         let notification = tokio::select! {
             biased;
-            () = ending => None,
+            () = wait_for_end => None,
             notifications = self.feed.next() => notifications.ok()?.pop(),
             () = self.auth_changes.wait() => None,
             () = tokio::time::sleep(IDLE_INTERVAL) => None,
@@ -250,7 +257,7 @@ impl WatchStream {
         if self.auth_changes.changed_before(revision).await {
             self.permit.recheck(&self.session).await.ok()?;
         }
-        // Extends the token, which the client needs when it reconnects.
+        // Identifying the caller extends its token, which the client needs when it reconnects.
         self.session.caller().await.ok()?;
 
         let all_watches = None;
@@ -264,7 +271,7 @@ impl WatchStream {
             }
             None => match self.feed.progress(all_watches) {
                 // An earlier ID would make the client resume before the first write that it wants.
-                Some(revision) if revision >= self.from.main => {
+                Some(revision) if revision >= self.start.main => {
                     Message::default().id(revision.to_string())
                 }
                 _ => Message::default().comment("waiting"),
@@ -275,11 +282,11 @@ impl WatchStream {
 
     /// Encodes events one at a time, because a revision can have very many.
     fn encode_events(&self, events: Vec<Arc<Event>>) -> Messages {
-        let from = self.from;
+        let start = self.start;
         let with_prev = self.with_prev;
         let mut events = events
             .into_iter()
-            .filter(move |event| event.at >= from)
+            .filter(move |event| event.at >= start)
             .peekable();
 
         Box::new(iter::from_fn(move || {

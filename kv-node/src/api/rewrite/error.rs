@@ -19,23 +19,24 @@ const QUOTED_BYTES_MAX: usize = 2 << 10;
 #[derive(Debug)]
 pub(super) enum RewriteError {
     Api(ApiError),
-    /// A key was written at the revision `at`: after the revision to undo if `is_since_undone`,
-    /// otherwise after the preview.
+    /// A key has changed since the revision to undo, or since the preview.
     Changed {
         key: Bytes,
-        at: i64,
-        is_since_undone: bool,
+        written_at_revision: i64,
+        /// False if the change only conflicts with the preview.
+        conflicts_with_undo: bool,
     },
-    /// An earlier run of this undo has written a key at the revision `at`.
+    /// An earlier run of this undo has already written a key.
     AlreadyUndone {
         key: Bytes,
-        at: i64,
+        written_at_revision: i64,
         /// Whether that run was one part of a multi-part undo.
         is_part: bool,
     },
     /// Every attempt conflicted with a concurrent write. Holds a key that may have caused the
     /// conflict.
     RetriesExhausted(Option<Bytes>),
+    /// The rewrite needs a revision before `oldest`, the oldest one that is still available.
     Compacted {
         oldest: i64,
     },
@@ -57,21 +58,25 @@ impl From<RewriteError> for Problem {
             RewriteError::Api(error) => error.into(),
             RewriteError::Changed {
                 key,
-                at,
-                is_since_undone,
+                written_at_revision: revision,
+                conflicts_with_undo,
             } => {
-                let reason = if is_since_undone {
+                let reason = if conflicts_with_undo {
                     messages::CHANGED_SINCE_UNDONE
                 } else {
                     messages::CHANGED_SINCE_PREVIEW
                 };
                 conflict(format!(
-                    "key {} {reason}, at revision {at}",
+                    "key {} {reason}, at revision {revision}",
                     quote_key(&key)
                 ))
             }
-            RewriteError::AlreadyUndone { key, at, is_part } => conflict(format!(
-                "key {} has changed at revision {at}, which {}",
+            RewriteError::AlreadyUndone {
+                key,
+                written_at_revision: revision,
+                is_part,
+            } => conflict(format!(
+                "key {} has changed at revision {revision}, which {}",
                 quote_key(&key),
                 if is_part {
                     messages::PARTLY_UNDONE
@@ -101,7 +106,7 @@ impl From<RewriteError> for Problem {
     }
 }
 
-/// The error for a rewrite beyond its limit.
+/// The error for a rewrite that exceeds [`REWRITE_BYTES_MAX`].
 pub(in crate::api) fn too_large() -> Problem {
     let message = format!(
         "{}: its keys and values exceed {} MiB",

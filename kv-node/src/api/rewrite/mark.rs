@@ -17,25 +17,26 @@ use super::{
 };
 use crate::api::web::problem::Problem;
 
+/// The field of a mark that identifies a multi-part rewrite, by the revision before its first part.
 const PART_OF: &str = "part_of";
-/// Authors that are read at a time.
+/// For how many revisions the authors are read at a time.
 const AUTHORS_PER_READ: usize = 256;
 
 /// The mark to append to the author's address.
 pub(super) fn address_suffix(rewrite: &Rewrite, options: &Options) -> String {
-    let revision = match rewrite {
+    let revision_suffix = match rewrite {
         Rewrite::Undo { revision, .. } | Rewrite::Revert { to: revision, .. } => {
-            format!("={}", options.undone_revision.unwrap_or(*revision))
+            format!("={}", options.requested_undo_revision.unwrap_or(*revision))
         }
         Rewrite::Import { .. } => String::new(),
     };
     let part_of = options
         .part_of
         .map_or(String::new(), |revision| format!(";{PART_OF}={revision}"));
-    format!(";{}{revision}{part_of}", rewrite.action())
+    format!(";{}{revision_suffix}{part_of}", rewrite.action())
 }
 
-/// The address of an author, and its mark.
+/// Splits the stored address of an author into the network address and the mark, if any.
 pub(in crate::api) fn split_address(stored: &str) -> (&str, Option<Mark>) {
     let mut fields = stored.split(';');
     let address = fields.next().unwrap_or_default();
@@ -54,7 +55,7 @@ pub(in crate::api) fn split_address(stored: &str) -> (&str, Option<Mark>) {
 }
 
 /// What all parts of one rewrite have in common: the user and the mark. `None` if the revision is
-/// not a part. The address is left out, because a client can reach each node in another way.
+/// not a part. The address is left out, because it can depend on which node the client uses.
 fn multi_part_identity(authorship: &Authorship) -> Option<(&str, Mark)> {
     let Author::Client { user, address } = &authorship.author else {
         return None;
@@ -74,33 +75,47 @@ pub(super) fn read(store: &Store, revision: i64) -> Result<Option<Mark>, Rewrite
     }
 }
 
-/// Finds the revisions of the multi-part rewrite that `revision` belongs to. Returns the first one
-/// from `from` on, and the one after it. An ordinary revision is its own only part.
-pub(in crate::api) fn next_parts(
-    store: &Store,
-    revision: i64,
-    from: i64,
-) -> Result<(i64, Option<i64>), Problem> {
-    Ok(find_parts(store, revision, from)?)
+/// The revisions of two consecutive parts of a rewrite.
+pub(in crate::api) struct NextParts {
+    pub(in crate::api) first_revision: i64,
+    /// `None` if `first_revision` is the last part.
+    pub(in crate::api) second_revision: Option<i64>,
 }
 
-fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i64>), RewriteError> {
+/// Finds the first two parts at or after `min_revision` of the multi-part rewrite that `revision`
+/// belongs to. Any other revision counts as a rewrite with a single part.
+pub(in crate::api) fn find_next_parts(
+    store: &Store,
+    revision: i64,
+    min_revision: i64,
+) -> Result<NextParts, Problem> {
+    Ok(scan_authors_for_parts(store, revision, min_revision)?)
+}
+
+fn scan_authors_for_parts(
+    store: &Store,
+    revision: i64,
+    min_revision: i64,
+) -> Result<NextParts, RewriteError> {
     let limit = 1;
     let authorship = store.authors(revision..=revision, limit)?.pop();
     let Some(identity) = authorship.as_ref().and_then(multi_part_identity) else {
-        return Ok((revision, None));
+        return Ok(NextParts {
+            first_revision: revision,
+            second_revision: None,
+        });
     };
 
     let (_, mark) = &identity;
     // `part_of` is a revision before the first part, so the search can begin after it.
-    let first = from.max(mark.part_of.unwrap_or(0).saturating_add(1));
-    let mut found = Vec::new();
-    let mut next = first;
+    let scan_start = min_revision.max(mark.part_of.unwrap_or(0).saturating_add(1));
+    let mut part_revisions = Vec::new();
+    let mut next = scan_start;
     let newest = store.revision();
-    while found.len() < 2 && next <= newest {
+    while part_revisions.len() < 2 && next <= newest {
         let authors = store.authors(next..=newest, AUTHORS_PER_READ)?;
         next = authors.last().map_or(newest, |last| last.revision) + 1;
-        found.extend(
+        part_revisions.extend(
             authors
                 .iter()
                 .filter(|entry| multi_part_identity(entry).as_ref() == Some(&identity))
@@ -110,10 +125,12 @@ fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i6
 
     // Check for compaction after the search, which silently misses compacted parts.
     let oldest = store.compacted();
-    if oldest >= first {
+    if oldest >= scan_start {
         return Err(RewriteError::Compacted { oldest });
     }
 
-    let first_part = found.first().copied().unwrap_or(revision);
-    Ok((first_part, found.get(1).copied()))
+    Ok(NextParts {
+        first_revision: part_revisions.first().copied().unwrap_or(revision),
+        second_revision: part_revisions.get(1).copied(),
+    })
 }

@@ -1,7 +1,7 @@
 //! Undo, revert and import: writes that give many keys the values of an earlier revision or a file,
 //! in one new revision.
 //!
-//! The node that is asked compares the keys with what they should be, and proposes the difference
+//! The receiving node compares the keys with their target state, and proposes the difference
 //! as one ordinary transaction, which is exempt from `--max-txn-ops`. The transaction compares
 //! every key that the result depends on, so it has no effect if any has changed meanwhile.
 //! Permissions, leases, the quota and watches treat it like any other transaction. The price is
@@ -12,8 +12,8 @@
 //! that still differ. So any node can continue, and a part whose outcome is unknown can be sent
 //! again.
 //!
-//! `select` finds the keys in the index, `plan` decides on each, `draft` collects the transaction,
-//! and `report` what the caller is told.
+//! `select` finds the keys in the index, `plan` determines their target state, `draft` builds the
+//! transaction, and `report` builds the response.
 
 mod draft;
 mod error;
@@ -52,19 +52,19 @@ pub(super) async fn run(
     rewrite: &Rewrite,
     options: &Options,
 ) -> Result<Report, Problem> {
-    let subject = rewrite.subject();
+    let audit_detail = rewrite.audit_detail();
     // The new revision is marked as a rewrite by a suffix of its author's address, as in
     // `10.0.0.9;undo=1433`.
     let mark = mark::address_suffix(rewrite, options);
     let purpose = TxnPurpose {
         action: rewrite.action(),
-        detail: &subject,
+        detail: &audit_detail,
         address_suffix: &mark,
     };
 
     let deadline = session.deadline();
     let mut first_attempt_revision = None;
-    let mut conflicting_write = None;
+    let mut conflicting_key = None;
     for _ in 0..ATTEMPTS_MAX {
         let plan = prepare(session, rewrite, options, first_attempt_revision)
             .await
@@ -75,15 +75,17 @@ pub(super) async fn run(
             latest_write,
         } = plan;
 
-        // A write since the first attempt may be what made that attempt fail.
-        if let Some((revision, key)) = latest_write
-            && first_attempt_revision.is_some_and(|first| revision > first)
+        // A write since the first attempt is the likely cause of the retry. Keep its key for the
+        // error message.
+        if let Some(write) = latest_write
+            && first_attempt_revision.is_some_and(|first| write.revision > first)
         {
-            conflicting_write = Some((revision, key));
+            conflicting_key = Some(write.key);
         }
         first_attempt_revision.get_or_insert(report.revision);
 
-        if !options.dry_run && report.changed() > 0 {
+        let has_changes = report.changed() > 0;
+        if !options.dry_run && has_changes {
             match session
                 .propose_as_caller(session.caller().await?, Some(purpose), txn)
                 .await
@@ -110,6 +112,7 @@ pub(super) async fn run(
             }
         }
 
+        // The report shows values of these keys, so it is audited like a read.
         let reported_keys = report.changes.iter().map(|change| &change.key.0[..]);
         session
             .audit_context()
@@ -117,7 +120,7 @@ pub(super) async fn run(
         return Ok(report);
     }
 
-    Err(RewriteError::RetriesExhausted(conflicting_write.map(|(_, key)| key)).into())
+    Err(RewriteError::RetriesExhausted(conflicting_key).into())
 }
 
 /// Writes an audit log line for a rewrite that was rejected before it was proposed.
@@ -153,7 +156,7 @@ async fn prepare(
     session
         .run_scan(|| {
             let plan = plan::plan(store, &caller, rewrite, options, first_attempt_revision)?;
-            // Applying checks this again. A preview should not promise what the caller may not do.
+            // The state machine checks this too, but a dry run never gets there.
             store.authorize(&caller, Request::Command(&plan.txn))?;
             Ok(plan)
         })

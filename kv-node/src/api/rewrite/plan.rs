@@ -72,7 +72,8 @@ fn guarded_range(rewrite: &Rewrite) -> Option<(Bytes, Bytes)> {
     match rewrite {
         Rewrite::Revert { keys, .. }
         | Rewrite::Import {
-            pruned: Some(keys), ..
+            prune_scope: Some(keys),
+            ..
         } => keys.is_range().then(|| keys.range()),
         Rewrite::Undo { .. } | Rewrite::Import { .. } => None,
     }
@@ -84,15 +85,15 @@ enum TargetState {
     /// The key is already in its target state, so its value need not be read.
     Unchanged,
     Absent,
-    /// The lease of its earlier value has ended, and would have taken the key with it. A lock whose
-    /// holder is gone must not return.
+    /// Like `Absent`, because the lease of the target value has ended, which would have deleted the
+    /// key. For example, a lock whose holder is gone must not be restored.
     Expired,
     Value {
         value: Bytes,
         lease: i64,
     },
-    /// The key has a lease, so no imported file contains it, and pruning skips it.
-    KeptLeased,
+    /// An import leaves the key as it is, because it has a lease. Pruning skips such keys.
+    SkippedLeased,
 }
 
 struct Planner<'a> {
@@ -141,7 +142,7 @@ impl Planner<'_> {
 
         let mut report = self.reporter.finish(self.store)?;
         report.found_no_keys = candidates.is_empty() && self.options.part.is_none();
-        report.next = selection.next.map(Data);
+        report.next = selection.next_part_start.map(Data);
         if let Rewrite::Undo { revision, .. } = self.rewrite {
             report.leaves_other_parts =
                 mark::read(self.store, *revision)?.is_some_and(|mark| mark.part_of.is_some());
@@ -155,8 +156,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Reads the puts at the given positions, skipping each `None`. Fails if `revision`, at which
-    /// the positions were looked up, has been compacted.
+    /// Reads the puts at the given positions in the history, skipping each `None`. Fails if
+    /// `revision`, at which the positions were looked up, has been compacted.
     fn read_values<P: Iterator<Item = Option<Revision>>>(
         &self,
         positions: P,
@@ -168,6 +169,7 @@ impl Planner<'_> {
             .puts_at(positions.flatten().collect(), revision, REWRITE_BYTES_MAX)?)
     }
 
+    /// `earlier` and `current` are the values that [`values_to_read`] has asked for.
     fn target_state(
         &self,
         candidate: &Candidate<'_>,
@@ -184,14 +186,15 @@ impl Planner<'_> {
                 (entry.value.clone(), entry.lease.unwrap_or(current_lease))
             }
             (ValueSource::Pruned, _) if current_lease == 0 => return TargetState::Absent,
-            (ValueSource::Pruned, _) => return TargetState::KeptLeased,
+            (ValueSource::Pruned, _) => return TargetState::SkippedLeased,
         };
 
-        match (self.has_lease_ended(lease), candidate.source) {
+        let has_lease_ended = self.has_lease_ended(lease);
+        match (has_lease_ended, candidate.source) {
             (false, _) => TargetState::Value { value, lease },
             // An imported key whose lease has ended counts as missing from the file. So, as in
             // pruning, the existing key stays if it has a lease.
-            (true, ValueSource::Imported(_)) if current_lease != 0 => TargetState::KeptLeased,
+            (true, ValueSource::Imported(_)) if current_lease != 0 => TargetState::SkippedLeased,
             (true, _) => TargetState::Expired,
         }
     }
@@ -208,7 +211,7 @@ impl Planner<'_> {
         target: TargetState,
     ) -> Result<(), RewriteError> {
         let is_at_target = match &target {
-            TargetState::Unchanged | TargetState::KeptLeased => true,
+            TargetState::Unchanged | TargetState::SkippedLeased => true,
             TargetState::Absent | TargetState::Expired => candidate.current.is_none(),
             TargetState::Value { value, lease } => current
                 .as_ref()
@@ -217,27 +220,27 @@ impl Planner<'_> {
         let on_conflict = self.conflict_policy(candidate)?;
         self.check_conflict(candidate, on_conflict, is_at_target)?;
 
-        let key_change = |action, after| KeyChange {
+        let key_change = |action, new_value| KeyChange {
             action,
             key: candidate.key.clone(),
-            before: candidate.current.map(|now| now.at),
-            after,
-            conflict_revision: on_conflict.map(|_| candidate.last_write),
+            old_value_at: candidate.current.map(|stored| stored.at),
+            new_value,
+            conflict_revision: on_conflict.map(|_| candidate.last_write_revision),
         };
 
         if is_at_target {
             if matches!(target, TargetState::Expired) {
                 self.reporter.add(KeyChange {
                     conflict_revision: None,
-                    ..key_change(Action::LeaveOut, None)
+                    ..key_change(Action::SkipExpired, None)
                 });
             }
             let guard = self.guard_for_unchanged_key(candidate, current, &target);
             return self.builder.add_guard(candidate, guard);
         }
 
-        if on_conflict == Some(ConflictPolicy::Keep) {
-            self.reporter.add(key_change(Action::Keep, None));
+        if on_conflict == Some(ConflictPolicy::KeepLaterChange) {
+            self.reporter.add(key_change(Action::KeepLaterChange, None));
             return Ok(());
         }
 
@@ -275,28 +278,37 @@ impl Planner<'_> {
         else {
             return Ok(None);
         };
-        if candidate.last_write <= revision {
+        if candidate.last_write_revision <= revision {
             return Ok(None);
         }
 
-        // If the undone revision attached a lease to the key, a deletion by that lease does not
-        // count as a later change. `undone_put` is set only if the one write since is a deletion.
-        let undone_put = self.store.with_state(|state| {
-            let key_writes = KeyWrites::new(state, &candidate.key);
-            let writes =
-                key_writes.count_through(candidate.last_write) - key_writes.count_through(revision);
-            key_writes
-                .value_at(revision)
-                .filter(|_| writes == 1 && candidate.current.is_none())
-        });
-        let undone_put = undone_put
-            .map(|stored| self.store.put_at(stored.at))
-            .transpose()?
-            .flatten();
-        if undone_put.is_some_and(|kv| self.has_lease_ended(kv.lease)) {
+        // If the revision to undo attached a lease to the key, its expiry is not a later change.
+        if self.is_deleted_by_lease_since(candidate, revision)? {
             return Ok(None);
         }
         Ok(Some(on_conflict))
+    }
+
+    /// Whether the only write to a key since `revision` is a deletion, and the lease that the key
+    /// had at that revision has ended.
+    fn is_deleted_by_lease_since(
+        &self,
+        candidate: &Candidate<'_>,
+        revision: i64,
+    ) -> Result<bool, RewriteError> {
+        let deleted_value = self.store.with_state(|state| {
+            let key_writes = KeyWrites::new(state, &candidate.key);
+            let later_writes = key_writes.count_through(candidate.last_write_revision)
+                - key_writes.count_through(revision);
+            key_writes
+                .value_at(revision)
+                .filter(|_| later_writes == 1 && candidate.current.is_none())
+        });
+        let deleted_put = deleted_value
+            .map(|stored| self.store.put_at(stored.at))
+            .transpose()?
+            .flatten();
+        Ok(deleted_put.is_some_and(|kv| self.has_lease_ended(kv.lease)))
     }
 
     /// Fails if the key has changed since the revision to undo and `on_conflict` forbids that, or
@@ -307,37 +319,41 @@ impl Planner<'_> {
         on_conflict: Option<ConflictPolicy>,
         is_at_target: bool,
     ) -> Result<(), RewriteError> {
-        let is_since_undone = on_conflict == Some(ConflictPolicy::Reject)
-            || (on_conflict == Some(ConflictPolicy::Resume) && !is_at_target);
-        let will_write = !is_at_target && on_conflict != Some(ConflictPolicy::Keep);
+        let conflicts_with_undo = on_conflict == Some(ConflictPolicy::Reject)
+            || (on_conflict == Some(ConflictPolicy::RejectUnlessRestored) && !is_at_target);
+        let will_write = !is_at_target && on_conflict != Some(ConflictPolicy::KeepLaterChange);
         let is_changed_since_preview = will_write
             && self
                 .options
                 .preview_revision
-                .is_some_and(|previewed| candidate.last_write > previewed);
-        if !is_since_undone && !is_changed_since_preview {
+                .is_some_and(|previewed| candidate.last_write_revision > previewed);
+        if !conflicts_with_undo && !is_changed_since_preview {
             return Ok(());
         }
 
         let key = candidate.key.clone();
-        let at = candidate.last_write;
+        let written_at_revision = candidate.last_write_revision;
         // If the change is an earlier run of this same undo, the error says so.
-        Err(match (self.rewrite, mark::read(self.store, at)?) {
-            (Rewrite::Undo { revision, .. }, Some(mark))
-                if is_at_target && mark.action == "undo" && mark.revision == Some(*revision) =>
-            {
-                RewriteError::AlreadyUndone {
-                    key,
-                    at,
-                    is_part: mark.part_of.is_some(),
+        Err(
+            match (self.rewrite, mark::read(self.store, written_at_revision)?) {
+                (Rewrite::Undo { revision, .. }, Some(mark))
+                    if is_at_target
+                        && mark.action == "undo"
+                        && mark.revision == Some(*revision) =>
+                {
+                    RewriteError::AlreadyUndone {
+                        key,
+                        written_at_revision,
+                        is_part: mark.part_of.is_some(),
+                    }
                 }
-            }
-            _ => RewriteError::Changed {
-                key,
-                at,
-                is_since_undone,
+                _ => RewriteError::Changed {
+                    key,
+                    written_at_revision,
+                    conflicts_with_undo,
+                },
             },
-        })
+        )
     }
 
     /// The guard for a key that the rewrite does not write. Concurrent writes should fail the
@@ -348,21 +364,21 @@ impl Planner<'_> {
         current: Option<KeyValue>,
         target: &TargetState,
     ) -> KeyGuard {
-        // A rewrite in parts is not atomic, and an undo with `Keep` accepts later changes.
-        let may_change = self.options.part.is_some()
+        // A rewrite in parts is not atomic, and `KeepLaterChange` accepts later changes.
+        let accepts_concurrent_writes = self.options.part.is_some()
             || matches!(
                 self.rewrite,
                 Rewrite::Undo {
-                    on_conflict: ConflictPolicy::Keep,
+                    on_conflict: ConflictPolicy::KeepLaterChange,
                     ..
                 }
             );
         match (target, current) {
-            _ if may_change => KeyGuard::None,
-            (TargetState::KeptLeased, _) => KeyGuard::Leased,
+            _ if accepts_concurrent_writes => KeyGuard::None,
+            (TargetState::SkippedLeased, _) => KeyGuard::Leased,
             // Comparing values makes every member read them, so do it only for keys that were
             // written since the earlier attempt.
-            (_, Some(kv)) if candidate.last_write > self.first_attempt_revision => {
+            (_, Some(kv)) if candidate.last_write_revision > self.first_attempt_revision => {
                 KeyGuard::Value(kv)
             }
             _ => KeyGuard::Revision,
@@ -370,7 +386,8 @@ impl Planner<'_> {
     }
 }
 
-/// The revisions of a key's values that have to be read to determine its target state.
+/// The revisions of a key's values that have to be read to determine its target state. `earlier`
+/// is the value that an undo or revert restores.
 struct ValuesToRead {
     earlier: Option<Revision>,
     current: Option<Revision>,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_core::Revision;
 use kv_proto::rewrite::{Change, Data, Report};
 use kv_store::{Store, StoreFault};
-use kv_values::internals::{diff, title};
+use kv_values::internals::{diff, title as kubernetes_title};
 
 /// Maximum number of keys that a report lists.
 pub(in crate::api) const REPORTED_KEYS_MAX: usize = 100;
@@ -22,9 +22,9 @@ pub(super) enum Action {
     Update,
     Delete,
     /// The key is not restored, because its lease has ended.
-    LeaveOut,
+    SkipExpired,
     /// The key keeps a change that was made after the revision to undo.
-    Keep,
+    KeepLaterChange,
 }
 
 /// What happens to a key.
@@ -33,9 +33,9 @@ pub(super) struct KeyChange {
     pub(super) action: Action,
     pub(super) key: Bytes,
     /// The revision of the current value, which is read only if the report lists the key.
-    pub(super) before: Option<Revision>,
+    pub(super) old_value_at: Option<Revision>,
     /// The new value; `None` if the key is deleted or not written.
-    pub(super) after: Option<Bytes>,
+    pub(super) new_value: Option<Bytes>,
     /// The revision of the key's last write, if that conflicts with the revision to undo.
     pub(super) conflict_revision: Option<i64>,
 }
@@ -47,19 +47,19 @@ pub(super) struct ReportBuilder {
     /// Keys with a later change. The report lists them first, because the user has to decide on
     /// them.
     conflicting: Vec<KeyChange>,
-    others: Vec<KeyChange>,
-    others_max: usize,
+    non_conflicting: Vec<KeyChange>,
+    non_conflicting_max: usize,
 }
 
 impl ReportBuilder {
-    pub(super) fn new(revision: i64, others_max: usize) -> ReportBuilder {
+    pub(super) fn new(revision: i64, non_conflicting_max: usize) -> ReportBuilder {
         let mut report = Report::default();
         report.revision = revision;
         ReportBuilder {
             report,
             conflicting: Vec::new(),
-            others: Vec::new(),
-            others_max,
+            non_conflicting: Vec::new(),
+            non_conflicting_max,
         }
     }
 
@@ -69,19 +69,22 @@ impl ReportBuilder {
             Action::Create => report.created += 1,
             Action::Update => report.updated += 1,
             Action::Delete => report.deleted += 1,
-            Action::LeaveOut => report.left_out += 1,
-            Action::Keep => report.kept += 1,
+            Action::SkipExpired => report.left_out += 1,
+            Action::KeepLaterChange => report.kept += 1,
         }
-        if !matches!(entry.action, Action::LeaveOut | Action::Keep) {
+        let is_written = !matches!(entry.action, Action::SkipExpired | Action::KeepLaterChange);
+        if is_written {
             if entry.conflict_revision.is_some() {
                 report.overwritten += 1;
             }
-            report.bytes += entry.key.len() + entry.after.as_ref().map_or(0, Bytes::len);
+            report.bytes += entry.key.len() + entry.new_value.as_ref().map_or(0, Bytes::len);
         }
 
         match entry.conflict_revision {
             Some(_) if self.conflicting.len() < REPORTED_KEYS_MAX => self.conflicting.push(entry),
-            None if self.others.len() < self.others_max => self.others.push(entry),
+            None if self.non_conflicting.len() < self.non_conflicting_max => {
+                self.non_conflicting.push(entry)
+            }
             _ => {}
         }
     }
@@ -91,37 +94,38 @@ impl ReportBuilder {
         for entry in self
             .conflicting
             .into_iter()
-            .chain(self.others)
+            .chain(self.non_conflicting)
             .take(REPORTED_KEYS_MAX)
         {
             // `put_at` reads the put that was made at a revision.
             let before = entry
-                .before
+                .old_value_at
                 .map(|at| store.put_at(at))
                 .transpose()?
                 .flatten();
             let mut change = Change::default();
             change.action = entry.action.name().to_owned();
             change.key = excerpt(&entry.key, REPORTED_BYTES_MAX);
+            // `later` is the revision of a change after the one to undo.
             change.later = entry.conflict_revision;
             // `cut` tells the client that the key or a value is truncated.
             change.cut = entry.key.len() > REPORTED_BYTES_MAX;
 
             let values = [
                 before.as_ref().map(|kv| &kv.value[..]),
-                entry.after.as_deref(),
+                entry.new_value.as_deref(),
             ];
 
             // A diff of a new or deleted value would only repeat all of its lines, so the report
             // shows just the beginning of the value, unless it is a Kubernetes object.
             let needs_diff = match entry.action {
                 Action::Update => true,
-                Action::Keep => false,
-                // Only Kubernetes objects have a title, such as `Deployment shop/web`.
+                Action::KeepLaterChange => false,
+                // A title, such as `Deployment shop/web`, shows that it is a Kubernetes object.
                 _ => values
                     .into_iter()
                     .flatten()
-                    .any(|value| title(value).is_some()),
+                    .any(|value| kubernetes_title(value).is_some()),
             };
             let with_diff = needs_diff && diff_bytes < DIFFS_BYTES_MAX;
             describe_values(&mut change, values, REPORTED_BYTES_MAX, with_diff);
@@ -139,8 +143,8 @@ impl Action {
             Action::Create => "create",
             Action::Update => "update",
             Action::Delete => "delete",
-            Action::LeaveOut => "leave_out",
-            Action::Keep => "keep",
+            Action::SkipExpired => "leave_out",
+            Action::KeepLaterChange => "keep",
         }
     }
 }
@@ -154,14 +158,15 @@ pub(in crate::api) fn describe_values(
     with_diff: bool,
 ) {
     let [before, after] = values;
-    let existing = || values.into_iter().flatten();
+    let existing_values = || values.into_iter().flatten();
     change.before = before.map(|value| excerpt(value, bytes_max));
     change.after = after.map(|value| excerpt(value, bytes_max));
-    change.cut |= existing().any(|value| value.len() > bytes_max);
-    change.object = after.or(before).and_then(title);
+    change.cut |= existing_values().any(|value| value.len() > bytes_max);
+    change.object = after.or(before).and_then(kubernetes_title);
 
-    // Short text can be compared without a diff.
-    if with_diff && (change.object.is_some() || !existing().all(is_short_text)) {
+    let is_kubernetes_object = change.object.is_some();
+    // A reader can compare short text without a diff.
+    if with_diff && (is_kubernetes_object || !existing_values().all(is_short_text)) {
         change.diff = Some(diff(before, after));
     }
 }

@@ -11,19 +11,20 @@ use super::error::quote_key;
 /// The operation, which defines the target state of the keys.
 #[derive(Debug)]
 pub(in crate::api) enum Rewrite {
-    /// The keys of this revision become what they were before it.
+    /// The keys that this revision wrote return to their state before it.
     Undo {
         revision: i64,
         on_conflict: ConflictPolicy,
     },
     /// The selected keys return to their state at a revision.
     Revert { keys: KeySelector, to: i64 },
-    /// The keys get these values. Other keys of `pruned` are deleted, unless they have a lease.
+    /// The keys get these values. Other keys in `prune_scope` are deleted, unless they have a
+    /// lease.
     Import {
         /// Ordered by key, and without duplicates.
         entries: Vec<ImportEntry>,
         /// `None` if no keys are deleted.
-        pruned: Option<KeySelector>,
+        prune_scope: Option<KeySelector>,
         /// Whether the entries come from a backup or an archive.
         is_restore: bool,
     },
@@ -36,9 +37,9 @@ pub(in crate::api) enum ConflictPolicy {
     Reject,
     /// Like `Reject`, unless the key already is what it should be: an earlier attempt may have
     /// written it.
-    Resume,
+    RejectUnlessRestored,
     /// The key keeps the later change.
-    Keep,
+    KeepLaterChange,
     /// The key is restored, and the later change is overwritten.
     Overwrite,
 }
@@ -57,16 +58,19 @@ impl Rewrite {
         }
     }
 
-    /// Describes the target of the rewrite for the audit log. A rewrite can be rejected before its
-    /// keys are known.
-    pub(super) fn subject(&self) -> String {
+    /// Describes the target of the rewrite for the audit log. It relies only on the request,
+    /// because a rewrite can be rejected before its keys are known.
+    pub(super) fn audit_detail(&self) -> String {
         match self {
             Rewrite::Undo { revision, .. } => format!("revision {revision}"),
             Rewrite::Revert { keys, to } => {
-                let kind = match (keys.is_range(), keys.is_prefix) {
-                    (false, _) => "pattern",
-                    (true, true) => "prefix",
-                    (true, false) => "key",
+                let has_wildcard = !keys.is_range();
+                let kind = if has_wildcard {
+                    "pattern"
+                } else if keys.is_prefix {
+                    "prefix"
+                } else {
+                    "key"
                 };
                 format!("{kind} {} to revision {to}", quote_key(&keys.text))
             }
@@ -85,22 +89,24 @@ pub(in crate::api) struct Options {
     pub(in crate::api) preview_revision: Option<i64>,
     /// How many keys the report lists, besides those with a later change.
     pub(in crate::api) listed_keys_max: usize,
-    /// Identifies the rewrite that this part belongs to, see [`kv_proto::history::Mark::part_of`].
+    /// Identifies the rewrite that this part belongs to, by the revision before its first part. See
+    /// [`kv_proto::history::Mark::part_of`].
     pub(in crate::api) part_of: Option<i64>,
     /// When all parts of a multi-part rewrite are undone: the revision that the client asked to
     /// undo. The mark names it instead of the revision of each part.
-    pub(in crate::api) undone_revision: Option<i64>,
+    pub(in crate::api) requested_undo_revision: Option<i64>,
     /// Restricts the rewrite to one part of the keys.
     pub(in crate::api) part: Option<Part>,
 }
 
-/// The keys of one part: from `from` on, until `before` or about `bytes` of their old and new
-/// values.
+/// The keys of one part of a rewrite.
 #[derive(Debug, Clone, Default)]
 pub(in crate::api) struct Part {
-    pub(in crate::api) from: Bytes,
-    pub(in crate::api) before: Option<Bytes>,
-    pub(in crate::api) bytes: usize,
+    pub(in crate::api) start_key: Bytes,
+    /// Exclusive; `None` if only `bytes_max` ends the part.
+    pub(in crate::api) end_key: Option<Bytes>,
+    /// The approximate limit for the keys with their old and new values.
+    pub(in crate::api) bytes_max: usize,
 }
 
 /// A key of an import.

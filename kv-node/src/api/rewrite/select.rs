@@ -1,5 +1,5 @@
-//! Finds the keys of a rewrite in the index, in order. Reads it at fixed revisions, and holds its
-//! lock only for moments.
+//! Finds the keys of a rewrite in the index, in order. The index is read at fixed revisions, so
+//! its lock can be released between batches of keys.
 //!
 //! A rewrite is an undo of one revision, a revert of keys to an earlier revision, or an import. It
 //! is either atomic, or split into parts that are each written as a separate revision. An import
@@ -20,8 +20,8 @@ use super::{
     request::{ImportEntry, Part, Rewrite},
 };
 
-/// Keys visited at a time, while the state is locked.
-const KEYS_PER_SLICE: usize = 1024;
+/// How many keys are visited before the lock on the state is released.
+const KEYS_PER_BATCH: usize = 1024;
 /// Per-key overhead in the size of a part: applying a key takes about as long as copying this many
 /// bytes.
 const KEY_COST_BYTES: usize = 256;
@@ -33,7 +33,7 @@ pub(super) struct Candidate<'a> {
     /// Its current version; `None` if the key does not exist.
     pub(super) current: Option<ValueLocation>,
     /// The revision of its last put or deletion; 0 if there is none.
-    pub(super) last_write: i64,
+    pub(super) last_write_revision: i64,
     pub(super) source: ValueSource<'a>,
 }
 
@@ -52,7 +52,7 @@ pub(super) enum ValueSource<'a> {
 pub(super) struct Selection<'a> {
     pub(super) candidates: Vec<Candidate<'a>>,
     /// Where the next part begins; `None` if no candidates are left.
-    pub(super) next: Option<Bytes>,
+    pub(super) next_part_start: Option<Bytes>,
     bytes: usize,
     /// Whether a candidate did not fit. That ends a part, and is an error in an atomic rewrite.
     is_full: bool,
@@ -75,13 +75,15 @@ impl CandidateFinder<'_> {
             Rewrite::Undo { revision, .. } => self.select_for_undo(*revision, &mut selection)?,
             Rewrite::Revert { keys, to } => self.select_for_revert(keys, *to, &mut selection)?,
             Rewrite::Import {
-                entries, pruned, ..
-            } => self.select_for_import(entries, pruned.as_ref(), &mut selection)?,
+                entries,
+                prune_scope,
+                ..
+            } => self.select_for_import(entries, prune_scope.as_ref(), &mut selection)?,
         }
 
         // Check for compaction after selecting, because a compacted value is indistinguishable from
         // one that did not exist.
-        self.check_revision(self.source_revision(rewrite))?;
+        self.require_available_revision(self.source_revision(rewrite))?;
         if selection.is_full && self.part.is_none() {
             Err(RewriteError::TooLarge)
         } else {
@@ -98,7 +100,7 @@ impl CandidateFinder<'_> {
         }
     }
 
-    fn check_revision(&self, revision: i64) -> Result<(), Error> {
+    fn require_available_revision(&self, revision: i64) -> Result<(), Error> {
         if revision > self.current_revision {
             Err(Error::FutureRevision)
         } else if revision < self.store.compacted() {
@@ -114,8 +116,8 @@ impl CandidateFinder<'_> {
         selection: &mut Selection<'_>,
     ) -> Result<(), RewriteError> {
         // The revision must exist, and the one before it, which has the values, must be readable.
-        self.check_revision(revision)
-            .and(self.check_revision(revision - 1))?;
+        self.require_available_revision(revision)
+            .and(self.require_available_revision(revision - 1))?;
 
         let undo_candidate = |key: &[u8], writes: KeyWrites<'_>| {
             self.candidate(
@@ -132,7 +134,7 @@ impl CandidateFinder<'_> {
                 let candidate = self
                     .store
                     .with_state(|state| undo_candidate(&key, KeyWrites::new(state, &key)));
-                self.add(selection, candidate);
+                self.try_add(selection, candidate);
             }
             return Ok(());
         }
@@ -140,17 +142,19 @@ impl CandidateFinder<'_> {
         // A part scans the index instead. The records of a revision are not ordered by key, and
         // reading them all for each part would take quadratic time.
         let pick_written = |key: &[u8], writes: KeyWrites<'_>| {
-            (writes.last_write_through(revision) == revision).then(|| undo_candidate(key, writes))
+            let is_written_at_revision = writes.last_write_through(revision) == revision;
+            is_written_at_revision.then(|| undo_candidate(key, writes))
         };
         // As in etcd, the range from a zero byte to a zero byte has all keys.
         self.scan_range(&[0], &[0], pick_written, |candidate| {
             self.authorize_read(KeyRange::One(&candidate.key))?;
-            Ok(self.add(selection, candidate))
+            Ok(self.try_add(selection, candidate))
         })
     }
 
     fn keys_written_at(&self, revision: i64) -> Result<BTreeSet<Bytes>, RewriteError> {
-        // One revision can delete all keys of the store, so stop collecting keys at the size limit.
+        // One revision can delete all keys of the store. The filter of `history` therefore adds up
+        // their sizes, and drops all keys beyond the limit.
         let bytes = Cell::new(0);
         let count_and_check_size = |key: &[u8]| {
             bytes.set(bytes.get() + key.len() + OPERATION_BYTES);
@@ -187,25 +191,27 @@ impl CandidateFinder<'_> {
         selection: &mut Selection<'_>,
     ) -> Result<(), RewriteError> {
         let (start, end) = self.readable_range(keys)?;
-        self.check_revision(to)?;
+        self.require_available_revision(to)?;
 
         let pick_relevant = |key: &[u8], writes: KeyWrites<'_>| {
             let earlier = writes.value_at(to);
             let current = writes.value_at(self.current_revision);
-            // An atomic rewrite also depends on the unchanged keys. A rewrite in parts does not.
-            let is_relevant = earlier != current || (current.is_some() && self.part.is_none());
+            // An atomic rewrite also selects unchanged keys, so that its transaction can check that
+            // they stay unchanged.
+            let is_atomic = self.part.is_none();
+            let is_relevant = earlier != current || (current.is_some() && is_atomic);
             (is_relevant && keys.contains(key))
                 .then(|| self.candidate(key, writes, ValueSource::Earlier(earlier)))
         };
         self.scan_range(&start, &end, pick_relevant, |candidate| {
-            Ok(self.add(selection, candidate))
+            Ok(self.try_add(selection, candidate))
         })
     }
 
     fn select_for_import<'r>(
         &self,
         entries: &'r [ImportEntry],
-        pruned: Option<&KeySelector>,
+        prune_scope: Option<&KeySelector>,
         selection: &mut Selection<'r>,
     ) -> Result<(), RewriteError> {
         let import_candidate = |entry: &'r ImportEntry| {
@@ -218,7 +224,7 @@ impl CandidateFinder<'_> {
         };
 
         let mut entries = entries.iter().peekable();
-        if let Some(keys) = pruned {
+        if let Some(keys) = prune_scope {
             let (start, end) = self.readable_range(keys)?;
             let pick_existing = |key: &[u8], writes: KeyWrites<'_>| {
                 (writes.value_at(self.current_revision).is_some() && keys.contains(key))
@@ -228,16 +234,16 @@ impl CandidateFinder<'_> {
             // Merge the existing keys with the imported ones, which are both in order.
             self.scan_range(&start, &end, pick_existing, |mut existing| {
                 while let Some(entry) = entries.next_if(|entry| entry.key < existing.key) {
-                    self.add(selection, import_candidate(entry)?);
+                    self.try_add(selection, import_candidate(entry)?);
                 }
                 let imported = entries.next_if(|entry| entry.key == existing.key);
                 existing.source = imported.map_or(ValueSource::Pruned, ValueSource::Imported);
-                Ok(self.add(selection, existing))
+                Ok(self.try_add(selection, existing))
             })?;
         }
 
         for entry in entries {
-            self.add(selection, import_candidate(entry)?);
+            self.try_add(selection, import_candidate(entry)?);
         }
         Ok(())
     }
@@ -251,20 +257,23 @@ impl CandidateFinder<'_> {
         Candidate {
             key: Bytes::copy_from_slice(key),
             current: writes.value_at(self.current_revision),
-            last_write: writes.last_write_through(self.current_revision),
+            last_write_revision: writes.last_write_through(self.current_revision),
             source,
         }
     }
 
     /// Adds a candidate, unless the selection is full. Returns whether there may be room for more.
-    fn add<'r>(&self, selection: &mut Selection<'r>, candidate: Candidate<'r>) -> bool {
+    fn try_add<'r>(&self, selection: &mut Selection<'r>, candidate: Candidate<'r>) -> bool {
         if selection.is_full {
             return false;
         }
 
         let (bytes, bytes_max) = match self.part {
             // The old value counts too, so that the undo of a part is no larger than the part.
-            Some(part) => (candidate.bytes() + KEY_COST_BYTES, part.bytes),
+            Some(part) => (
+                candidate.old_and_new_bytes() + KEY_COST_BYTES,
+                part.bytes_max,
+            ),
             None => (candidate.key.len() + OPERATION_BYTES, REWRITE_BYTES_MAX),
         };
         selection.bytes += bytes;
@@ -272,7 +281,8 @@ impl CandidateFinder<'_> {
         // The first candidate is accepted whatever its size, so that every part makes progress.
         match selection.candidates.last() {
             Some(last) if selection.bytes > bytes_max => {
-                selection.next = Some(shortest_separator(&last.key, &candidate.key));
+                // A short prefix of the key is enough, and unlike a long key it fits into a URL.
+                selection.next_part_start = Some(shortest_separator(&last.key, &candidate.key));
                 selection.is_full = true;
             }
             _ => selection.candidates.push(candidate),
@@ -280,8 +290,9 @@ impl CandidateFinder<'_> {
         !selection.is_full
     }
 
-    /// Maps each key that is in both the range and the part with `pick`, and passes the results to
-    /// `consume` until it returns false.
+    /// Visits the keys that are in both the range and the part, including deleted ones. `pick` runs
+    /// with the state locked, and decides whether a key is a candidate. `consume` receives the
+    /// candidates after the lock is released, and returns whether to continue.
     fn scan_range<'r>(
         &self,
         start: &[u8],
@@ -289,20 +300,21 @@ impl CandidateFinder<'_> {
         pick: impl Fn(&[u8], KeyWrites<'_>) -> Option<Candidate<'r>>,
         mut consume: impl FnMut(Candidate<'r>) -> Result<bool, RewriteError>,
     ) -> Result<(), RewriteError> {
-        let (from, before) = match self.part {
-            Some(part) => (&part.from[..], part.before.as_ref()),
+        let (part_start, part_end) = match self.part {
+            Some(part) => (&part.start_key[..], part.end_key.as_ref()),
             None => (&[][..], None),
         };
         let is_in_part = |key: &[u8]| {
-            KeyRange::new(start, end).contains(key) && before.is_none_or(|before| key < before)
+            KeyRange::new(start, end).contains(key)
+                && part_end.is_none_or(|part_end| key < part_end)
         };
 
-        let mut next = Some(Bytes::copy_from_slice(start.max(from)));
-        while let Some(first) = next.filter(|first| is_in_part(first)) {
+        let mut next = Some(Bytes::copy_from_slice(start.max(part_start)));
+        while let Some(batch_start) = next.filter(|key| is_in_part(key)) {
             let mut picked = Vec::new();
             next = self.store.with_state(|state| {
-                let range = KeyRange::new(&first, end);
-                KeyWrites::visit(state, range, KEYS_PER_SLICE, |key, writes| {
+                let range = KeyRange::new(&batch_start, end);
+                KeyWrites::visit(state, range, KEYS_PER_BATCH, |key, writes| {
                     if is_in_part(key) {
                         picked.extend(pick(key, writes));
                     }
@@ -339,7 +351,7 @@ impl CandidateFinder<'_> {
 
 impl Candidate<'_> {
     /// The bytes of its old and its new value, each with the key.
-    fn bytes(&self) -> usize {
+    fn old_and_new_bytes(&self) -> usize {
         let stored_bytes =
             |stored: Option<ValueLocation>| stored.map_or(self.key.len(), |stored| stored.bytes);
         let new_bytes = match self.source {

@@ -22,6 +22,13 @@ use super::{
 };
 use crate::format::types::Proposal;
 
+const NO_LEASE: i64 = 0;
+const LEASE_ID: i64 = 1;
+/// Stands for the current revision in a read.
+const CURRENT: i64 = 0;
+/// The `first_attempt_revision` of a plan that is not a retry.
+const NOT_A_RETRY: Option<i64> = None;
+
 /// Applies a command as the next log entry; `None` if the store refuses it.
 fn apply(store: &Store, command: Command) -> Option<Response> {
     let index = store.applied().map_or(1, |point| point.index + 1);
@@ -40,7 +47,7 @@ fn store_after(commands: impl IntoIterator<Item = Command>) -> Store {
     store
 }
 
-/// Values and leases by key. Revision 0 is the current one.
+/// Values and leases by key.
 fn keys_at(store: &Store, revision: i64) -> BTreeMap<Bytes, (Bytes, i64)> {
     let all = Range {
         key: "a".into(),
@@ -75,31 +82,32 @@ fn into_txn(plan: RewritePlan) -> Txn {
 }
 
 fn plan_txn(store: &Store, rewrite: &Rewrite) -> Result<Txn, RewriteError> {
-    plan_rewrite(store, rewrite, &super::Options::default(), None).map(into_txn)
+    plan_rewrite(store, rewrite, &super::Options::default(), NOT_A_RETRY).map(into_txn)
 }
 
-/// Sends each part twice, as a client does that has lost the answer.
-fn run_in_parts(store: &Store, mut rewrite: Rewrite, bytes: usize) {
+/// Runs a rewrite part by part. Each part runs twice, as if the client had lost the first response.
+fn run_in_parts(store: &Store, mut rewrite: Rewrite, part_bytes: usize) {
     let mut next = Some(Bytes::new());
-    while let Some(from) = next {
+    while let Some(start_key) = next {
+        // The client sends only the entries that are still to be imported.
         if let Rewrite::Import { entries, .. } = &mut rewrite {
-            entries.retain(|entry| entry.key >= from);
+            entries.retain(|entry| entry.key >= start_key);
         }
         let options = super::Options {
             part: Some(Part {
-                from,
-                before: None,
-                bytes,
+                start_key,
+                end_key: None,
+                bytes_max: part_bytes,
             }),
             ..Default::default()
         };
 
         assert!(apply_txn(
             store,
-            into_txn(plan_rewrite(store, &rewrite, &options, None).unwrap())
+            into_txn(plan_rewrite(store, &rewrite, &options, NOT_A_RETRY).unwrap())
         ));
 
-        let retry = plan_rewrite(store, &rewrite, &options, None).unwrap();
+        let retry = plan_rewrite(store, &rewrite, &options, NOT_A_RETRY).unwrap();
         next = retry.report.next.clone().map(|next| next.0);
         assert!(apply_txn(store, into_txn(retry)));
     }
@@ -124,6 +132,7 @@ fn prefix_a() -> KeySelector {
     }
 }
 
+/// Reverts the prefix `a` to the revision `to`.
 fn revert(to: i64) -> Rewrite {
     Rewrite::Revert {
         keys: prefix_a(),
@@ -138,7 +147,7 @@ fn undo(revision: i64, on_conflict: ConflictPolicy) -> Rewrite {
     }
 }
 
-/// A file with `a1=x` and `a2=x`.
+/// An import of `a1=x` and `a2=x` that deletes the other keys with the prefix `a`.
 fn pruning_import() -> Rewrite {
     let entry = |key: &'static str| ImportEntry {
         key: key.into(),
@@ -147,7 +156,7 @@ fn pruning_import() -> Rewrite {
     };
     Rewrite::Import {
         entries: vec![entry("a1"), entry("a2")],
-        pruned: Some(prefix_a()),
+        prune_scope: Some(prefix_a()),
         is_restore: false,
     }
 }
@@ -173,6 +182,7 @@ fn revoke(id: i64) -> Command {
     Command::LeaseRevoke(LeaseRevoke { id })
 }
 
+/// A put or deletion of keys that begin with `a` or `b`, or a grant or revocation of lease 1 or 2.
 fn arbitrary_write() -> impl Strategy<Value = Command> {
     let key = || "[ab][0-3]?".prop_map(Bytes::from);
     let put = (key(), "[xy]?", prop_oneof![3 => Just(0_i64), 1 => 1..3_i64]);
@@ -199,34 +209,37 @@ proptest! {
         let to = 1 + to.index(now as usize) as i64;
         let before = keys_at(&store, now);
 
+        // Keys under `a` return to their state at `to`, unless their lease has ended since.
         let mut expected = keys_at(&store, now);
         expected.retain(|key, _| !key.starts_with(b"a"));
         for (key, (value, lease)) in keys_at(&store, to).into_iter().filter(|(key, _)| key.starts_with(b"a")) {
-            if lease == 0 || store.with_state(|state| state.lease(lease).is_some()) {
+            if lease == NO_LEASE || store.with_state(|state| state.lease(lease).is_some()) {
                 expected.insert(key, (value, lease));
             }
         }
 
         prop_assert!(apply_txn(&store, plan_txn(&store, &revert(to)).unwrap()));
-        prop_assert_eq!(keys_at(&store, 0), expected.clone());
+        prop_assert_eq!(keys_at(&store, CURRENT), expected.clone());
+        // The revert takes one revision, or none if it changes nothing.
         prop_assert_eq!(store.revision(), now + i64::from(expected != before));
 
+        // Undoing the revert restores the state before it.
         if expected != before {
             prop_assert!(apply_txn(&store, plan_txn(&store, &undo(now + 1, ConflictPolicy::Reject)).unwrap()));
-            prop_assert_eq!(keys_at(&store, 0), before);
+            prop_assert_eq!(keys_at(&store, CURRENT), before);
         }
     }
 
     #[test]
-    fn multi_part_rewrite_equals_atomic_rewrite(commands in arbitrary_writes(), to: Index, kind in 0..4_usize, bytes in 1..1_000_usize) {
-        let whole = store_after(commands.clone());
-        let parts = store_after(commands);
-        let to = 1 + to.index(whole.revision() as usize) as i64;
-        let rewrite = [revert(to), undo(to, ConflictPolicy::Keep), undo(to, ConflictPolicy::Overwrite), pruning_import()].into_iter().nth(kind).unwrap();
+    fn multi_part_rewrite_equals_atomic_rewrite(commands in arbitrary_writes(), to: Index, kind in 0..4_usize, part_bytes in 1..1_000_usize) {
+        let atomic_store = store_after(commands.clone());
+        let multi_part_store = store_after(commands);
+        let to = 1 + to.index(atomic_store.revision() as usize) as i64;
+        let rewrite = [revert(to), undo(to, ConflictPolicy::KeepLaterChange), undo(to, ConflictPolicy::Overwrite), pruning_import()].into_iter().nth(kind).unwrap();
 
-        prop_assert!(apply_txn(&whole, plan_txn(&whole, &rewrite).unwrap()));
-        run_in_parts(&parts, rewrite, bytes);
-        prop_assert_eq!(keys_at(&parts, 0), keys_at(&whole, 0));
+        prop_assert!(apply_txn(&atomic_store, plan_txn(&atomic_store, &rewrite).unwrap()));
+        run_in_parts(&multi_part_store, rewrite, part_bytes);
+        prop_assert_eq!(keys_at(&multi_part_store, CURRENT), keys_at(&atomic_store, CURRENT));
     }
 
     #[test]
@@ -235,15 +248,17 @@ proptest! {
     ) {
         let store = store_after(commands);
         let rewrite = if is_import { pruning_import() } else { revert(1 + store.revision() / 2) };
-        let txn = into_txn(plan_rewrite(&store, &rewrite, &Default::default(), is_second_attempt.then_some(1)).unwrap());
+        let first_attempt_revision = is_second_attempt.then_some(1);
+        let txn = into_txn(plan_rewrite(&store, &rewrite, &Default::default(), first_attempt_revision).unwrap());
 
-        // A lease that comes into being changes what the keys should be.
+        // Make the plan stale. Grants are skipped, because a new lease changes the target state.
         for command in later {
             if !matches!(command, Command::LeaseGrant(_)) {
                 apply(&store, command);
             }
         }
 
+        // If the stale transaction succeeds, a new plan must have nothing to write.
         if apply_txn(&store, txn) {
             prop_assert_eq!(plan_txn(&store, &rewrite).unwrap().success, []);
         }
@@ -256,13 +271,14 @@ proptest! {
         let rewrite = revert(1 + previewed / 2);
         apply(&store, later);
 
-        let is_new = |key: &Bytes| store.with_state(|state| state.last_write(key)).is_some_and(|at| at > previewed);
+        // The expected conflict is the first key to be written that has changed since the preview.
+        let is_changed_since_preview = |key: &Bytes| store.with_state(|state| state.last_write(key)).is_some_and(|at| at > previewed);
         let expected = plan_txn(&store, &rewrite).unwrap().success.into_iter().find_map(|op| match op {
-            Op::Put(Put { key, .. }) | Op::DeleteRange(DeleteRange { key, .. }) => Some(key).filter(is_new),
+            Op::Put(Put { key, .. }) | Op::DeleteRange(DeleteRange { key, .. }) => Some(key).filter(is_changed_since_preview),
             _ => None,
         });
 
-        let actual = match plan_rewrite(&store, &rewrite, &super::Options { preview_revision: Some(previewed), ..Default::default() }, None) {
+        let actual = match plan_rewrite(&store, &rewrite, &super::Options { preview_revision: Some(previewed), ..Default::default() }, NOT_A_RETRY) {
             Err(RewriteError::Changed { key, .. }) => Some(key),
             other => other.map(|_| None).unwrap(),
         };
@@ -273,48 +289,67 @@ proptest! {
 #[test]
 fn import_tolerates_concurrent_writes_to_unchanged_and_leased_keys() {
     let store = store_after([
-        grant(1),
-        put("a1", "x", 0),
-        put("a3/lock", "1", 1),
-        put("a4", "surplus", 0),
+        grant(LEASE_ID),
+        put("a1", "x", NO_LEASE),
+        put("a3/lock", "1", LEASE_ID),
+        put("a4", "surplus", NO_LEASE),
     ]);
     // Planning this as a retry of an attempt at revision 1 guards unchanged keys by their value.
-    let txn =
-        into_txn(plan_rewrite(&store, &pruning_import(), &Default::default(), Some(1)).unwrap());
+    let first_attempt_revision = Some(1);
+    let txn = into_txn(
+        plan_rewrite(
+            &store,
+            &pruning_import(),
+            &Default::default(),
+            first_attempt_revision,
+        )
+        .unwrap(),
+    );
 
     for concurrent_write in [
-        put("a1", "x", 0),
-        put("a3/lock", "2", 1),
-        put("a3/other", "1", 1),
+        put("a1", "x", NO_LEASE),
+        put("a3/lock", "2", LEASE_ID),
+        put("a3/other", "1", LEASE_ID),
     ] {
         apply(&store, concurrent_write);
     }
 
     assert!(apply_txn(&store, txn));
     assert_eq!(
-        keys_at(&store, 0).into_keys().collect::<Vec<_>>(),
+        keys_at(&store, CURRENT).into_keys().collect::<Vec<_>>(),
         ["a1", "a2", "a3/lock", "a3/other"]
     );
 }
 
 #[test]
 fn undo_succeeds_after_a_lease_was_revoked() {
-    // The good value would have gone with its lease.
-    let store = store_after([grant(1), put("a", "good", 1), put("a", "bad", 0), revoke(1)]);
+    // Revision 2 writes "good", and revision 3, which is undone, writes "bad". The lease of "good"
+    // has ended, so the undo deletes the key instead of restoring it.
+    let store = store_after([
+        grant(LEASE_ID),
+        put("a", "good", LEASE_ID),
+        put("a", "bad", NO_LEASE),
+        revoke(LEASE_ID),
+    ]);
     assert!(apply_txn(
         &store,
         plan_txn(&store, &undo(3, ConflictPolicy::Reject)).unwrap()
     ));
-    assert!(keys_at(&store, 0).is_empty());
+    assert!(keys_at(&store, CURRENT).is_empty());
 
-    // The lease of the undone put has taken the key with it.
-    for on_conflict in [ConflictPolicy::Reject, ConflictPolicy::Keep] {
-        let store = store_after([grant(1), put("a", "good", 0), put("a", "bad", 1), revoke(1)]);
+    // The lease of "bad" has deleted the key. That is no conflict, so "good" is restored.
+    for on_conflict in [ConflictPolicy::Reject, ConflictPolicy::KeepLaterChange] {
+        let store = store_after([
+            grant(LEASE_ID),
+            put("a", "good", NO_LEASE),
+            put("a", "bad", LEASE_ID),
+            revoke(LEASE_ID),
+        ]);
         assert!(apply_txn(
             &store,
             plan_txn(&store, &undo(3, on_conflict)).unwrap()
         ));
-        assert_eq!(keys_at(&store, 0), keys_at(&store, 2));
+        assert_eq!(keys_at(&store, CURRENT), keys_at(&store, 2));
     }
 }
 
@@ -334,9 +369,16 @@ fn undo_conflicts_with_a_key_that_was_recreated_and_deleted() {
     };
     let store = store_after([put(), delete(), put(), delete()]);
 
+    // Revision 3 is the first deletion, and revision 5 the second.
     let result = plan_txn(&store, &undo(3, ConflictPolicy::Reject));
     assert!(
-        matches!(result, Err(RewriteError::Changed { at: 5, .. })),
+        matches!(
+            result,
+            Err(RewriteError::Changed {
+                written_at_revision: 5,
+                ..
+            })
+        ),
         "{result:?}"
     );
 }
@@ -361,6 +403,7 @@ fn the_largest_rewrite_fits_into_the_log() {
     let puts_max = REWRITE_BYTES_MAX >> 20;
     let store = store_after((0..=puts_max).map(put).chain([delete]));
 
+    // Revision `1 + n` has `n` keys. Restoring `puts_max` of them fits, and one more does not.
     let txn = plan_txn(&store, &revert(1 + puts_max as i64)).unwrap();
     assert!(Proposal::new(&Command::Txn(txn)).unwrap().fits_log());
     assert!(matches!(
@@ -392,6 +435,7 @@ fn deletion_of_100_000_keys_with_200_bytes_each_can_be_undone() {
     let store = store_after([Command::Txn(fill.clone()), Command::DeleteRange(delete)]);
     store.sync().unwrap();
 
+    // Revision 2 has written the keys, and revision 3 has deleted them.
     for rewrite in [revert(2), undo(3, ConflictPolicy::Reject)] {
         let txn = plan_txn(&store, &rewrite).unwrap();
         assert!(txn.success == fill.success, "{rewrite:?}");

@@ -1,5 +1,5 @@
-//! Reads the body of an import. As values in memory, small keys take ten times the size of their
-//! JSON. So a first pass, which keeps nothing, checks the caller's permissions and the limits.
+//! Reads the body of an import. Once parsed, small keys take ten times as much memory as their
+//! JSON. So a first pass, which stores no entries, checks the caller's permissions and the limits.
 //!
 //! The body is a `Dump`, the JSON that `quorate export` writes. It becomes a `Rewrite`, a change of
 //! many keys in one revision. A larger import is sent as several key ranges, each a `Part`.
@@ -73,7 +73,7 @@ pub(in crate::api) fn parse(
 impl ImportOptions<'_> {
     /// The rewrite that a dump stands for.
     pub(in crate::api) fn build_rewrite(&self, dump: Dump) -> Result<Rewrite, Problem> {
-        let pruned = match (dump.prefix, self.prune) {
+        let prune_scope = match (dump.prefix, self.prune) {
             (None, true) => return Err(bad_import("pruning needs a prefix")),
             (Some(prefix), true) => Some(KeySelector {
                 text: prefix.0,
@@ -82,7 +82,7 @@ impl ImportOptions<'_> {
             }),
             (_, false) => None,
         };
-        if pruned
+        if prune_scope
             .as_ref()
             .is_some_and(|keys| keys.is_glob && keys.text.len() > KeySelector::GLOB_BYTES_MAX)
         {
@@ -92,7 +92,8 @@ impl ImportOptions<'_> {
             )));
         }
 
-        // A restore detaches leases, unless the dump lists them. An import keeps them.
+        // A restore detaches each key from its lease (ID 0), unless the dump lists a lease for it.
+        // An ordinary import keeps the current lease (`None`).
         let lease = self.is_restore.then_some(0);
         let entries = dump.keys.into_iter().map(|entry| ImportEntry {
             key: entry.key.0,
@@ -103,7 +104,7 @@ impl ImportOptions<'_> {
         entries.sort_unstable_by(|a, b| a.key.cmp(&b.key));
 
         for (index, ImportEntry { key, .. }) in entries.iter().enumerate() {
-            if let Some(reason) = self.key_error(key, pruned.as_ref()) {
+            if let Some(reason) = self.key_error(key, prune_scope.as_ref()) {
                 return Err(bad_import(format!("key {} {reason}", quote_key(key))));
             }
             if index > 0 && entries[index - 1].key == key {
@@ -124,19 +125,19 @@ impl ImportOptions<'_> {
 
         Ok(Rewrite::Import {
             entries,
-            pruned,
+            prune_scope,
             is_restore: self.is_restore,
         })
     }
 
     /// Why a key cannot be imported; `None` if it can.
-    fn key_error(&self, key: &[u8], pruned: Option<&KeySelector>) -> Option<&'static str> {
+    fn key_error(&self, key: &[u8], prune_scope: Option<&KeySelector>) -> Option<&'static str> {
         if key.is_empty() {
             Some("is empty")
-        } else if pruned.is_some_and(|pruned| !pruned.contains(key)) {
+        } else if prune_scope.is_some_and(|scope| !scope.contains(key)) {
             Some("does not begin with the prefix that is pruned")
         } else if let Some(part) = self.part
-            && (key < part.from || part.before.as_ref().is_some_and(|before| key >= before))
+            && (key < part.start_key || part.end_key.as_ref().is_some_and(|end| key >= end))
         {
             Some("is outside of this part")
         } else {
@@ -145,7 +146,7 @@ impl ImportOptions<'_> {
     }
 }
 
-/// The first pass. It visits both the object and its list of keys.
+/// The first pass. It is the serde visitor for both the outer JSON object and its array `keys`.
 struct ImportValidator<'a> {
     store: &'a Store,
     caller: &'a Caller,
@@ -166,6 +167,7 @@ impl ImportValidator<'_> {
         let value = &value.0;
         let is_new = self.store.with_state(|state| {
             state.authorize(self.caller, Request::Read(KeyRange::One(key)))?;
+            // `created` has no result for a key that does not exist.
             Ok::<_, ApiError>(state.created(key).is_none())
         })?;
         if key.len() + value.len() > self.entry_bytes_max {
@@ -203,17 +205,17 @@ impl<'de> Visitor<'de> for &mut ImportValidator<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
-        let mut leases = 0;
+        let mut lease_count = 0;
         while let Some(name) = fields.next_key::<String>()? {
             match name.as_str() {
                 "keys" => fields.next_value_seed(&mut *self)?,
-                "leases" => leases += fields.next_value::<Vec<IgnoredAny>>()?.len(),
+                "leases" => lease_count += fields.next_value::<Vec<IgnoredAny>>()?.len(),
                 _ => fields.next_value::<IgnoredAny>().map(drop)?,
             }
         }
 
         // The limit on the keys thereby also limits the number of leases that are parsed later.
-        if leases > self.key_count {
+        if lease_count > self.key_count {
             Err(de::Error::custom("there are more leases than keys"))
         } else {
             Ok(())

@@ -4,7 +4,7 @@
 use std::{env, sync::Arc};
 
 use http::Extensions;
-use kv_serve::{Place, ends_with};
+use kv_serve::{Place as Allocation, ends_with as abort_response_on_eviction};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use crate::runtime::resources::memory_limit_bytes;
@@ -13,7 +13,7 @@ use crate::runtime::resources::memory_limit_bytes;
 const MEMORY_DIVISOR: u64 = 4;
 /// Clients may always use at least this much.
 const BYTES_MIN: u64 = 256 << 20;
-/// Sets the result of [`read_limit_bytes`].
+/// The environment variable that overrides [`read_limit_bytes`].
 const READ_LIMIT_VARIABLE: &str = "QUORATE_READ_MEMORY_BYTES";
 
 /// The limit for messages of all clients together, in bytes, except for responses with a
@@ -23,8 +23,8 @@ pub(super) fn message_limit_bytes() -> usize {
     usize::try_from((available / MEMORY_DIVISOR).max(BYTES_MIN)).unwrap_or(usize::MAX)
 }
 
-/// The limit for all [`Reservation`]s together, in bytes. It is apart from the one for messages, so
-/// that lists, which can wait, leave memory for writes and watches, which cannot.
+/// The limit for all [`Reservation`]s together, in bytes. It is separate from the one for messages,
+/// so that large reads, which can wait, leave memory for writes and watches, which cannot.
 pub(crate) fn read_limit_bytes() -> usize {
     let Some(given) = env::var_os(READ_LIMIT_VARIABLE) else {
         return message_limit_bytes();
@@ -46,14 +46,14 @@ pub(crate) fn read_limit_bytes() -> usize {
 /// never refused for lack of memory.
 pub(crate) struct Reservation {
     /// A share of the memory pool. If the pool is full, shares that make no progress are evicted.
-    allocation: Place,
+    allocation: Allocation,
     /// Held by a very large response until it is built, so that only one is built at a time.
     exclusive_permit: Option<OwnedSemaphorePermit>,
     /// Must be declared after `allocation`, so that the memory is free when a waiter wakes up.
     on_free: NotifyOnDrop,
 }
 
-/// Wakes whoever waits for memory when it is dropped.
+/// When dropped, wakes a request that waits for memory.
 struct NotifyOnDrop(Arc<Notify>);
 
 impl Drop for NotifyOnDrop {
@@ -63,7 +63,7 @@ impl Drop for NotifyOnDrop {
 }
 
 impl Reservation {
-    /// Whether a response of this size counts towards a limit.
+    /// Whether a response of this size needs a reservation. Small ones are not counted.
     pub(crate) fn is_needed(bytes: usize) -> bool {
         bytes > super::SMALL_MESSAGE_BYTES
     }
@@ -71,11 +71,12 @@ impl Reservation {
     /// Keeps memory for a response that is yet to be built. `on_free` is notified whenever the
     /// allocation may have become smaller.
     pub(crate) fn new(
-        allocation: Place,
+        allocation: Allocation,
         exclusive_permit: Option<OwnedSemaphorePermit>,
         on_free: Arc<Notify>,
     ) -> Reservation {
-        // Counts as making progress while the response is built.
+        // `moves` marks the allocation as in constant use, so that it does not count as stalled
+        // while the response is built.
         allocation.moves();
         Reservation {
             allocation,
@@ -84,7 +85,7 @@ impl Reservation {
         }
     }
 
-    /// Corrects the estimate.
+    /// Replaces the estimated size of the response with a more accurate one.
     pub(crate) fn resize(&self, bytes: usize) {
         self.allocation.resize(bytes);
         self.on_free.0.notify_one();
@@ -92,18 +93,17 @@ impl Reservation {
 
     /// Takes the reservation of a response that this task is about to send. From now on, the
     /// response is aborted if its client stalls while others wait. That includes a client that
-    /// accepts not even the first byte.
+    /// has not read a single byte.
     pub(super) fn take_from_extensions(extensions: &mut Extensions) -> Option<Reservation> {
         let mut reservation = Arc::into_inner(extensions.remove::<Arc<Reservation>>()?)?;
         reservation.exclusive_permit = None;
-        // Records progress one last time, so that the allocation can stall from now on.
+        // `moved` records progress and ends that constant use, so the stall timeout starts now.
         reservation.allocation.moved();
-        // Aborts the response if the allocation is evicted.
-        ends_with(&reservation.allocation);
+        abort_response_on_eviction(&reservation.allocation);
         Some(reservation)
     }
 
-    pub(super) fn allocation(&self) -> &Place {
+    pub(super) fn allocation(&self) -> &Allocation {
         &self.allocation
     }
 }

@@ -13,7 +13,6 @@
 //! | `switch` | routes requests, even before the node is up |
 //! | `request_span` | the span of a request |
 //!
-//! A `Room` is a pool of memory that clients share fairly, and a `Place` is a reservation in it.
 //! `Clients` limits the connections and requests of ports. A `Sender` describes the remote end of a
 //! connection.
 
@@ -39,7 +38,10 @@ use kv_serve::internals::{
     FileBudget, RejectionCallback, bind_host, bind_ipv6_only, on_rejected_connection,
     on_rejected_request, on_rejected_reservation,
 };
-use kv_serve::{Clients, Listener, LocalListener, Place, Port, Room, Sender, Timing, client_of};
+use kv_serve::{
+    Clients, Listener, LocalListener, Place as Allocation, Port, Room as MemoryPool, Sender,
+    Timing, client_of,
+};
 use kv_tls::ServerTls;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -80,14 +82,14 @@ const MEMBER_REQUESTS_MAX: usize = 1 << 16;
 /// HTTP/2 flow-control window for requests from members, which carry log entries and snapshots.
 const MEMBER_WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum number of client connections, if there are enough file descriptors.
-const CONNECTIONS_MAX: usize = 1 << 15;
+const CLIENT_CONNECTIONS_MAX: usize = 1 << 15;
 /// Maximum number of client requests in progress. A request takes at most two of the node's
 /// `FEEDS_MAX` watch feeds, the queues through which streams receive events. One client gets at
 /// most half of the requests, and thus at most half of the feeds.
-const REQUESTS_MAX: usize = crate::watch::FEEDS_MAX / 2;
+const CLIENT_REQUESTS_MAX: usize = crate::watch::FEEDS_MAX / 2;
 /// HTTP/2 flow-control window for requests from clients. If a client keeps sending requests without
 /// reading the responses, the node buffers up to this much for each of them.
-const WINDOW_BYTES: u32 = 64 << 10;
+const CLIENT_WINDOW_BYTES: u32 = 64 << 10;
 
 /// Messages up to this size do not count towards the memory limit. Each request has at most one.
 pub(crate) const SMALL_MESSAGE_BYTES: usize = 32 << 10;
@@ -99,10 +101,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Bounds {
     clients: Clients,
     window_bytes: u32,
-    /// Memory for incomplete requests and unread responses.
-    memory: Room,
+    /// Memory for incomplete requests and unread responses, which clients share fairly.
+    memory: MemoryPool,
     /// The counters for the bytes of a gRPC call with these headers; `None` if it is not counted.
-    traffic: fn(&HeaderMap) -> Option<&'static TrafficCounters>,
+    traffic_counters_for: fn(&HeaderMap) -> Option<&'static TrafficCounters>,
 }
 
 impl Bounds {
@@ -110,15 +112,15 @@ impl Bounds {
     #[must_use]
     pub(crate) fn for_clients(files_max: usize) -> Bounds {
         let budget = FileBudget {
-            connections_max: CONNECTIONS_MAX,
+            connections_max: CLIENT_CONNECTIONS_MAX,
             per_connection: 1,
             reserved: RESERVED_FILES + MEMBER_CONNECTIONS_MAX + PROBE_CONNECTIONS_MAX,
         };
         Bounds {
-            clients: Clients::new(budget.connection_limit(files_max), REQUESTS_MAX),
-            window_bytes: WINDOW_BYTES,
-            memory: Room::new(memory::message_limit_bytes(), STALL_TIMEOUT),
-            traffic: |_| Some(TrafficCounters::for_clients()),
+            clients: Clients::new(budget.connection_limit(files_max), CLIENT_REQUESTS_MAX),
+            window_bytes: CLIENT_WINDOW_BYTES,
+            memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
+            traffic_counters_for: |_| Some(TrafficCounters::for_clients()),
         }
     }
 
@@ -143,15 +145,15 @@ impl Bounds {
         on_rejected_reservation(&self.memory, recorder(Limit::MessageMemory));
     }
 
-    /// Limits for ports that only serve probes and metrics. Clients of other ports do not use them
-    /// up: a node with too many clients still works, and a failing probe would restart it.
+    /// Limits for ports that only serve probes and metrics. They are separate from the clients'
+    /// limits: a node with too many clients still works, and a failing probe would restart it.
     #[must_use]
     pub(crate) fn for_probes() -> Bounds {
         Bounds {
             clients: Clients::new(PROBE_CONNECTIONS_MAX, PROBE_CONNECTIONS_MAX),
-            window_bytes: WINDOW_BYTES,
-            memory: Room::new(memory::message_limit_bytes(), STALL_TIMEOUT),
-            traffic: |_| None,
+            window_bytes: CLIENT_WINDOW_BYTES,
+            memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
+            traffic_counters_for: |_| None,
         }
     }
 
@@ -161,15 +163,15 @@ impl Bounds {
         Bounds {
             clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
             window_bytes: MEMBER_WINDOW_BYTES,
-            memory: Room::new(memory::message_limit_bytes(), STALL_TIMEOUT),
-            traffic: |headers| TrafficCounters::for_member(caller_id(headers)?),
+            memory: MemoryPool::new(memory::message_limit_bytes(), STALL_TIMEOUT),
+            traffic_counters_for: |headers| TrafficCounters::for_member(caller_id(headers)?),
         }
     }
 }
 
 /// An address that could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address}: {}", advice(source, flag))]
+#[error("cannot listen on {address}: {}", listen_error_hint(source, flag))]
 pub struct ListenError {
     /// The address.
     pub address: String,
@@ -179,7 +181,7 @@ pub struct ListenError {
     pub source: io::Error,
 }
 
-fn advice(error: &io::Error, flag: &str) -> String {
+fn listen_error_hint(error: &io::Error, flag: &str) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
             format!("stop the process that uses the port, or choose another port with {flag}")
@@ -214,9 +216,11 @@ pub(crate) async fn listen(
     Ok(listeners.into_iter().map(Listener::from).collect())
 }
 
-/// As in etcd, `0.0.0.0` means all addresses, including those of IPv6. They get a socket of their
-/// own, so that clients of IPv4 keep their addresses, and a machine without IPv6 loses nothing.
-/// `None` for any other address.
+/// If `listener` is bound to `0.0.0.0`, binds `[::]` at the same port, because in etcd that address
+/// includes IPv6. `None` for any other address, or if binding fails.
+///
+/// Unlike one dual-stack socket, two sockets do not turn the addresses of IPv4 clients into IPv6
+/// ones, and also work on a machine without IPv6.
 pub(crate) fn bind_ipv6_wildcard(listener: &Listener, flag: &'static str) -> Option<Listener> {
     let Listener::Tcp(listener) = listener else {
         return None;
@@ -243,7 +247,8 @@ pub(crate) fn bind_ipv6_wildcard(listener: &Listener, flag: &'static str) -> Opt
 
 /// The protocol of a port; `None` if it uses TLS and there is no certificate.
 pub(crate) fn port_security(endpoint: &Listen, tls: Option<&ServerTls>) -> Option<Security> {
-    Some(match (endpoint.http, endpoint.https) {
+    let (accepts_plain, accepts_tls) = (endpoint.http, endpoint.https);
+    Some(match (accepts_plain, accepts_tls) {
         (_, false) => Security::Plain,
         (true, true) => Security::Either(tls?.clone()),
         (false, true) => Security::Tls(tls?.clone()),
@@ -271,7 +276,7 @@ pub async fn serve<S>(
         clients,
         window_bytes,
         memory,
-        traffic,
+        traffic_counters_for,
     } = bounds;
     let port = Port {
         security,
@@ -301,7 +306,7 @@ pub async fn serve<S>(
             let is_grpc = is_grpc(request.headers());
             let version = request.version();
             let traffic = if is_grpc {
-                traffic(request.headers())
+                traffic_counters_for(request.headers())
             } else {
                 None
             };
@@ -309,7 +314,7 @@ pub async fn serve<S>(
 
             async move {
                 let mut response = match reserve_header_memory(request.headers(), client, &memory) {
-                    Ok(_reservation) => {
+                    Ok(_header_memory) => {
                         let request = RequestBody::wrap(request, is_grpc, client, &memory, traffic);
                         let Ok(response) = service.call(request).await;
                         response
@@ -335,8 +340,8 @@ pub async fn serve<S>(
 fn reserve_header_memory(
     headers: &HeaderMap,
     client: IpAddr,
-    memory: &Room,
-) -> Result<Option<Place>, Status> {
+    memory: &MemoryPool,
+) -> Result<Option<Allocation>, Status> {
     let bytes: usize = headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len())
@@ -344,6 +349,7 @@ fn reserve_header_memory(
     if bytes <= SMALL_MESSAGE_BYTES {
         return Ok(None);
     }
+    // `place` allocates from the pool, and may evict stalled allocations.
     memory
         .place(client, bytes)
         .map(Some)

@@ -18,7 +18,7 @@ use futures::FutureExt;
 use http::{Request, Version};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
-use kv_serve::{Place, Room};
+use kv_serve::{Place as Allocation, Room as MemoryPool};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
@@ -47,11 +47,11 @@ pub struct RequestBody {
 struct PartialMessage {
     framing: Framing,
     client: IpAddr,
-    /// The pool of bytes that all clients share. `Room::place` reserves a part of it.
-    memory: Room,
+    /// The pool of bytes that all clients share. `MemoryPool::place` allocates a part of it.
+    memory: MemoryPool,
     /// This message's part of `memory`; `None` while the message is too small to count. It is lost
     /// if the pool evicts it for another client.
-    reservation: Option<Place>,
+    allocation: Option<Allocation>,
     /// Whether the request is exempt from `PAUSE_MAX`, as those of the JSON gateway are.
     may_pause: bool,
     pause_timer: Option<Pin<Box<Sleep>>>,
@@ -60,10 +60,10 @@ struct PartialMessage {
 /// The position in a stream of gRPC messages.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Framing {
-    /// How much of the prefix has arrived.
-    prefix_bytes: usize,
-    payload_bytes: u32,
-    received_bytes: usize,
+    received_prefix_bytes: usize,
+    /// The length in the prefix. Only valid once the whole prefix has arrived.
+    payload_len: u32,
+    received_payload_bytes: usize,
 }
 
 impl RequestBody {
@@ -72,7 +72,7 @@ impl RequestBody {
         request: Request<Incoming>,
         is_grpc: bool,
         client: IpAddr,
-        memory: &Room,
+        memory: &MemoryPool,
         traffic: Option<&'static TrafficCounters>,
     ) -> Request<RequestBody> {
         let framing = if is_grpc {
@@ -84,7 +84,7 @@ impl RequestBody {
             framing,
             client,
             memory: memory.clone(),
-            reservation: None,
+            allocation: None,
             may_pause: GATEWAY_PATHS
                 .iter()
                 .any(|path| request.uri().path().starts_with(path)),
@@ -105,17 +105,18 @@ impl PartialMessage {
     /// Accounts for received data. Fails if there is no memory for it.
     fn record_data(&mut self, data: &[u8]) -> Result<(), Status> {
         self.pause_timer = None;
-        if self.framing.advance(data) {
-            self.reservation = None;
+        let has_completed_message = self.framing.advance(data);
+        if has_completed_message {
+            self.allocation = None;
         }
 
-        let pending_bytes = self.framing.pending_bytes();
-        let has_memory = match &self.reservation {
-            Some(reservation) => reservation.grow(data.len()),
-            None if pending_bytes <= SMALL_MESSAGE_BYTES => true,
+        let incomplete_bytes = self.framing.incomplete_bytes();
+        let has_memory = match &self.allocation {
+            Some(allocation) => allocation.grow(data.len()),
+            None if incomplete_bytes <= SMALL_MESSAGE_BYTES => true,
             None => {
-                self.reservation = self.memory.place(self.client, pending_bytes);
-                self.reservation.is_some()
+                self.allocation = self.memory.place(self.client, incomplete_bytes);
+                self.allocation.is_some()
             }
         };
         if has_memory {
@@ -128,11 +129,11 @@ impl PartialMessage {
     /// Called when no data is available. Ready with an error if an incomplete message has lost its
     /// memory, or its client has paused for too long.
     fn poll_abort(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        if self.framing.pending_bytes() == 0 {
+        if self.framing.incomplete_bytes() == 0 {
             return Poll::Pending;
         }
-        if let Some(reservation) = &self.reservation
-            && reservation.poll_lost(context).is_ready()
+        if let Some(allocation) = &self.allocation
+            && allocation.poll_lost(context).is_ready()
         {
             return Poll::Ready(out_of_memory());
         }
@@ -153,9 +154,9 @@ impl Framing {
     /// For a body that is not a stream of gRPC messages: one message that never ends.
     fn unframed() -> Framing {
         Framing {
-            prefix_bytes: PREFIX_BYTES,
-            payload_bytes: u32::MAX,
-            received_bytes: 0,
+            received_prefix_bytes: PREFIX_BYTES,
+            payload_len: u32::MAX,
+            received_payload_bytes: 0,
         }
     }
 
@@ -163,21 +164,21 @@ impl Framing {
     fn advance(&mut self, mut data: &[u8]) -> bool {
         let mut has_ended = false;
         while let Some((first, rest)) = data.split_first() {
-            if self.prefix_bytes < PREFIX_BYTES {
-                // The first of the five bytes is the compression flag. The others shift it out of
-                // the length.
-                self.payload_bytes = self.payload_bytes << 8 | u32::from(*first);
-                self.prefix_bytes += 1;
+            if self.received_prefix_bytes < PREFIX_BYTES {
+                // Accumulate the big-endian length. The compression flag comes first, and is
+                // shifted out of the `u32` by the four bytes of the length.
+                self.payload_len = self.payload_len << 8 | u32::from(*first);
+                self.received_prefix_bytes += 1;
                 data = rest;
             } else {
-                let missing = self.payload_bytes as usize - self.received_bytes;
+                let missing = self.payload_len as usize - self.received_payload_bytes;
                 let (part, rest) = data.split_at(missing.min(data.len()));
-                self.received_bytes += part.len();
+                self.received_payload_bytes += part.len();
                 data = rest;
             }
 
-            if self.prefix_bytes == PREFIX_BYTES
-                && self.received_bytes == self.payload_bytes as usize
+            if self.received_prefix_bytes == PREFIX_BYTES
+                && self.received_payload_bytes == self.payload_len as usize
             {
                 *self = Framing::default();
                 has_ended = true;
@@ -187,8 +188,8 @@ impl Framing {
     }
 
     /// How many bytes of the incomplete message have arrived.
-    fn pending_bytes(&self) -> usize {
-        self.prefix_bytes + self.received_bytes
+    fn incomplete_bytes(&self) -> usize {
+        self.received_prefix_bytes + self.received_payload_bytes
     }
 }
 
@@ -217,8 +218,8 @@ impl Body for RequestBody {
                     this.message.record_data(data)?;
                 }
             }
-            // hyper reports a reset with the code NO_ERROR like the end of the body. Half a value
-            // must never be written.
+            // hyper reports a reset with the code NO_ERROR like the end of the body. Report an
+            // error instead, so that a truncated value is never written.
             Poll::Ready(None) if this.is_http2 && !this.body.is_end_stream() => {
                 let status = Status::cancelled("the client has reset the stream");
                 return Poll::Ready(Some(Err(status.into())));
@@ -246,8 +247,9 @@ mod tests {
     proptest! {
         #[test]
         fn message_boundaries_are_found_in_any_chunking(
-            lengths in prop::collection::vec(0..40_usize, 1..6), cut in 0..240_usize, step in 1..20_usize,
+            lengths in prop::collection::vec(0..40_usize, 1..6), arrived_bytes in 0..240_usize, chunk_bytes in 1..20_usize,
         ) {
+            // A gRPC message: the compression flag, the length and the payload.
             let frame = |length: &usize| {
                 let mut frame = vec![1, 0, 0, 0, u8::try_from(*length).unwrap()];
                 frame.resize(PREFIX_BYTES + length, 0xff);
@@ -255,21 +257,22 @@ mod tests {
             };
             let frames: Vec<Vec<u8>> = lengths.iter().map(frame).collect();
             let all = frames.concat();
-            let cut = cut.min(all.len());
+            let arrived_bytes = arrived_bytes.min(all.len());
 
             let mut framing = Framing::default();
-            for chunk in all[..cut].chunks(step) {
+            for chunk in all[..arrived_bytes].chunks(chunk_bytes) {
                 framing.advance(chunk);
             }
 
-            let mut unfinished = cut;
+            // The expected result is the number of bytes after the last complete message.
+            let mut unfinished = arrived_bytes;
             for frame in frames {
                 match unfinished.checked_sub(frame.len()) {
                     Some(rest) => unfinished = rest,
                     None => break,
                 }
             }
-            prop_assert_eq!(framing.pending_bytes(), unfinished);
+            prop_assert_eq!(framing.incomplete_bytes(), unfinished);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The span of a request. A node starts no traces: most of its requests are heartbeats, probes and
-//! renewals of leases.
+//! The tracing span of a request. A node only continues the traces of its clients. It starts none,
+//! because most of its requests are heartbeats, probes and lease renewals.
 
 use http::{Request, Response};
 use kv_proto::{Kind, Method};
@@ -29,7 +29,8 @@ impl RequestSpan {
         let (mut span, protocol) = if is_grpc {
             let method = Method::of_path(request.uri().path());
             let is_unary = method.is_some_and(|method| method.kind() == Kind::Unary);
-            let span = Span::grpc(request, sender.is_secure, method.is_some());
+            let is_known_method = method.is_some();
+            let span = Span::grpc(request, sender.is_secure, is_known_method);
             (span, Protocol::Grpc { is_unary })
         } else {
             (Span::http(request, sender.is_secure), Protocol::Http)
@@ -39,15 +40,15 @@ impl RequestSpan {
         span.is_recorded().then_some(RequestSpan { span, protocol })
     }
 
-    /// Ends the span. That of a stream only covers its opening, because a watch can last for
-    /// months.
+    /// Records the status of the response, with `Span::answered` or `Span::answered_grpc`, and ends
+    /// the span. The span of a stream only covers its opening, because a watch can last for months.
     pub(super) fn finish<B>(mut self, response: &Response<B>) {
         let Protocol::Grpc { is_unary } = self.protocol else {
             return self.span.answered(response.status());
         };
 
-        // A call that fails before its first message has its status in the head, and a unary call
-        // has only one message.
+        // A call that fails before its first message has its status in the headers. A unary call
+        // without a status there has therefore succeeded. The status of a stream is not known yet.
         let status = response.headers().get("grpc-status");
         let code = status.and_then(|code| code.to_str().ok()?.parse().ok());
         match code {

@@ -7,9 +7,8 @@
 //! Over HTTP/1.1, each message of a stream is sent whole, as one chunk: some clients of etcd's JSON
 //! gateway, such as OpenStack's etcd3gw, expect each chunk of a watch to be a complete message.
 //!
-//! The memory for clients is a pool (`Room`), and a `Place` is an allocation from it. The pool can
-//! evict allocations that make no progress: `moved` records progress, and `moves` counts as
-//! constant progress until the next `moved`.
+//! The memory pool can evict allocations that make no progress. `Allocation::moved` records
+//! progress, and `Allocation::moves` counts as constant progress until the next `moved`.
 
 use std::{
     net::IpAddr,
@@ -25,15 +24,16 @@ use axum::{BoxError, body::Body};
 use bytes::Bytes;
 use http::{Response, Version};
 use http_body::{Frame, SizeHint};
-use kv_serve::{Place, Room, ends_with};
+use kv_serve::{Place as Allocation, Room as MemoryPool, ends_with as abort_response_on_eviction};
 use tonic::Status;
 
 use super::{SMALL_MESSAGE_BYTES, memory::Reservation, out_of_memory};
 use crate::api::errors::transport;
 use crate::telemetry::metrics::TrafficCounters;
 
-/// In the extensions of a response whose body divides large messages into frames itself. Such a
-/// message counts towards the limit like any other, because the body holds what it is made from.
+/// Lets a body that splits a large message into several frames announce the message's full size.
+/// It is passed in the extensions of the response. The full size counts towards the memory limit
+/// from the first frame on, because the body holds the data of the later frames meanwhile.
 #[derive(Clone, Default)]
 pub(crate) struct NextMessageSize(Arc<AtomicUsize>);
 
@@ -53,19 +53,18 @@ impl NextMessageSize {
 pub(super) struct ResponseBody {
     body: Body,
     client: IpAddr,
-    memory: Room,
+    memory: MemoryPool,
     /// Whether this is the response to a gRPC call.
     is_grpc: bool,
-    /// The maximum size of a piece.
-    piece_bytes: usize,
+    piece_bytes_max: usize,
     /// The rest of the last frame of `body`, which is sent piece by piece.
     unsent: Bytes,
     /// The memory for the large message that is being sent.
-    allocation: Option<Place>,
+    allocation: Option<Allocation>,
     /// `None` if each frame of `body` counts as a whole message.
-    next_message: Option<NextMessageSize>,
-    /// How much of the last message the body has yet to return.
-    pending_bytes: usize,
+    next_message_size: Option<NextMessageSize>,
+    /// How much of the current large message `body` has yet to return.
+    remaining_message_bytes: usize,
     /// Memory that the service has reserved in advance. It is used for each message in turn,
     /// instead of `allocation`.
     reservation: Option<Reservation>,
@@ -80,14 +79,14 @@ impl ResponseBody {
         mut response: Response<Body>,
         is_grpc: bool,
         client: IpAddr,
-        memory: Room,
+        memory: MemoryPool,
         traffic: Option<&'static TrafficCounters>,
         version: Version,
     ) -> Response<ResponseBody> {
         let has_length = http_body::Body::size_hint(response.body())
             .exact()
             .is_some();
-        let piece_bytes = match version {
+        let piece_bytes_max = match version {
             Version::HTTP_2 => SMALL_MESSAGE_BYTES,
             // HTTP/1.1 sends a body of known length without chunked encoding, so the client cannot
             // tell that it was split into pieces.
@@ -96,17 +95,17 @@ impl ResponseBody {
         };
 
         let reservation = Reservation::take_from_extensions(response.extensions_mut());
-        let next_message = response.extensions_mut().remove();
+        let next_message_size = response.extensions_mut().remove();
         response.map(|body| ResponseBody {
             body,
             client,
             memory,
             is_grpc,
-            piece_bytes,
+            piece_bytes_max,
             unsent: Bytes::new(),
             allocation: None,
-            next_message,
-            pending_bytes: 0,
+            next_message_size,
+            remaining_message_bytes: 0,
             reservation,
             is_aborted: false,
             traffic,
@@ -116,7 +115,7 @@ impl ResponseBody {
     /// The next piece of `unsent`. Frees the memory of a message once all of it has been sent.
     fn next_piece(&mut self) -> Option<Bytes> {
         if self.unsent.is_empty() {
-            if self.pending_bytes == 0 {
+            if self.remaining_message_bytes == 0 {
                 self.allocation = None;
             }
             return None;
@@ -124,11 +123,12 @@ impl ResponseBody {
 
         let reserved = self.reservation.as_ref().map(Reservation::allocation);
         if let Some(allocation) = self.allocation.as_ref().or(reserved) {
+            // The client has taken the previous piece, so it is making progress.
             allocation.moved();
         }
         Some(
             self.unsent
-                .split_to(self.piece_bytes.min(self.unsent.len())),
+                .split_to(self.piece_bytes_max.min(self.unsent.len())),
         )
     }
 
@@ -161,8 +161,7 @@ impl ResponseBody {
             return false;
         };
 
-        // Abort the response if the memory is reclaimed.
-        ends_with(allocation);
+        abort_response_on_eviction(allocation);
         true
     }
 
@@ -216,8 +215,11 @@ impl http_body::Body for ResponseBody {
         };
 
         // A new message begins. If it is large, memory is reserved for all of its frames at once.
-        if this.pending_bytes == 0 {
-            let announced = this.next_message.as_ref().map_or(0, NextMessageSize::take);
+        if this.remaining_message_bytes == 0 {
+            let announced = this
+                .next_message_size
+                .as_ref()
+                .map_or(0, NextMessageSize::take);
             let bytes = announced.max(data.len());
             if bytes <= SMALL_MESSAGE_BYTES {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
@@ -225,16 +227,16 @@ impl http_body::Body for ResponseBody {
             if !this.try_reserve(bytes) {
                 return Poll::Ready(Some(this.abort()));
             }
-            this.pending_bytes = bytes;
+            this.remaining_message_bytes = bytes;
         }
 
-        this.pending_bytes = this.pending_bytes.saturating_sub(data.len());
+        this.remaining_message_bytes = this.remaining_message_bytes.saturating_sub(data.len());
         this.unsent = data;
         Poll::Ready(this.next_piece().map(|piece| Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_aborted || self.unsent.is_empty() && self.body.is_end_stream()
+        self.is_aborted || (self.unsent.is_empty() && self.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -253,12 +255,12 @@ mod tests {
     use super::*;
 
     /// A response with one message in three frames.
-    fn three_frame_body(memory: &Room) -> ResponseBody {
-        let next_message = NextMessageSize::default();
-        next_message.announce(3 * SMALL_MESSAGE_BYTES);
+    fn three_frame_body(memory: &MemoryPool) -> ResponseBody {
+        let next_message_size = NextMessageSize::default();
+        next_message_size.announce(3 * SMALL_MESSAGE_BYTES);
         let frames = stream::repeat(Ok::<_, Infallible>(vec![0_u8; SMALL_MESSAGE_BYTES])).take(3);
         let mut response = Response::new(Body::from_stream(frames));
-        response.extensions_mut().insert(next_message);
+        response.extensions_mut().insert(next_message_size);
 
         let (is_grpc, traffic) = (true, None);
         let client = IpAddr::from([127, 0, 0, 1]);
@@ -276,14 +278,16 @@ mod tests {
     #[tokio::test]
     async fn multi_frame_message_reserves_its_full_size() {
         // The pool has room for two of these responses, but not for three.
-        let memory = Room::new(7 * SMALL_MESSAGE_BYTES, Duration::from_secs(3600));
+        let memory = MemoryPool::new(7 * SMALL_MESSAGE_BYTES, Duration::from_secs(3600));
         let [mut first, mut second, mut third] = [(); 3].map(|()| three_frame_body(&memory));
 
+        // The whole message stays allocated while its frames are sent.
         for _ in 0..3 {
             assert!(first.frame().await.unwrap().unwrap().is_data());
             assert_eq!(memory.taken(), 3 * SMALL_MESSAGE_BYTES);
         }
 
+        // The third response finds no memory and is aborted. The end of the first frees its memory.
         assert!(second.frame().await.unwrap().unwrap().is_data());
         assert!(third.frame().await.unwrap().unwrap().is_trailers());
         assert!(first.frame().await.is_none());

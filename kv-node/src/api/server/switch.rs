@@ -27,7 +27,8 @@ use tower::Service;
 
 use crate::api::is_probe;
 
-/// A gRPC service at its path, and a router for all other paths.
+/// The entry point of a port: passes requests below `path` to a gRPC service, and all others to a
+/// router.
 #[derive(Clone)]
 pub struct Front<G> {
     /// The path prefix of the service, such as `/package.Service/`.

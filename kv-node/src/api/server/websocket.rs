@@ -2,9 +2,8 @@
 //! piece of the body of the response is a text message. Messages count towards the memory limit for
 //! clients, like those of other requests.
 //!
-//! That memory is a `Room`, a pool that all clients share. `Room::place` reserves bytes in it, and
-//! returns a `Place`. A reservation can be evicted in favour of other clients, which `poll_lost`
-//! reports.
+//! All clients share that memory. `MemoryPool::place` allocates from it. An allocation can be
+//! evicted in favour of other clients, which `poll_lost` reports.
 
 use std::{
     convert::Infallible,
@@ -20,7 +19,9 @@ use std::{
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt, future::BoxFuture};
-use kv_serve::{Place, Room, Upgrade, ends_with};
+use kv_serve::{
+    Place as Allocation, Room as MemoryPool, Upgrade, ends_with as abort_response_on_eviction,
+};
 use kv_tls::AnyStream;
 use parking_lot::Mutex;
 use tokio::{
@@ -62,7 +63,7 @@ pub(crate) struct WebSocketCall {
 
 /// If the response accepts a WebSocket, tells the server to run the call on the connection once the
 /// response is sent.
-pub(super) fn register_upgrade(response: &mut Response, client: IpAddr, memory: &Room) {
+pub(super) fn register_upgrade(response: &mut Response, client: IpAddr, memory: &MemoryPool) {
     if let Some(call) = response.extensions_mut().remove::<WebSocketCall>() {
         let memory = memory.clone();
         let upgrade =
@@ -71,7 +72,7 @@ pub(super) fn register_upgrade(response: &mut Response, client: IpAddr, memory: 
     }
 }
 
-async fn serve(stream: AnyStream, call: WebSocketCall, client: IpAddr, memory: Room) {
+async fn serve(stream: AnyStream, call: WebSocketCall, client: IpAddr, memory: MemoryPool) {
     let receive_memory = Mutex::new(ReceiveMemory::default());
     let mut stream = CountingStream {
         stream,
@@ -96,7 +97,7 @@ async fn serve(stream: AnyStream, call: WebSocketCall, client: IpAddr, memory: R
         biased;
         code = respond => code,
         code = receive(source, messages, &receive_memory) => code,
-        // Polled last, because receiving may create the memory reservation.
+        // Polled last, because receiving may create the allocation. `Again` is "try again later".
         () = poll_fn(|context| receive_memory.lock().poll_lost(context)) => CloseCode::Again,
     };
 
@@ -123,7 +124,7 @@ async fn receive(
         match source.next().await {
             Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
                 receive_memory.lock().incomplete_bytes = 0;
-                // A call with a single request reads no further ones.
+                // Sending fails if a unary call has already read its request. Ignore the message.
                 let _ = messages.send(message.into_data()).await;
             }
             Some(Ok(Message::Close(_))) | None => return CloseCode::Normal,
@@ -146,7 +147,7 @@ async fn send(
     mut response: Response,
     sink: &mut (impl Sink<Message> + Unpin),
     client: IpAddr,
-    memory: &Room,
+    memory: &MemoryPool,
 ) -> CloseCode {
     // A response with a single message can come with memory that the service has reserved. Other
     // large messages get an allocation here.
@@ -164,19 +165,19 @@ async fn send(
             let Some(allocation) = memory.place(client, unsent.len()) else {
                 return CloseCode::Again;
             };
-            // Aborts the response if the allocation is evicted.
-            ends_with(&allocation);
+            abort_response_on_eviction(&allocation);
             message_allocation = Some(allocation);
         }
         let allocation = message_allocation
             .as_ref()
             .or(reservation.as_ref().map(Reservation::allocation));
 
-        // In fragments, because the library copies a frame into a buffer that never shrinks.
+        // Send in fragments, because the library copies a frame into a buffer that never shrinks.
         let mut kind = Data::Text;
         while !unsent.is_empty() {
             let piece = unsent.split_to(unsent.len().min(SMALL_MESSAGE_BYTES));
-            let frame = Frame::message(piece, OpCode::Data(kind), unsent.is_empty());
+            let is_final = unsent.is_empty();
+            let frame = Frame::message(piece, OpCode::Data(kind), is_final);
             if sink.send(Message::Frame(frame)).await.is_err() {
                 return CloseCode::Error;
             }
@@ -190,19 +191,19 @@ async fn send(
     CloseCode::Normal
 }
 
-/// The memory for a client's messages. The library keeps its buffer, so the largest message so far
-/// counts.
+/// The memory for a client's messages. tungstenite never shrinks its read buffer, so the allocation
+/// keeps the size of the largest message so far.
 #[derive(Default)]
 struct ReceiveMemory {
     /// Bytes that have arrived since the last complete message.
     incomplete_bytes: usize,
-    /// The memory reservation and its size in bytes.
-    allocation: Option<(Place, usize)>,
+    /// The allocation and its size in bytes.
+    allocation: Option<(Allocation, usize)>,
 }
 
 impl ReceiveMemory {
     /// Counts bytes that have arrived. False if there is no memory for them.
-    fn add(&mut self, bytes: usize, client: IpAddr, memory: &Room) -> bool {
+    fn try_add(&mut self, bytes: usize, client: IpAddr, memory: &MemoryPool) -> bool {
         self.incomplete_bytes += bytes;
         match &mut self.allocation {
             Some((allocation, size)) => {
@@ -232,7 +233,7 @@ struct CountingStream<'a> {
     stream: AnyStream,
     receive_memory: &'a Mutex<ReceiveMemory>,
     client: IpAddr,
-    memory: &'a Room,
+    memory: &'a MemoryPool,
 }
 
 impl AsyncRead for CountingStream<'_> {
@@ -247,7 +248,7 @@ impl AsyncRead for CountingStream<'_> {
         if !self
             .receive_memory
             .lock()
-            .add(bytes, self.client, self.memory)
+            .try_add(bytes, self.client, self.memory)
         {
             return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
         }
@@ -284,7 +285,7 @@ mod tests {
     #[tokio::test]
     async fn an_incomplete_message_takes_memory_until_others_need_it() {
         let stall_timeout = Duration::ZERO;
-        let memory = Room::new(1 << 20, stall_timeout);
+        let memory = MemoryPool::new(1 << 20, stall_timeout);
         let call = WebSocketCall {
             message_bytes_max: 1 << 20,
             handler: Arc::new(|_| std::future::pending().boxed()),
@@ -292,7 +293,7 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(READ_BYTES);
         tokio::spawn(serve(Box::new(server), call, CLIENT, memory.clone()));
 
-        // The head of a masked frame with 1 MiB, and half of that.
+        // Send the header of a masked 1 MiB frame, but only half of its payload.
         client
             .write_all(b"\x82\xff\0\0\0\0\0\x10\0\0mask")
             .await
@@ -301,12 +302,13 @@ mod tests {
         assert!(memory.taken() >= (1 << 19) - READ_BYTES);
 
         let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+        // Other clients allocate memory until the pool evicts the socket, which closes it.
         let mut others = Vec::new();
         let closed = loop {
             // Each of them holds less than the socket.
             let other = memory.place(Ipv4Addr::new(127, 0, 1, others.len() as u8).into(), 1 << 16);
-            // `moves` marks a reservation as in constant use.
-            others.push(other.inspect(Place::moves));
+            // `moves` marks an allocation as in constant use, so that it never stalls.
+            others.push(other.inspect(Allocation::moves));
             tokio::task::yield_now().await;
             if let Some(message) = client.next().now_or_never() {
                 break message.unwrap().unwrap();

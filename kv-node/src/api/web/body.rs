@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use tokio::time::Instant;
 
-/// How much of a body that is too large is read before the response, and for how long.
+/// How much of an oversized body is read and discarded before the error is sent, and for how long.
 const DISCARD_BYTES_MAX: usize = 16 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -40,8 +40,9 @@ pub(in crate::api) async fn read_to_end(
         let extension = Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
         // Until `deadline`, the client may be silent. After it, the body must both keep up the
         // minimum rate and never stall for longer than `STALL_TIMEOUT`.
-        let frame_deadline =
-            (deadline + extension).min(deadline.max(Instant::now() + STALL_TIMEOUT));
+        let rate_deadline = deadline + extension;
+        let stall_deadline = deadline.max(Instant::now() + STALL_TIMEOUT);
+        let frame_deadline = rate_deadline.min(stall_deadline);
         let piece = match tokio::time::timeout_at(frame_deadline, body.frame()).await {
             Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
             Ok(Some(Err(_))) => return Err(BodyError::Incomplete),
@@ -84,11 +85,9 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(1)).await;
             Ok::<_, Infallible>(Bytes::from(vec![0; bytes]))
         });
-        let body = read_to_end(
-            Body::from_stream(pieces),
-            1 << 20,
-            Instant::now() + Duration::from_secs(5),
-        );
+        let bytes_max = 1 << 20;
+        let deadline = Instant::now() + Duration::from_secs(5);
+        let body = read_to_end(Body::from_stream(pieces), bytes_max, deadline);
         body.await.map(|body| body.len())
     }
 

@@ -31,7 +31,7 @@ use crate::security::auth::ConnectionInfo;
 /// Paths that reveal nothing about the data. Probes can use any host name for them.
 const PROBE_PATHS: [&str; 5] = ["/health", "/livez", "/readyz", "/version", "/metrics"];
 
-/// Whether a request reveals nothing about the data, so that anybody may make it.
+/// Whether a request reveals nothing about the data, so that any client may make it.
 pub(crate) fn is_probe(uri: &Uri) -> bool {
     let path = uri.path();
     PROBE_PATHS.contains(&path) || path.starts_with("/livez/") || path.starts_with("/readyz/")
@@ -57,10 +57,10 @@ const CORS_HEADERS: [(HeaderName, &str); 3] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Browsers {
     /// The origins whose pages are allowed; `*` means all.
-    cors: Vec<String>,
+    allowed_origins: Vec<String>,
     /// The accepted host names; `*` means all. If empty, only browsers are restricted: to IP
     /// addresses, `localhost` and the node's own names.
-    hosts: Vec<String>,
+    host_whitelist: Vec<String>,
     /// The host names in the node's own URLs.
     local_hosts: Vec<String>,
 }
@@ -100,7 +100,7 @@ impl Browsers {
             list.filter(|item| !item.is_empty()).collect()
         };
 
-        let cors = normalize(cors)
+        let allowed_origins = normalize(cors)
             .iter()
             .map(|text| parse_origin(text))
             .collect::<Result<_, _>>()?;
@@ -110,8 +110,8 @@ impl Browsers {
         });
 
         Ok(Browsers {
-            cors,
-            hosts: normalize(hosts),
+            allowed_origins,
+            host_whitelist: normalize(hosts),
             local_hosts: local_hosts.collect(),
         })
     }
@@ -126,7 +126,7 @@ impl Browsers {
         }
     }
 
-    /// Protects a service with these rules.
+    /// Puts these rules in front of a service, so that they are checked before it is called.
     pub fn before<S>(&self, service: S) -> Guarded<S> {
         Guarded {
             service,
@@ -139,13 +139,13 @@ impl Browsers {
         let headers = request.headers();
         let origin = headers.get(header::ORIGIN);
         let allowed_origin = origin.and_then(|origin| self.allow_origin_header(origin));
-        // The default host check is only against DNS rebinding, by which a page of an allowed
-        // origin gains nothing. `--host-whitelist` applies to every origin.
-        let skips_host_check = allowed_origin.is_some() && self.hosts.is_empty();
+        // Without a whitelist, the host check only prevents DNS rebinding. A page of an allowed
+        // origin has access anyway, so it is exempt. `--host-whitelist` applies to every origin.
+        let skips_host_check = allowed_origin.is_some() && self.host_whitelist.is_empty();
 
         if !skips_host_check && !self.is_host_allowed(request) {
             let host = request_host(uri, headers).unwrap_or_default();
-            let alternative = if self.hosts.is_empty() {
+            let alternative = if self.host_whitelist.is_empty() {
                 "an IP address, "
             } else {
                 ""
@@ -189,11 +189,11 @@ impl Browsers {
 
     /// The value of `Access-Control-Allow-Origin` if the origin is allowed.
     fn allow_origin_header(&self, origin: &HeaderValue) -> Option<HeaderValue> {
-        if self.cors.iter().any(|allowed| allowed == "*") {
+        if self.allowed_origins.iter().any(|allowed| allowed == "*") {
             return Some(HeaderValue::from_static("*"));
         }
         let is_allowed = self
-            .cors
+            .allowed_origins
             .iter()
             .any(|allowed| origin.as_bytes().eq_ignore_ascii_case(allowed.as_bytes()));
         is_allowed.then(|| origin.clone())
@@ -212,21 +212,21 @@ impl Browsers {
 
         let connection = request.extensions().get::<ConnectionInfo>();
         let is_tls = connection.is_some_and(|connection| connection.is_tls);
-        let is_unrestricted = self.hosts.is_empty() && !is_browser(headers);
+        let is_unrestricted = self.host_whitelist.is_empty() && !is_browser(headers);
         if is_tls || is_unrestricted {
             return true;
         }
 
         // A request without a valid host name cannot match a whitelist, and passes without one.
         let Some(host) = request_host(uri, headers) else {
-            return self.hosts.is_empty();
+            return self.host_whitelist.is_empty();
         };
 
-        if self.hosts.is_empty() {
+        if self.host_whitelist.is_empty() {
             let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
             return is_address || host == "localhost" || self.local_hosts.contains(&host);
         }
-        self.hosts
+        self.host_whitelist
             .iter()
             .any(|allowed| allowed == "*" || *allowed == host)
     }
@@ -242,13 +242,17 @@ fn request_host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     Some(authority.host().to_ascii_lowercase())
 }
 
-/// Whether the client is a browser. Over plain HTTP, `Accept-Language` may be the only sign, and
-/// pages cannot suppress it. Node.js sends it, too, but with `Sec-Fetch-Mode` and no other
-/// `Sec-Fetch` header. Browsers send all of these headers or none, and pages cannot set them.
+/// Whether the client is a browser, judging by headers that pages cannot suppress.
 fn is_browser(headers: &HeaderMap) -> bool {
-    headers.contains_key(header::ORIGIN)
-        || headers.contains_key("sec-fetch-site")
-        || headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
+    if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
+        return true;
+    }
+
+    // Over plain HTTP, `Accept-Language` may be the only sign. Node.js sends it too, but with
+    // `Sec-Fetch-Mode` alone. Browsers send all `Sec-Fetch` headers or none, and pages cannot set
+    // them.
+    let is_node_js = headers.contains_key("sec-fetch-mode");
+    headers.contains_key(header::ACCEPT_LANGUAGE) && !is_node_js
 }
 
 /// Parses an origin and writes it as browsers do: without the default port of its scheme.
@@ -323,6 +327,7 @@ mod tests {
 
     const BROWSER_HEADER: (&str, &str) = ("accept-language", "en");
 
+    /// The rules for these values of `--cors` and `--host-whitelist`, on a node named `n1.lan`.
     fn new_rules(cors: &str, hosts: &str) -> Browsers {
         let list = |text: &str| -> Vec<String> { text.split(',').map(str::to_owned).collect() };
         Browsers::new(
@@ -333,6 +338,8 @@ mod tests {
         .unwrap()
     }
 
+    /// Describes the decision on a request: `pass`, `share ORIGIN` if it passes with CORS headers,
+    /// or the status code of the rejection.
     fn decision(rules: &Browsers, method: &str, path: &str, headers: &[(&str, &str)]) -> String {
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
@@ -394,9 +401,9 @@ mod tests {
         let rules = new_rules("", "");
         let get = |path, headers: &[(&str, &str)]| decision(&rules, "GET", path, headers);
 
-        let rebound = [("host", "evil.example:2379"), BROWSER_HEADER];
-        assert_eq!(get("/v1/kv/a", &rebound), "421");
-        assert_eq!(get("/metrics", &rebound), "pass");
+        let rebinding_headers = [("host", "evil.example:2379"), BROWSER_HEADER];
+        assert_eq!(get("/v1/kv/a", &rebinding_headers), "421");
+        assert_eq!(get("/metrics", &rebinding_headers), "pass");
 
         let post = [
             ("host", "evil.example:2379"),

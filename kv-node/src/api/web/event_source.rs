@@ -1,5 +1,5 @@
-//! Keeps a browser's `EventSource` trying during an outage. It reconnects after the end of a
-//! stream, but gives up for good at any status other than 200.
+//! Keeps a browser's `EventSource` reconnecting during an outage. It reconnects after the end of a
+//! stream, but gives up permanently at any status other than 200.
 
 use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
@@ -30,12 +30,13 @@ pub(in crate::api) fn prompt_reconnect(response: Response) -> Response {
         return response;
     }
 
-    let text = |text| stream::iter([Ok(Bytes::from_static(text))]);
-    let comment = text(b"retry: 1000\n: ")
+    // In server-sent events, a line that begins with a colon is a comment.
+    let static_chunk = |text| stream::iter([Ok(Bytes::from_static(text))]);
+    let body = static_chunk(b"retry: 1000\n: ")
         .chain(response.into_body().into_data_stream())
-        .chain(text(b"\n\n"));
+        .chain(static_chunk(b"\n\n"));
 
-    let mut response = Response::new(Body::from_stream(comment));
+    let mut response = Response::new(Body::from_stream(body));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

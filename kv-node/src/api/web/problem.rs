@@ -22,11 +22,11 @@ pub(in crate::api) struct Problem {
     message: String,
     executed: Executed,
     headers: Vec<(HeaderName, HeaderValue)>,
-    fields: Map<String, Value>,
+    extra_fields: Map<String, Value>,
 }
 
 impl Problem {
-    /// An error that is not in the table of errors. The request was not executed.
+    /// An error that has no [`ApiError`] variant. The request was not executed.
     pub(in crate::api) fn new(
         status: StatusCode,
         name: &'static str,
@@ -38,7 +38,7 @@ impl Problem {
             message: message.into(),
             executed: Executed::No,
             headers: Vec::new(),
-            fields: Map::new(),
+            extra_fields: Map::new(),
         }
     }
 
@@ -76,7 +76,7 @@ impl Problem {
 
     /// Adds a field to the JSON.
     pub(in crate::api) fn with_field(mut self, name: &str, value: impl Into<Value>) -> Problem {
-        self.fields.insert(name.into(), value.into());
+        self.extra_fields.insert(name.into(), value.into());
         self
     }
 }
@@ -120,18 +120,18 @@ impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
         // The table of errors has one row for each `ApiError`, with what clients see of it.
         let Row {
-            http,
+            http: status,
             name,
             executed,
             ..
         } = error.row();
         let problem = Problem {
             executed,
-            ..Problem::new(http, name, error.message())
+            ..Problem::new(status, name, error.message())
         };
 
         let is_transient = matches!(
-            http,
+            status,
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
         );
         if is_transient {
@@ -150,7 +150,7 @@ impl IntoResponse for Problem {
             "outcome": self.executed.as_str(),
         });
         if let Value::Object(body) = &mut body {
-            body.extend(self.fields);
+            body.extend(self.extra_fields);
         }
 
         (

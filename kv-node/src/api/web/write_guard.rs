@@ -21,12 +21,12 @@ const UNSUPPORTED_HEADERS: [HeaderName; 4] = [
 ];
 /// Headers that only writes of single keys support.
 const PRECONDITIONS: [HeaderName; 2] = [header::IF_MATCH, header::IF_NONE_MATCH];
-/// The routes that refuse all parameters that they do not know.
-const STRICT_ROUTES: [&str; 4] = ["/v1/kv", "/v1/undo", "/v1/revert", "/v1/import"];
+/// The routes that reject all query parameters that they do not know.
+const ROUTES_WITH_CHECKED_QUERY: [&str; 4] = ["/v1/kv", "/v1/undo", "/v1/revert", "/v1/import"];
 /// Large enough for a body without content, such as `{}` or `null`.
-const EMPTY_BYTES_MAX: usize = 1 << 10;
+const EMPTY_BODY_BYTES_MAX: usize = 1 << 10;
 
-/// Checks the headers and the query of a request.
+/// Middleware that rejects a write with an unsupported header or dry-run parameter.
 pub(in crate::api) async fn reject_unsupported(request: Request, next: Next) -> Response {
     match rejection_message(&request) {
         None => next.run(request).await,
@@ -43,8 +43,8 @@ pub(in crate::api) fn unsupported_message(option: &str) -> String {
     format!("{option} is not supported here, so nothing was written")
 }
 
-/// Whether a parameter or field asks for a dry run, as our own routes, Kubernetes or a command line
-/// spell that.
+/// Whether a parameter or field name asks for a dry run, in the spelling of Quorate's routes, of a
+/// command line or of Kubernetes.
 pub(in crate::api) fn is_dry_run(name: &str) -> bool {
     ["dry_run", "dry-run", "dryrun"]
         .iter()
@@ -57,19 +57,23 @@ fn find_unsupported_option(request: &Request) -> Option<String> {
     }
 
     let path = request.uri().path();
-    let preconditions = PRECONDITIONS
+    let supports_preconditions = path.starts_with("/v1/kv/");
+    let unsupported_preconditions = PRECONDITIONS
         .into_iter()
-        .filter(|_| !path.starts_with("/v1/kv/"));
+        .filter(|_| !supports_preconditions);
     if let Some(name) = UNSUPPORTED_HEADERS
         .into_iter()
-        .chain(preconditions)
+        .chain(unsupported_preconditions)
         .find(|name| request.headers().contains_key(name))
     {
         return Some(format!("the header {name}"));
     }
 
     // These routes either support a dry run or reject the parameter themselves.
-    if STRICT_ROUTES.iter().any(|route| path.starts_with(route)) {
+    if ROUTES_WITH_CHECKED_QUERY
+        .iter()
+        .any(|route| path.starts_with(route))
+    {
         return None;
     }
     let query = request.uri().query()?;
@@ -83,7 +87,7 @@ pub(in crate::api) async fn require_empty_body(
     body: Body,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    match body::read_to_end(body, EMPTY_BYTES_MAX, deadline).await {
+    match body::read_to_end(body, EMPTY_BODY_BYTES_MAX, deadline).await {
         Ok(body) if matches!(body.trim_ascii(), b"" | b"{}" | b"null") => Ok(()),
         Ok(_) | Err(body::BodyError::TooLarge) => Err(Problem::bad_request(
             "not_supported",
