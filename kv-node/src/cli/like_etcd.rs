@@ -9,7 +9,7 @@ mod yaml;
 use std::{collections::BTreeSet, ffi::OsString, io, path::Path};
 
 use clap::{Arg, ArgAction, Command};
-use kv_process::settings;
+use kv_process::settings::{self, clean as trim_and_unquote, path as choose_raw_or_trimmed_path};
 
 /// Flags that etcd does not have. A configuration file does not replace them, and they have no
 /// `ETCD_…` variables.
@@ -82,16 +82,16 @@ pub fn rewrite(
     command: &Command,
     arguments: impl IntoIterator<Item = OsString>,
     env_var: impl Fn(&str) -> Option<String>,
-    read: impl Fn(&Path) -> io::Result<String>,
+    read_file: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Vec<OsString>, ConfigFileError> {
-    translate(command, arguments, env_var, read, &mut |warning| {
+    translate(command, arguments, env_var, read_file, &mut |warning| {
         kv_process::errln!("{warning}")
     })
 }
 
 /// Rewrites the arguments of a node, without the name of the program. As in etcd, the last one of a
 /// repeated flag counts, a flag with an empty value is dropped, and a configuration file replaces
-/// all flags and variables that etcd has. `warn` is told what has no effect.
+/// all flags and variables that etcd has. `warn` is called for each setting that has no effect.
 ///
 /// # Errors
 /// When the configuration file cannot be read.
@@ -99,7 +99,7 @@ pub fn translate(
     command: &Command,
     arguments: impl IntoIterator<Item = OsString>,
     env_var: impl Fn(&str) -> Option<String>,
-    read: impl Fn(&Path) -> io::Result<String>,
+    read_file: impl Fn(&Path) -> io::Result<String>,
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<OsString>, ConfigFileError> {
     let mut args = parse_arguments(command, arguments);
@@ -111,7 +111,7 @@ pub fn translate(
     let file = file.filter(|file| !settings::is_blank(file));
 
     if let Some(file) = &file {
-        let file_args = read_config_file(command, file, read, warn)?;
+        let file_args = read_config_file(command, file, read_file, warn)?;
         args.retain(|argument| match argument {
             Argument::Flag(name, _) if !QUORATE_ONLY_FLAGS.contains(&name.as_str()) => {
                 warn(no_effect_warning(&format!("--{name}")));
@@ -124,8 +124,8 @@ pub fn translate(
 
     add_flags_from_env(command, &mut args, file.as_deref(), env_var, warn);
 
-    let kept = dedup_flags(args).filter(|argument| !argument.is_blank());
-    Ok(kept
+    let effective_args = dedup_flags(args).filter(|argument| !argument.is_blank());
+    Ok(effective_args
         .map(|argument| {
             argument
                 .replace_out_of_range(command, warn)
@@ -179,13 +179,13 @@ fn add_flags_from_env(
 fn read_config_file(
     command: &Command,
     raw_path: &str,
-    read: impl Fn(&Path) -> io::Result<String>,
+    read_file: impl Fn(&Path) -> io::Result<String>,
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<Argument>, ConfigFileError> {
-    // Choose between the path as given and the one without surrounding spaces and quotes.
-    let file = settings::path("--config-file", raw_path, settings::clean(raw_path), warn)
+    let trimmed_path = trim_and_unquote(raw_path);
+    let file = choose_raw_or_trimmed_path("--config-file", raw_path, trimmed_path, warn)
         .unwrap_or(raw_path);
-    let text = read(Path::new(file)).map_err(file::FileError::from);
+    let text = read_file(Path::new(file)).map_err(file::FileError::from);
     let args = text.and_then(|text| file::parse_flags(command, &text, warn));
     args.map_err(|problem| ConfigFileError {
         file: file.to_owned(),
@@ -211,15 +211,16 @@ fn dedup_flags(args: Vec<Argument>) -> impl Iterator<Item = Argument> {
     reversed.into_iter().rev()
 }
 
-/// The variables among these that look like etcd's but set nothing, such as misspelled ones.
+/// Returns the names in `variables` that begin with `ETCD_` but belong to no flag, such as
+/// misspelled ones.
 pub fn unknown(command: &Command, variables: impl Iterator<Item = String>) -> Vec<String> {
-    let known = self::variables(command);
+    let supported_names = self::variables(command);
     variables
-        .filter(|name| name.starts_with("ETCD_") && !known.contains(name))
+        .filter(|name| name.starts_with("ETCD_") && !supported_names.contains(name))
         .collect()
 }
 
-/// The `ETCD_…` variables that set something.
+/// The names of all `ETCD_…` variables that a node supports.
 pub fn variables(command: &Command) -> Vec<String> {
     let names = command
         .get_arguments()
@@ -236,8 +237,8 @@ impl Argument {
         matches!(self, Argument::Flag(name, _) if name == flag_name)
     }
 
-    /// Whether this is a flag whose value has only spaces and quotes. `--name` must be entirely
-    /// empty: the node needs the raw name to find a data directory that was named after it.
+    /// Whether this is a flag whose value has only spaces and quotes. `--name` counts as blank only
+    /// if it is empty: an earlier release may have named the data directory after such a value.
     fn is_blank(&self) -> bool {
         match self {
             Argument::Flag(name, Some(value)) if name == "name" => value.is_empty(),
@@ -253,7 +254,7 @@ impl Argument {
         {
             warn(format!(
                 "--{name} {} is treated as {replacement}",
-                settings::clean(value)
+                trim_and_unquote(value)
             ));
             *value = replacement;
         }
@@ -265,8 +266,10 @@ impl Argument {
         match self {
             Argument::Flag(name, None) => format!("--{name}").into(),
             Argument::Flag(name, Some(value)) => {
-                let is_switch = find_flag(command, &name).is_some_and(Arg::is_require_equals_set);
-                match settings::boolean(&value).filter(|_| is_switch) {
+                // Only boolean flags require `=` before their value.
+                let is_boolean_flag =
+                    find_flag(command, &name).is_some_and(Arg::is_require_equals_set);
+                match settings::boolean(&value).filter(|_| is_boolean_flag) {
                     Some(is_on) => format!("--{name}={is_on}").into(),
                     None => format!("--{name}={value}").into(),
                 }
@@ -285,7 +288,7 @@ fn flag_names(arg: &Arg) -> impl Iterator<Item = &str> {
 fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command
         .get_arguments()
-        .find(|arg| flag_names(arg).any(|known| known == name))
+        .find(|arg| flag_names(arg).any(|flag_name| flag_name == name))
 }
 
 /// `--initial-cluster` is `ETCD_INITIAL_CLUSTER`.
@@ -298,8 +301,8 @@ struct ParsedFlag {
     name: String,
     /// The value after `=`.
     value: Option<String>,
-    /// Whether the next word is the value, if there is no `=`.
-    takes_next: bool,
+    /// Applies only if there is no `=`.
+    takes_value_from_next_word: bool,
 }
 
 fn parse_flag(command: &Command, text: &str) -> Option<ParsedFlag> {
@@ -312,23 +315,23 @@ fn parse_flag(command: &Command, text: &str) -> Option<ParsedFlag> {
         return Some(ParsedFlag {
             name: name.to_owned(),
             value,
-            takes_next: true,
+            takes_value_from_next_word: true,
         });
     }
 
     let arg = find_flag(command, name)?;
     // Boolean flags are the ones that require `=`, or that take no value at all.
-    let takes_next =
+    let takes_value_from_next_word =
         !arg.is_require_equals_set() && !matches!(arg.get_action(), ArgAction::SetTrue);
     Some(ParsedFlag {
         name: arg.get_long()?.to_owned(),
         value,
-        takes_next,
+        takes_value_from_next_word,
     })
 }
 
-/// Finds the known flags, with one or two dashes. What is not known stays as it is, for clap to
-/// report.
+/// Finds the known flags, with one or two dashes. Other words stay unchanged, so that clap can
+/// report them.
 fn parse_arguments(
     command: &Command,
     arguments: impl IntoIterator<Item = OsString>,
@@ -341,7 +344,7 @@ fn parse_arguments(
             Some(ParsedFlag {
                 name,
                 value: None,
-                takes_next: true,
+                takes_value_from_next_word: true,
             }) => match arguments.next().map(OsString::into_string) {
                 Some(Ok(value)) => Argument::Flag(name, Some(value)),
                 // A value that is not UTF-8, such as a path, goes to clap unchanged.
@@ -365,15 +368,18 @@ mod tests {
 
     use super::*;
 
-    fn rewrite_line(line: &str, variables: &[(&str, &str)], file: &str) -> String {
+    const NO_VARIABLES: &[(&str, &str)] = &[];
+    const NO_CONFIG_FILE: &str = "";
+
+    fn rewrite_line(line: &str, variables: &[(&str, &str)], config_text: &str) -> String {
         let command = crate::cli::Args::augment_args(Command::new("node"));
         let env_var = |name: &str| {
-            let found = variables.iter().find(|(known, _)| *known == name);
+            let found = variables.iter().find(|(variable, _)| *variable == name);
             found.map(|(_, value)| (*value).to_owned())
         };
 
         let args = line.split_whitespace().map(OsString::from);
-        let args = rewrite(&command, args, env_var, |_| Ok(file.to_owned())).unwrap();
+        let args = rewrite(&command, args, env_var, |_| Ok(config_text.to_owned())).unwrap();
         let args: Vec<_> = args
             .into_iter()
             .map(|argument| argument.into_string().unwrap())
@@ -401,7 +407,11 @@ mod tests {
             ),
             ("-h --no-such-flag x --name", "-h --no-such-flag x --name"),
         ] {
-            assert_eq!(rewrite_line(line, &[], ""), expected, "{line}");
+            assert_eq!(
+                rewrite_line(line, NO_VARIABLES, NO_CONFIG_FILE),
+                expected,
+                "{line}"
+            );
         }
     }
 
@@ -427,14 +437,17 @@ mod tests {
             ),
             ("--heartbeat-interval 0", "--heartbeat-interval=0"),
         ] {
-            assert_eq!(rewrite_line(line, &[], ""), expected);
+            assert_eq!(rewrite_line(line, NO_VARIABLES, NO_CONFIG_FILE), expected);
         }
 
         let variables = [
             ("QUORATE_SNAPSHOT_COUNT", "0"),
             ("ETCD_SNAPSHOT_COUNT", "7"),
         ];
-        assert_eq!(rewrite_line("", &variables, ""), "--snapshot-count=500000");
+        assert_eq!(
+            rewrite_line("", &variables, NO_CONFIG_FILE),
+            "--snapshot-count=500000"
+        );
     }
 
     #[test]
@@ -449,11 +462,15 @@ mod tests {
         ];
 
         assert_eq!(
-            rewrite_line("", &variables, ""),
+            rewrite_line("", &variables, NO_CONFIG_FILE),
             "--name=n1 --initial-corrupt-check=true"
         );
         assert_eq!(
-            rewrite_line("--name n2 --initial-corrupt-check", &variables, ""),
+            rewrite_line(
+                "--name n2 --initial-corrupt-check",
+                &variables,
+                NO_CONFIG_FILE
+            ),
             "--name=n2 --initial-corrupt-check"
         );
 

@@ -1,4 +1,4 @@
-//! etcd's flags for the form of the log, and for where it goes. The program sets the log up.
+//! etcd's flags for the format and destination of log output. The `quorate` binary applies them.
 
 /// Log flags. Their values are not checked here, because a node starts even if it cannot use them,
 /// and warns.

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_process::settings::{clean, doubts};
+use kv_process::settings::{clean as trim_and_unquote, doubts as trailing_text_warning};
 use kv_tls::address::Address;
 
 use super::{Args, ClusterState, ConfigError, persisted, similar_dirs};
@@ -20,11 +20,12 @@ use crate::{
 impl Args {
     /// `--data-dir`, or else the default directory in the working directory. Fails if the node
     /// would start empty beside a directory of nearly the same name that has data.
-    pub(super) fn resolve_data_dir(&self, flags: &LastStart) -> Result<PathBuf, ConfigError> {
+    pub(super) fn resolve_data_dir(&self, from_flags: &LastStart) -> Result<PathBuf, ConfigError> {
         let dir = match &self.data_dir {
             Some(dir) => dir.clone(),
             None => {
-                let dir = persisted::default_data_dir(Path::new(""), flags)?;
+                let working_dir = Path::new("");
+                let dir = persisted::default_data_dir(working_dir, from_flags)?;
                 similar_dirs::resolve_default_dir(dir, self.name.as_deref())?
             }
         };
@@ -39,29 +40,28 @@ impl Args {
         listen_peer: &[Listen],
     ) -> Result<LastStart, UrlError> {
         let host = host_name();
-        let advertise = |given: &[String], listen: &[Listen], flag| {
+        let advertised_urls = |explicit_urls: &[String], listen: &[Listen], flag| {
             Ok::<_, UrlError>(AdvertisedUrls {
-                urls: urls::urls_to_advertise(given, listen, &host, flag)?,
+                urls: urls::urls_to_advertise(explicit_urls, listen, &host, flag)?,
                 listen: listen.iter().flat_map(Listen::urls).collect(),
-                is_derived: given.is_empty(),
+                is_derived: explicit_urls.is_empty(),
+                // Only a member that was restored from a backup can have stale URLs.
                 stale: Vec::new(),
             })
         };
 
-        // With a static list, the default name is etcd's.
+        // With `--initial-cluster`, the default name is the same as in etcd.
         let default_name = if self.initial_cluster.is_empty() {
             &host
         } else {
             persisted::DEFAULT_NAME
         };
-        // `clean` removes surrounding spaces and quotes.
         let name = self
             .name
             .as_deref()
-            .map(clean)
+            .map(trim_and_unquote)
             .filter(|name| !name.is_empty());
-        // `doubts` warns if the name seems to include trailing text from an env file.
-        if let Some(warning) = name.and_then(|name| doubts("--name", name)) {
+        if let Some(warning) = name.and_then(|name| trailing_text_warning("--name", name)) {
             tracing::warn!("{warning}");
         }
 
@@ -69,12 +69,12 @@ impl Args {
             name: name.unwrap_or(default_name).to_owned(),
             is_unnamed: name.is_none(),
             zone: self.zone.clone(),
-            client: advertise(
+            client: advertised_urls(
                 &self.advertise_client_urls,
                 listen_client,
                 "--advertise-client-urls",
             )?,
-            peer: advertise(
+            peer: advertised_urls(
                 &self.initial_advertise_peer_urls,
                 listen_peer,
                 "--initial-advertise-peer-urls",
@@ -89,6 +89,7 @@ impl Args {
     ) -> Result<Bootstrap, ConfigError> {
         if !self.discovery_srv.is_empty() {
             if !self.join.is_empty() || !self.initial_cluster.is_empty() {
+                // DNS and another flag would both specify the members.
                 return Err(ConfigError::MembersTwice);
             }
             return Ok(Bootstrap::Srv {
@@ -118,7 +119,7 @@ impl Args {
         for pair in self.initial_cluster.iter().filter(|pair| !pair.is_empty()) {
             let parts = pair
                 .split_once('=')
-                .map(|(name, url)| (clean(name), clean(url)));
+                .map(|(name, url)| (trim_and_unquote(name), trim_and_unquote(url)));
             let Some((name, url)) = parts.filter(|(name, _)| !name.is_empty()) else {
                 return Err(ConfigError::InitialCluster(pair.clone()));
             };

@@ -1,5 +1,5 @@
-//! Completes the flags with what the data directory knows. The directory is only read here: the
-//! node locks it later, and reports what is wrong with it then.
+//! Completes the flags with what is stored in the data directory. The directory is only read here:
+//! the node locks it later, and reports what is wrong with it then.
 //!
 //! This happens before there are `Settings`, because only the command line knows which values the
 //! operator gave. The rules are in [`crate::data_dir::last_start`].
@@ -15,6 +15,7 @@ use std::{
 };
 
 use kv_backup::{Founder, RESTORE_FILE};
+use kv_wal::internals::incidents::exists as exists_recording_io_errors;
 
 use super::ConfigError;
 use crate::{
@@ -25,22 +26,25 @@ use crate::{
     format::types::Member,
 };
 
-/// The default name with a static list, as in etcd.
+/// The default name with `--initial-cluster`, as in etcd.
 pub(super) const DEFAULT_NAME: &str = "default";
 /// The extension of default data directories.
 pub(super) const DATA_DIR_EXTENSION: &str = "quorate";
 
-/// NAME.quorate in `parent`, unless the data of this node are in another directory there, and the
-/// caller would miss them.
-pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathBuf, ConfigError> {
-    let name = &flags.name;
+/// Returns NAME.quorate in `parent`. If that does not exist and the node has no `--name`, reuses
+/// the directory that it created under an earlier host name.
+pub(super) fn default_data_dir(
+    parent: &Path,
+    from_flags: &LastStart,
+) -> Result<PathBuf, ConfigError> {
+    let name = &from_flags.name;
     let default_dir = parent.join(format!("{name}.{DATA_DIR_EXTENSION}"));
     if default_dir.exists() {
         return Ok(default_dir);
     }
 
-    if flags.is_unnamed {
-        match &find_default_named_dirs(parent)[..] {
+    if from_flags.is_unnamed {
+        match &find_unlocked_dirs_of_unnamed_nodes(parent)[..] {
             [] => {}
             [dir] => {
                 tracing::info!(data_dir = %dir.display(), "using the data directory of an earlier start");
@@ -62,7 +66,7 @@ pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathB
 
 /// The data directories that no running node has locked, and that are named after a default name,
 /// such as an earlier name of this host.
-fn find_default_named_dirs(parent: &Path) -> Vec<PathBuf> {
+fn find_unlocked_dirs_of_unnamed_nodes(parent: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(Path::new(".").join(parent))
         .into_iter()
         .flatten()
@@ -73,14 +77,14 @@ fn find_default_named_dirs(parent: &Path) -> Vec<PathBuf> {
             dir.extension()
                 .is_some_and(|extension| extension == DATA_DIR_EXTENSION)
         })
-        .filter(|dir| has_default_name(dir) && !DataDir::is_locked(dir))
+        .filter(|dir| is_dir_of_unnamed_node(dir) && !DataDir::is_locked(dir))
         .collect();
     dirs.sort();
     dirs
 }
 
 /// Whether the directory is named after a member that was started without `--name`.
-fn has_default_name(dir: &Path) -> bool {
+fn is_dir_of_unnamed_node(dir: &Path) -> bool {
     match DataDir::peek_identity(dir).and_then(|identity| identity.last_start) {
         Some(last) => last.is_unnamed && dir.file_stem().is_some_and(|stem| *stem == *last.name),
         // Without a record of the last start, only the fixed default name can be recognized.
@@ -105,9 +109,8 @@ pub(super) fn read_restored_member(dir: &Path) -> Result<Option<Founder>, Config
 
     let restore_error = |error| ConfigError::Restored(Founder::file(dir), error);
     let restored = Founder::load(dir).map_err(restore_error)?;
-    // The backup stays in `RESTORE_FILE` until the node has loaded it. This `exists` is like
-    // `Path::exists`, but records an I/O error for later diagnosis.
-    if kv_wal::internals::incidents::exists(&dir.join(RESTORE_FILE)) {
+    // The backup stays in `RESTORE_FILE` until the node has loaded it.
+    if exists_recording_io_errors(&dir.join(RESTORE_FILE)) {
         return Ok(restored);
     }
 
@@ -122,17 +125,17 @@ pub(super) fn read_restored_member(dir: &Path) -> Result<Option<Founder>, Config
 /// effect.
 pub(super) fn describe_restored_member(
     restored: &Founder,
-    flags: LastStart,
+    from_flags: LastStart,
 ) -> Result<LastStart, ConfigError> {
     // Another name is ignored like the other flags, unless it is that of another restored member:
     // then the data directories were mixed up.
-    if !flags.is_unnamed
-        && flags.name != restored.name
-        && restored.members.contains_key(&flags.name)
+    if !from_flags.is_unnamed
+        && from_flags.name != restored.name
+        && restored.members.contains_key(&from_flags.name)
     {
         return Err(ConfigError::RestoredForOther(
             restored.name.clone(),
-            flags.name,
+            from_flags.name,
         ));
     }
 
@@ -141,9 +144,9 @@ pub(super) fn describe_restored_member(
         .get(&restored.name)
         .cloned()
         .unwrap_or_default();
-    let is_stale = !flags.peer.is_derived
-        && BTreeSet::from_iter(&flags.peer.urls) != BTreeSet::from_iter(&urls);
-    if is_stale {
+    let is_peer_urls_flag_outdated = !from_flags.peer.is_derived
+        && BTreeSet::from_iter(&from_flags.peer.urls) != BTreeSet::from_iter(&urls);
+    if is_peer_urls_flag_outdated {
         tracing::warn!(
             peer_urls = urls.join(","),
             "--initial-advertise-peer-urls has no effect, because the member was restored with another address: \
@@ -156,30 +159,30 @@ pub(super) fn describe_restored_member(
         is_unnamed: restored.name == DEFAULT_NAME,
         peer: AdvertisedUrls {
             urls,
-            listen: flags.peer.listen,
+            listen: from_flags.peer.listen,
             is_derived: false,
-            stale: if is_stale {
-                flags.peer.urls
+            stale: if is_peer_urls_flag_outdated {
+                from_flags.peer.urls
             } else {
                 Vec::new()
             },
         },
-        ..flags
+        ..from_flags
     })
 }
 
-/// How a member describes itself, if it is restarted with flags that alone would lead to `flags`.
+/// Merges the description that follows from the current flags with the one from the last start.
 /// `is_dynamic` is whether members find each other with `--join`.
 pub(super) fn describe_restarted_member(
     identity: &Identity,
-    flags: LastStart,
+    from_flags: LastStart,
     is_dynamic: bool,
 ) -> LastStart {
     let stored_member = identity.members.get(&identity.node_id);
-    let situation = ClusterContext {
+    let cluster = ClusterContext {
         is_dynamic,
         has_peers: identity.members.len() > 1,
-        // Whether `member update` has replaced its peer URLs.
+        // `advertised_peer_urls` is only set once `member update` has replaced the peer URLs.
         is_updated: stored_member.is_some_and(|member| !member.advertised_peer_urls.is_empty()),
     };
 
@@ -188,21 +191,23 @@ pub(super) fn describe_restarted_member(
         .filter(|member| member.is_started())
         .map(|member| LastStart {
             name: member.name.clone(),
-            is_unnamed: flags.is_unnamed,
+            is_unnamed: from_flags.is_unnamed,
             zone: member.zone.clone(),
-            client: flags.client.clone(),
+            client: from_flags.client.clone(),
             peer: AdvertisedUrls::infer_from_member_urls(
                 member.advertised_urls().to_vec(),
-                &flags.peer,
-                situation,
+                &from_flags.peer,
+                cluster,
             ),
         });
     let Some(last) = identity.last_start.clone().or(inferred) else {
-        return flags;
+        return from_flags;
     };
 
-    let peer = last.peer.resolve_peer_urls(flags.peer.clone(), situation);
-    if peer.urls != flags.peer.urls && !situation.is_updated {
+    let peer = last
+        .peer
+        .resolve_peer_urls(from_flags.peer.clone(), cluster);
+    if peer.urls != from_flags.peer.urls && !cluster.is_updated {
         tracing::info!(
             peer_urls = peer.urls.join(","),
             "keeping the address in the data directory: a new --initial-advertise-peer-urls or `member update` changes it"
@@ -216,18 +221,18 @@ pub(super) fn describe_restarted_member(
     }
 
     LastStart {
-        name: if flags.is_unnamed {
+        name: if from_flags.is_unnamed {
             last.name
         } else {
-            flags.name
+            from_flags.name
         },
-        is_unnamed: flags.is_unnamed && last.is_unnamed,
-        zone: if flags.zone.is_empty() {
+        is_unnamed: from_flags.is_unnamed && last.is_unnamed,
+        zone: if from_flags.zone.is_empty() {
             last.zone
         } else {
-            flags.zone
+            from_flags.zone
         },
-        client: last.client.resolve_client_urls(flags.client),
+        client: last.client.resolve_client_urls(from_flags.client),
         peer,
     }
 }
@@ -235,17 +240,28 @@ pub(super) fn describe_restarted_member(
 /// The peer URL that `member update` has set, if the node does not listen on exactly that URL. The
 /// update stays in effect as long as the node advertises the same URLs as before it.
 fn mismatched_peer_url<'a>(member: &'a Member, advertised: &AdvertisedUrls) -> Option<&'a String> {
-    let is_still_valid = member.advertised_peer_urls == advertised.urls && !member.is_moving();
+    // A member is moving until its node has been reached at the new URLs.
+    let is_update_in_effect = member.advertised_peer_urls == advertised.urls && !member.is_moving();
     member
         .address()
-        .filter(|url| is_still_valid && !advertised.listen.contains(url))
+        .filter(|url| is_update_in_effect && !advertised.listen.contains(url))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn flags(name: &str, is_unnamed: bool) -> LastStart {
+    // Values for `is_unnamed`.
+    const NAMED_BY_FLAG: bool = false;
+    const NAMED_AFTER_HOST: bool = true;
+
+    /// The directory stays locked until this is dropped.
+    struct OpenedDir {
+        name: String,
+        _lock: DataDir,
+    }
+
+    fn last_start(name: &str, is_unnamed: bool) -> LastStart {
         LastStart {
             name: name.to_owned(),
             is_unnamed,
@@ -253,33 +269,39 @@ mod tests {
         }
     }
 
-    /// Opens the default data directory as a starting node would, and returns it with its name. It
-    /// stays locked until the result is dropped.
-    fn open_default_dir(parent: &Path, flags: LastStart) -> (String, DataDir) {
-        let path = default_data_dir(parent, &flags).unwrap();
+    /// Opens the default data directory as a starting node would.
+    fn open_default_dir(parent: &Path, from_flags: LastStart) -> OpenedDir {
+        let path = default_data_dir(parent, &from_flags).unwrap();
         let dir = DataDir::open(&path).unwrap();
         if dir.load().unwrap().is_none() {
             let mut identity = Identity::new(1);
-            identity.last_start = Some(flags);
+            identity.last_start = Some(from_flags);
             dir.save(&identity).unwrap();
         }
-        (path.file_name().unwrap().to_str().unwrap().to_owned(), dir)
+        OpenedDir {
+            name: path.file_name().unwrap().to_str().unwrap().to_owned(),
+            _lock: dir,
+        }
     }
 
     #[test]
     fn default_data_dir_is_reused_after_host_name_change() {
         let parent = tempfile::tempdir().unwrap();
-        let start = |name, is_unnamed| open_default_dir(parent.path(), flags(name, is_unnamed));
-        assert_eq!(start("n1", false).0, "n1.quorate");
-        assert_eq!(start("old", true).0, "old.quorate");
-        assert_eq!(start("n2", false).0, "n2.quorate");
+        let start =
+            |name, is_unnamed| open_default_dir(parent.path(), last_start(name, is_unnamed));
+        assert_eq!(start("n1", NAMED_BY_FLAG).name, "n1.quorate");
+        assert_eq!(start("old", NAMED_AFTER_HOST).name, "old.quorate");
+        assert_eq!(start("n2", NAMED_BY_FLAG).name, "n2.quorate");
 
-        let running = start("new", true);
-        assert_eq!(running.0, "old.quorate");
-        assert_eq!(start("other", true).0, "other.quorate");
+        // After the host is renamed, the old directory is reused, unless a node has locked it.
+        let running = start("new", NAMED_AFTER_HOST);
+        assert_eq!(running.name, "old.quorate");
+        assert_eq!(start("other", NAMED_AFTER_HOST).name, "other.quorate");
 
+        // With two unlocked candidates, the operator must choose.
         drop(running);
-        let error = default_data_dir(parent.path(), &flags("third", true)).unwrap_err();
+        let error =
+            default_data_dir(parent.path(), &last_start("third", NAMED_AFTER_HOST)).unwrap_err();
         assert!(error.to_string().contains("--data-dir"), "{error}");
     }
 

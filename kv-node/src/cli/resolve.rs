@@ -21,55 +21,59 @@ use crate::{
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// More than fits on any disk. Clients read the quota as a signed number.
 const NO_QUOTA_BYTES: u64 = i64::MAX as u64;
-/// Limit of the log on disk. The entries that it keeps for followers take at most half of it.
+/// Maximum size of the Raft log on disk. At most half of it is retained for followers that lag.
 const LOG_BYTES_MAX: u64 = 2 << 30;
 
-/// Purging the log after fewer entries only costs time.
+/// A smaller `--snapshot-count` is raised to this, because purging the log more often is wasted
+/// work.
 const SNAPSHOT_COUNT_MIN: u64 = 10;
 
 impl Args {
-    /// The settings that these arguments describe. What they leave open about the member is taken
-    /// from its data directory.
+    /// The settings that these arguments describe. If the flags omit the member's name, zone or
+    /// URLs, those are taken from its data directory.
     pub(crate) fn into_settings(self) -> Result<Settings, ConfigError> {
-        // `copies` has the flags for the archive and for standby replication.
-        let copies = self.copies.options()?;
-        let formats = self.compatibility.formats(&copies)?;
+        let archive_and_standby = self.copies.options()?;
+        let formats = self.compatibility.formats(&archive_and_standby)?;
+        // Reject the flags of etcd that are not supported.
         self.etcd.check()?;
 
         self.reject_conflicting_flags()?;
         let retention = self.retention()?;
 
-        let client_urls = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
-        let listen_client = urls::listen(&client_urls, "--listen-client-urls")?;
+        let listen_client_urls =
+            [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
+        let listen_client = urls::listen(&listen_client_urls, "--listen-client-urls")?;
         let listen_metrics = urls::listen(&self.listen_metrics_urls, "--listen-metrics-urls")?;
         let listen_peer = urls::listen(&self.listen_peer_urls, "--listen-peer-urls")?;
         self.check_demo_is_local(&listen_peer)?;
 
-        let flags = self.describe_member(&listen_client, &listen_peer)?;
-        let data_dir = self.resolve_data_dir(&flags)?;
+        let from_flags = self.describe_member(&listen_client, &listen_peer)?;
+        let data_dir = self.resolve_data_dir(&from_flags)?;
         // With a shared directory, the stored name and URLs do not apply: any node continues as any
         // member, under its own name.
-        let member = persisted::read_member_identity(&data_dir).filter(|_| !self.shared_data_dir);
+        let stored_identity =
+            persisted::read_member_identity(&data_dir).filter(|_| !self.shared_data_dir);
         let restored_member = persisted::read_restored_member(&data_dir)?;
-        let local = match (&restored_member, &member) {
+        let local_member = match (&restored_member, &stored_identity) {
             (Some(restored_member), _) => {
-                persisted::describe_restored_member(restored_member, flags)?
+                persisted::describe_restored_member(restored_member, from_flags)?
             }
-            (None, Some(member)) => {
-                persisted::describe_restarted_member(member, flags, !self.join.is_empty())
+            (None, Some(identity)) => {
+                let is_dynamic = !self.join.is_empty();
+                persisted::describe_restarted_member(identity, from_flags, is_dynamic)
             }
-            (None, None) => flags,
+            (None, None) => from_flags,
         };
 
-        let client_urls = local.client.urls.clone();
-        let peer_urls = local.peer.urls.clone();
+        let client_urls = local_member.client.urls.clone();
+        let peer_urls = local_member.peer.urls.clone();
         if peer_urls.iter().any(|url| url.starts_with("unix"))
             || listen_peer.iter().any(|listen| listen.is_socket)
         {
             return Err(ConfigError::PeerSocket);
         }
 
-        let bootstrap = self.bootstrap_method(&local.name, &peer_urls)?;
+        let bootstrap = self.bootstrap_method(&local_member.name, &peer_urls)?;
         let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
         // A restored member creates its cluster with the members that `snapshot restore` has
         // recorded, whatever the flags say.
@@ -83,10 +87,12 @@ impl Args {
         };
 
         let local_urls = [&client_urls[..], &peer_urls].concat();
-        let known_members = member.iter().flat_map(|identity| identity.members.values());
+        let stored_members = stored_identity
+            .iter()
+            .flat_map(|identity| identity.members.values());
         let mut dial_urls = bootstrap.urls();
         dial_urls.extend(
-            known_members
+            stored_members
                 .flat_map(|member| &member.peer_urls)
                 .map(String::as_str),
         );
@@ -94,6 +100,7 @@ impl Args {
             .tls
             .config(&listen_client, &listen_peer, &local_urls, &dial_urls)?;
 
+        // Decides which web pages may send requests.
         let browsers = Browsers::new(&self.cors, &self.host_whitelist, &local_urls)?;
         let auth = self.auth_options()?;
         let quota_bytes = self.quota_bytes();
@@ -102,14 +109,14 @@ impl Args {
             data_dir,
             wal_dir: self.wal_dir(),
             shares_data_dir: self.shared_data_dir,
-            name: local.name.clone(),
+            name: local_member.name.clone(),
             listen_client,
             listen_metrics,
             client_urls,
             listen_peer,
             peer_urls,
             tls,
-            zone: local.zone.clone(),
+            zone: local_member.zone.clone(),
             autopilot: self.autopilot_policy(is_static),
             bootstrap,
             leave_on_terminate: self.leave_on_terminate,
@@ -142,7 +149,7 @@ impl Args {
             auth,
             browsers,
             audit: self.audit.options(),
-            copies,
+            copies: archive_and_standby,
             compatible_with: self.compatibility.release().map(str::to_owned),
             formats,
             memory_budget: self.memory_budget,
@@ -151,9 +158,8 @@ impl Args {
             names: crate::consensus::peer::resolver::SYSTEM_RESOLVER.clone(),
             resources: crate::runtime::resources::sample_process,
             free_inodes: crate::runtime::resources::free_inodes,
-            // Probe the links to other members, and log the problems found.
             diagnoses: true,
-            flags_to_persist: Some(local),
+            flags_to_persist: Some(local_member),
         })
     }
 

@@ -65,19 +65,19 @@ pub struct Settings {
     pub corruption_checks: CorruptionChecks,
     /// Time between heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// How long a leader may be silent before another is elected. One that has died is replaced
-    /// sooner.
+    /// How long a leader may be silent before another is elected. A leader whose process has exited
+    /// is replaced sooner.
     pub election_timeout_ms: u64,
     /// The healthy voter with the highest priority leads.
     pub leader_priority: u8,
-    /// Whether `0.0.0.0` leaves out IPv6.
+    /// Whether a listener on `0.0.0.0` accepts only IPv4, and not IPv6 too.
     pub ipv4_only: bool,
     /// The release of etcd that the node reports.
     pub etcd_version: EtcdVersion,
     /// Number of log entries between two snapshots.
     pub snapshot_count: u64,
-    /// Limit of the log on disk, even if it has few entries. The log of a small store is purged
-    /// long before.
+    /// Maximum size of the Raft log on disk, even if it has few entries. The log of a small store
+    /// is purged long before it reaches this size.
     pub log_bytes_max: u64,
     /// Interval of progress notifications on idle watches that requested them.
     pub watch_progress_interval: Duration,
@@ -130,11 +130,12 @@ impl Settings {
     /// The shortest TTL of a lease in seconds. As in etcd, it is 1.5 election timeouts, so that a
     /// lease outlasts an election.
     pub(crate) fn lease_ttl_s_min(&self) -> i64 {
-        i64::try_from((self.election_timeout_ms * 3 / 2).div_ceil(1000)).unwrap_or(i64::MAX)
+        let ttl_ms = self.election_timeout_ms * 3 / 2;
+        i64::try_from(ttl_ms.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    /// The flags that must be the same on all members, because any of them can lead or get a
-    /// request. Paths are left out, and so is whatever may be secret.
+    /// The flags that must be the same on all members, because any of them can become leader
+    /// or receive a request. Paths and secrets are omitted.
     pub(crate) fn cluster_wide_flags(&self) -> BTreeMap<String, String> {
         let format_seconds = |time: Duration| format!("{}s", time.as_secs());
         let not_set = || "not set".to_owned();

@@ -1,37 +1,36 @@
 //! Keeps a node from starting with an empty store while its data are in a directory whose name
 //! differs only by stray characters. etcd and earlier releases create such directories if a value
 //! has a carriage return or quotes.
-//!
-//! `clean` strips the spaces, line ends and quotes around a value. `settings::path` chooses between
-//! a raw and a cleaned path by where the data are.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-use kv_process::settings::{self, clean, has_contents};
+use kv_process::settings::{
+    clean as trim_and_unquote, has_contents, path as choose_raw_or_trimmed_path,
+};
 
 use super::{ConfigError, persisted::DATA_DIR_EXTENSION};
 use crate::data_dir::identity::DataDir;
 
-/// The default data directory: `dir`, or the one that an earlier release has named after `--name`
-/// before it was cleaned (`raw_name`).
+/// Returns `dir`, unless the data are in a directory that an earlier release named after the
+/// untrimmed value of `--name`.
 pub(super) fn resolve_default_dir(
     dir: PathBuf,
     raw_name: Option<&str>,
 ) -> Result<PathBuf, ConfigError> {
-    let Some(raw_name) = raw_name.filter(|raw_name| clean(raw_name) != *raw_name) else {
+    let Some(raw_name) = raw_name.filter(|raw_name| trim_and_unquote(raw_name) != *raw_name) else {
         return Ok(dir);
     };
 
     let legacy_dir = format!("{raw_name}.{DATA_DIR_EXTENSION}");
     let dir = dir.to_string_lossy();
     let mut warn = |warning| tracing::warn!("{warning}");
-    Ok(settings::path("--name", &legacy_dir, &dir, &mut warn)?.into())
+    Ok(choose_raw_or_trimmed_path("--name", &legacy_dir, &dir, &mut warn)?.into())
 }
 
-/// Fails if `dir` is new, and a directory of nearly the same name is not.
+/// Fails if `dir` is new, and a directory of nearly the same name contains files.
 pub(super) fn ensure_no_misplaced_data(dir: &Path) -> Result<(), ConfigError> {
     if DataDir::has_identity(dir) {
         return Ok(());
@@ -70,8 +69,8 @@ pub(super) fn find_abandoned_default_dir(dir: &Path) -> Option<PathBuf> {
         .min()
 }
 
-/// The paths that differ from `dir` only by stray characters. They exclude `dir`, which a node that
-/// shares it may fill at any moment.
+/// The paths that differ from `dir` only by stray characters. `dir` itself is excluded, because
+/// another node that shares it may write to it at any moment.
 fn similar_paths(dir: &Path) -> Vec<PathBuf> {
     let mut paths = [alternative_spellings(dir), similar_siblings(dir)].concat();
     paths.retain(|path| path != dir);
@@ -82,25 +81,30 @@ fn similar_paths(dir: &Path) -> Vec<PathBuf> {
 /// without a comment that an env file has left in it, and without stray characters at its ends.
 fn alternative_spellings(dir: &Path) -> Vec<PathBuf> {
     let text = dir.to_string_lossy();
-    let wrappers = [("\"", "\""), ("'", "'"), (" ", "")];
-    let padded = wrappers.into_iter().flat_map(|(before, after)| {
-        ["", "\r", " "].map(|end| format!("{before}{text}{after}{end}").into())
-    });
-    let uncommented = text.split_once(" #").map(|(path, _)| clean(path).into());
+    let prefixes_and_suffixes = [("\"", "\""), ("'", "'"), (" ", "")];
+    let padded = prefixes_and_suffixes
+        .into_iter()
+        .flat_map(|(before, after)| {
+            ["", "\r", " "].map(|end| format!("{before}{text}{after}{end}").into())
+        });
+    let uncommented = text
+        .split_once(" #")
+        .map(|(path, _)| trim_and_unquote(path).into());
     padded
         .chain(uncommented)
         .chain([trim_stray_characters(&text).into()])
         .collect()
 }
 
-/// A path without what is left of the syntax around it: half a pair of quotes, a separator, or an
-/// escaped line end.
+/// Removes leftover shell or env file syntax from the ends of a path: an unmatched quote, a
+/// separator, or an escaped line end.
 fn trim_stray_characters(path: &str) -> &str {
     let path = path.trim_end_matches("\\n").trim_end_matches("\\r");
     path.trim_matches(|c: char| c.is_whitespace() || "\"'`“”‘’;,\\".contains(c))
 }
 
-/// What is beside `dir` and has its name with stray characters, also before the extension.
+/// The entries of `dir`'s parent whose name equals `dir`'s once stray characters are removed,
+/// either from the whole name or from the part before `.quorate`.
 fn similar_siblings(dir: &Path) -> Vec<PathBuf> {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else {
         return Vec::new();
@@ -115,8 +119,8 @@ fn similar_siblings(dir: &Path) -> Vec<PathBuf> {
     names
         .filter(
             |candidate| match candidate.strip_suffix(&format!(".{DATA_DIR_EXTENSION}")) {
-                Some(stem) => name == &*format!("{}.{DATA_DIR_EXTENSION}", clean(stem)),
-                None => name == trim_stray_characters(clean(candidate)),
+                Some(stem) => name == &*format!("{}.{DATA_DIR_EXTENSION}", trim_and_unquote(stem)),
+                None => name == trim_stray_characters(trim_and_unquote(candidate)),
             },
         )
         .map(|candidate| parent.join(candidate))

@@ -21,6 +21,7 @@ fn parse_config(line: &str) -> Result<crate::Config, Box<dyn std::error::Error>>
 
 #[test]
 fn compatible_with_limits_the_formats() {
+    // `words` are the value of `--compatible-with`, followed by any further arguments.
     let store_format = |words: &[&str]| {
         let line = CommandLine::parse_from([&["kv-node", "--compatible-with"], words].concat());
         let settings = line.args.into_settings().map_err(|error| error.to_string());
@@ -35,6 +36,7 @@ fn compatible_with_limits_the_formats() {
         store_format(&[""]),
         Ok(crate::format::protocol::Formats::NEWEST.store)
     );
+    // The flag takes a release, and not the number of a format.
     assert!(
         store_format(&["3"])
             .unwrap_err()
@@ -80,6 +82,7 @@ fn accepts_an_etcd_command_line() {
 
 #[test]
 fn request_limits_may_be_as_large_as_in_etcd() {
+    // Request sizes are capped at 32 MiB, the size of the largest log entry.
     for (bytes, ops, expected) in [
         ("1024", "1", (1024, 1)),
         ("33554432", "65535", (32 << 20, 65_535)),
@@ -187,7 +190,8 @@ fn accepts_unix_sockets() {
     );
     assert_eq!(socket_and_tcp.client_urls, ["http://127.0.0.1:1"]);
 
-    // Without a URL, a member would count as one that has never started.
+    // A socket is advertised if there is nothing else: a member without client URLs would count as
+    // one that has never started.
     let socket_only = parse_config("--listen-client-urls unix://localhost:2379").unwrap();
     assert_eq!(socket_only.client_urls, ["unix://localhost:2379"]);
 }

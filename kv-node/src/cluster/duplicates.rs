@@ -7,13 +7,13 @@
 //! - A starting node asks the address that its own disk lists.
 //! - It then has the other members ask the address that they list, because its disk may be
 //!   outdated, or its network incomplete. If its address is new, it neither campaigns nor leaves
-//!   until one of them has done so. Nobody asks for its vote at an unlisted address.
+//!   until one of them has done so. It cannot vote meanwhile, because candidates only call listed
+//!   addresses.
 //! - The leader asks before it changes a member's name or addresses, see [`super::membership`].
 //!
-//! A node describes itself in its response to the `hello` call: `seen` has its IDs, name and
-//! addresses, and `instance` is a random number that differs for each process. The lineage is the
-//! random ID of a cluster's history of writes. `RequestWithLogSummary` adds a summary of the
-//! sender's log, so that a member with another history refuses the request.
+//! The listed address of a member is the one in the membership. A node describes itself in its
+//! response to the `hello` call, in which `instance` is a random number that differs for each
+//! process.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// The control call that asks which process responds at the listed address of a member.
-const CALL_NAME: &str = "listed-process";
+const LISTED_PROCESS_CALL: &str = "listed-process";
 
 #[derive(Serialize, Deserialize)]
 struct ListedProcessRequest {
@@ -57,7 +57,7 @@ impl MemberProcess {
     pub(crate) fn into_duplicate_error(self) -> BootstrapError {
         BootstrapError::RunsElsewhere {
             url: self.url,
-            name: self.hello.seen.member.name,
+            name: self.hello.member().name.clone(),
         }
     }
 }
@@ -91,7 +91,7 @@ impl DuplicateCheck {
         id: u64,
     ) -> Option<MemberProcess> {
         let is_member =
-            hello.seen.node_id == id && hello.seen.cluster_id == self.local_hello().seen.cluster_id;
+            hello.node_id() == id && hello.cluster_id() == self.local_hello().cluster_id();
         is_member.then(|| MemberProcess {
             url: url.to_owned(),
             hello,
@@ -103,18 +103,18 @@ impl DuplicateCheck {
     pub(crate) async fn find_listed_process(
         &self,
         id: u64,
-        listed: &Member,
+        listed_member: &Member,
     ) -> Option<MemberProcess> {
         test_only_bug!("copy-displaces-member" => return None);
         let process = timeout(
             self.election_timeout / 2,
-            self.find_process_at(listed.address()?, id),
+            self.find_process_at(listed_member.address()?, id),
         )
         .await
         .ok()??;
 
-        let is_local = process.hello.instance == self.local_hello().instance;
-        if !is_local && self.has_other_lineage(&process.url).await {
+        let is_this_process = process.hello.instance == self.local_hello().instance;
+        if !is_this_process && self.has_other_lineage(&process.url).await {
             return None;
         }
         Some(process)
@@ -122,13 +122,14 @@ impl DuplicateCheck {
 
     /// Whether the node at `url` belongs to another cluster despite having the same IDs. A wiped
     /// machine from which a member has moved away derives those IDs again from its static member
-    /// list. `false` if this node has no lineage yet, or the other one sends no summary.
+    /// list. Only the lineage, the random ID of a cluster's history of writes, tells them apart.
+    /// `false` if this node has no lineage yet, or the other one sends no summary.
     pub(crate) async fn has_other_lineage(&self, url: &str) -> bool {
         let Some(lineage) = self.history.lineage() else {
             return false;
         };
 
-        let cluster_id = self.local_hello().seen.cluster_id.unwrap_or_default();
+        let cluster_id = self.local_hello().cluster_id().unwrap_or_default();
         let remote_summary =
             fetch_summary(&self.client, cluster_id, url, self.election_timeout).await;
         remote_summary.is_some_and(|remote_summary| remote_summary.lineage != Some(lineage))
@@ -140,12 +141,12 @@ impl DuplicateCheck {
     /// If another process runs there as this member.
     pub(crate) async fn check_stored_address(&self) -> Result<(), BootstrapError> {
         let local_hello = self.local_hello();
-        let Some(listed) = local_hello.members.get(&local_hello.seen.node_id) else {
+        let Some(listed_member) = local_hello.members.get(&local_hello.node_id()) else {
             return Ok(());
         };
 
         match self
-            .find_listed_process(local_hello.seen.node_id, listed)
+            .find_listed_process(local_hello.node_id(), listed_member)
             .await
         {
             // The copy of a single node has no peers to mislead, and may be started to inspect its
@@ -164,8 +165,9 @@ impl DuplicateCheck {
     pub(crate) fn has_new_address(&self) -> bool {
         test_only_bug!("copy-displaces-member" => return false);
         let local_hello = self.local_hello();
-        let listed = local_hello.members.get(&local_hello.seen.node_id);
-        listed.is_some_and(|listed| !listed.shares_url(&local_hello.seen.member.peer_urls))
+        let listed_member = local_hello.members.get(&local_hello.node_id());
+        listed_member
+            .is_some_and(|listed_member| !listed_member.shares_url(&local_hello.member().peer_urls))
     }
 
     /// Asks the other members until one has checked this member's listed address, or this node has
@@ -184,22 +186,27 @@ impl DuplicateCheck {
         }
 
         // `is_starting` is true until this node has caught up with a leader.
-        while peer_logs.is_starting() && !self.query_peers(bootstrap).await? {
+        while peer_logs.is_starting() && !self.ask_peers_to_check_address(bootstrap).await? {
             sleep(self.election_timeout / 4).await;
         }
 
+        // From now on, this node may campaign or leave.
         peer_logs.set_may_be_duplicate(false);
         Ok(())
     }
 
     /// Asks the other members which process runs at this member's listed address. Returns whether
     /// any of them has responded, or an error if one has found another process.
-    async fn query_peers(&self, bootstrap: &Bootstrap) -> Result<bool, BootstrapError> {
+    async fn ask_peers_to_check_address(
+        &self,
+        bootstrap: &Bootstrap,
+    ) -> Result<bool, BootstrapError> {
         let local_hello = self.local_hello();
         let request = ListedProcessRequest {
-            cluster_id: local_hello.seen.cluster_id,
-            node_id: local_hello.seen.node_id,
+            cluster_id: local_hello.cluster_id(),
+            node_id: local_hello.node_id(),
         };
+        // The summary lets a member whose log has forked from this one refuse the request.
         let request = RequestWithLogSummary::new(&self.history, request);
 
         let mut urls = BTreeSet::from_iter(bootstrap.discovery_urls().await);
@@ -211,7 +218,7 @@ impl DuplicateCheck {
         let calls = urls.iter().map(|url| {
             self.client.call::<Option<MemberProcess>>(
                 url,
-                CALL_NAME,
+                LISTED_PROCESS_CALL,
                 &request,
                 self.election_timeout,
             )
@@ -236,27 +243,31 @@ impl DuplicateCheck {
     /// Adds the call with which other members ask this one.
     pub(crate) fn register_calls(&self, calls: CallRegistry) -> CallRegistry {
         calls.with_history_check(
-            CALL_NAME,
+            LISTED_PROCESS_CALL,
             &self.history,
             self,
             |check, request: ListedProcessRequest| async move {
                 let local_hello = check.local_hello();
                 // Only another member of the same cluster can check the address. A request about
                 // this member comes from this process or from its duplicate.
-                if request.cluster_id != local_hello.seen.cluster_id
-                    || request.node_id == local_hello.seen.node_id
+                if request.cluster_id != local_hello.cluster_id()
+                    || request.node_id == local_hello.node_id()
                 {
                     return Err(wrong_member_error());
                 }
 
                 // Without client URLs, the entry comes from flags, and not from a member that has
                 // run in this cluster.
-                let listed = local_hello
+                let listed_member = local_hello
                     .members
                     .get(&request.node_id)
-                    .filter(|listed| !listed.client_urls.is_empty());
-                Ok(match listed {
-                    Some(listed) => check.find_listed_process(request.node_id, listed).await,
+                    .filter(|listed_member| !listed_member.client_urls.is_empty());
+                Ok(match listed_member {
+                    Some(listed_member) => {
+                        check
+                            .find_listed_process(request.node_id, listed_member)
+                            .await
+                    }
                     None => None,
                 })
             },

@@ -1,13 +1,12 @@
 //! Finds out whether `recover` has replaced this node's cluster.
 //!
-//! All members of a recovered cluster name its predecessors in their response to `hello`. They
-//! never call the old members: those ask at the addresses of their own peers. A recovery drill runs
-//! at other addresses, so the production cluster never hears of it. Even at the address of an old
-//! member, a recovered cluster is no successor while the member from whose data it was created (the
-//! survivor) still responds.
+//! Each member of a recovered cluster lists the clusters that it has replaced (its predecessors) in
+//! its response to `hello`, the call that asks a node who it is. It never calls the old members.
+//! Instead, they find it when they call the addresses of their own peers. So a recovery drill at
+//! other addresses does not affect the production cluster.
 //!
-//! `hello` is the call that asks a node who it is. The field `seen` of the response has that node's
-//! own member and cluster IDs.
+//! Even at the address of an old member, a recovered cluster does not count as a successor while
+//! the member from whose data it was created (the survivor) still responds.
 
 use std::time::Duration;
 
@@ -20,11 +19,11 @@ use super::{
 };
 use crate::data_dir::identity::{Identity, Predecessor};
 
-/// Asks who runs at the stored addresses of the other members that `is_wanted` selects by ID.
+/// Sends `hello` to the stored addresses of the other members that `should_query` selects by ID.
 pub(crate) async fn query_members(
     client: &ControlClient,
     identity: &Identity,
-    is_wanted: impl Fn(u64) -> bool,
+    should_query: impl Fn(u64) -> bool,
     call_timeout: Duration,
 ) -> Vec<HelloResponse> {
     let caller = PeerCaller {
@@ -36,7 +35,7 @@ pub(crate) async fn query_members(
     for (&id, member) in &identity.members {
         if let Some(url) = member.address()
             && id != identity.node_id
-            && is_wanted(id)
+            && should_query(id)
         {
             calls.push(timeout(call_timeout, client.hello_as_member(caller, url)));
         }
@@ -58,7 +57,7 @@ pub(crate) fn find_successor(identity: &Identity, responses: &[HelloResponse]) -
         let mut predecessors = hello.predecessors.iter();
         predecessors.any(|predecessor| is_replaced(identity, predecessor, responses))
     });
-    successor?.seen.cluster_id
+    successor?.cluster_id()
 }
 
 /// Whether `predecessor` names this node's cluster, and the responses confirm that the recovery has
@@ -75,7 +74,7 @@ fn is_replaced(
     match predecessor.survivor_id {
         Some(survivor_id) => is_missing(identity, survivor_id, responses),
         // The data did not come from a member of this cluster. If all members respond, the new
-        // cluster has taken nobody's place.
+        // cluster has not replaced any of them.
         None => identity
             .members
             .keys()
@@ -84,11 +83,11 @@ fn is_replaced(
 }
 
 /// Whether another member has not responded. A removed member is not missing: a recovery from its
-/// directory says nothing about the cluster that has moved on.
+/// directory says nothing about the cluster that has continued without it.
 fn is_missing(identity: &Identity, member_id: u64, responses: &[HelloResponse]) -> bool {
-    let has_responded = responses.iter().any(|hello| {
-        hello.seen.node_id == member_id && hello.seen.cluster_id == identity.cluster_id
-    });
+    let has_responded = responses
+        .iter()
+        .any(|hello| hello.node_id() == member_id && hello.cluster_id() == identity.cluster_id);
     member_id != identity.node_id && identity.members.contains_key(&member_id) && !has_responded
 }
 
@@ -100,10 +99,17 @@ mod tests {
     const OLD_CLUSTER: u64 = 10;
     const NEW_CLUSTER: u64 = 20;
 
+    const SURVIVOR: u64 = 1;
+    const OTHER_MEMBER: u64 = 2;
+    const LOCAL_MEMBER: u64 = 3;
+    const REMOVED_MEMBER: u64 = 4;
+
     fn old_member(node_id: u64) -> Identity {
         let mut identity = Identity::new(node_id);
         identity.cluster_id = Some(OLD_CLUSTER);
-        identity.members = (1..=3).map(|id| (id, Member::default())).collect();
+        identity.members = [SURVIVOR, OTHER_MEMBER, LOCAL_MEMBER]
+            .map(|id| (id, Member::default()))
+            .into();
         identity
     }
 
@@ -132,9 +138,12 @@ mod tests {
 
     #[test]
     fn a_cluster_that_was_recovered_from_a_missing_member_is_the_successor() {
-        let responses = [hello(old_member(2)), hello_from_recovered(OLD_CLUSTER, 1)];
+        let responses = [
+            hello(old_member(OTHER_MEMBER)),
+            hello_from_recovered(OLD_CLUSTER, SURVIVOR),
+        ];
         assert_eq!(
-            find_successor(&old_member(3), &responses),
+            find_successor(&old_member(LOCAL_MEMBER), &responses),
             Some(NEW_CLUSTER)
         );
     }
@@ -144,30 +153,38 @@ mod tests {
         for (case, responses) in [
             (
                 "another cluster",
-                vec![hello_from_recovered(OLD_CLUSTER + 1, 1)],
+                vec![hello_from_recovered(OLD_CLUSTER + 1, SURVIVOR)],
             ),
             (
                 "a copy of a running member",
-                vec![hello_from_recovered(OLD_CLUSTER, 1), hello(old_member(1))],
+                vec![
+                    hello_from_recovered(OLD_CLUSTER, SURVIVOR),
+                    hello(old_member(SURVIVOR)),
+                ],
             ),
             (
                 "a copy of this member",
-                vec![hello_from_recovered(OLD_CLUSTER, 3)],
+                vec![hello_from_recovered(OLD_CLUSTER, LOCAL_MEMBER)],
             ),
             (
+                // There is no survivor, and all old members respond.
                 "fenced data beside a complete cluster",
                 vec![
                     hello_from_recovered(OLD_CLUSTER, None),
-                    hello(old_member(1)),
-                    hello(old_member(2)),
+                    hello(old_member(SURVIVOR)),
+                    hello(old_member(OTHER_MEMBER)),
                 ],
             ),
             (
                 "a removed member",
-                vec![hello_from_recovered(OLD_CLUSTER, 4)],
+                vec![hello_from_recovered(OLD_CLUSTER, REMOVED_MEMBER)],
             ),
         ] {
-            assert_eq!(find_successor(&old_member(3), &responses), None, "{case}");
+            assert_eq!(
+                find_successor(&old_member(LOCAL_MEMBER), &responses),
+                None,
+                "{case}"
+            );
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Exchanges log summaries with the other members, from which [`crate::consensus::raft::forks`]
 //! detects forked histories.
 //!
-//! A rejected call makes both members ask the others for their summaries. A node also stores the
-//! address of a caller with a conflicting log, because an initial member that has lost its disk
-//! knows none of the members that joined later.
+//! When a call is rejected because of a log conflict, both members ask the others for their
+//! summaries. A node also stores the address of a caller with a conflicting log, because an initial
+//! member that has lost its disk knows none of the members that joined later.
 //!
 //! Both the request and the response carry all remembered terms if their receiver is too far behind
 //! for a short summary. So it does not matter which of the two members can call the other.
@@ -38,11 +38,11 @@ use crate::{
     runtime::blocking::block_in_place,
 };
 
-/// The name of the control call.
-const CALL_NAME: &str = "log";
-/// The number of terms in a summary for which the timeout of a request is extended by its base
-/// value. They take about 10 kB.
-const TERMS_PER_TIMEOUT: usize = 128;
+/// The name of the control call that asks a node for a report on its log.
+const LOG_REPORT_CALL: &str = "log";
+/// A request gets one more `LogSurvey::timeout` per group of this many terms in its summary, which
+/// is about 10 kB.
+const TERMS_PER_EXTRA_TIMEOUT: usize = 128;
 /// Maximum number of stored URLs of nodes with another history. Beyond it, the oldest is forgotten.
 const FORKED_PEER_URLS_MAX: usize = 16;
 
@@ -54,23 +54,25 @@ struct LogReportRequest {
     url: Option<String>,
 }
 
-/// Adds the call. `report` describes this node if it belongs to the cluster with the given ID.
+/// Registers the log report call. `build_report` describes this node if it belongs to the cluster
+/// with the given ID.
 pub(crate) fn register_calls(
     calls: CallRegistry,
     history: &TermHistory,
     local: &Arc<Mutex<LocalNode>>,
-    report: impl Fn(u64) -> Option<LogReport> + Send + Sync + 'static,
+    build_report: impl Fn(u64) -> Option<LogReport> + Send + Sync + 'static,
 ) -> CallRegistry {
     let local = local.clone();
     calls.with_handler(
-        CALL_NAME,
+        LOG_REPORT_CALL,
         history,
         move |history, call: RequestWithLogSummary<LogReportRequest>| {
-            let mut report = report(call.request.cluster_id);
+            let mut report = build_report(call.request.cluster_id);
             if let Some(report) = &mut report
                 && let Some(remote_log) = &call.log
             {
                 history.record_peer_summary(remote_log);
+                // Respond with all terms if the caller is too far behind for the short summary.
                 report.log = history.summary_for(Some(remote_log)).or(report.log.take());
             }
 
@@ -115,7 +117,7 @@ fn remember_forked_peer(local: &mut LocalNode, url: String) {
     }
 }
 
-/// Adds the call for a node whose Raft has not started yet.
+/// Registers the log report call for a node whose Raft has not started yet.
 pub(crate) fn register_startup_calls(
     calls: CallRegistry,
     history: &TermHistory,
@@ -162,7 +164,9 @@ pub(super) async fn fetch_report(
         cluster_id,
         url: None,
     };
-    client.call(url, CALL_NAME, &request, call_timeout).await
+    client
+        .call(url, LOG_REPORT_CALL, &request, call_timeout)
+        .await
 }
 
 /// Asks the members that this node knows, and the nodes that its flags name: an older copy of a
@@ -180,7 +184,7 @@ pub(crate) struct LogSurvey {
 }
 
 impl LogSurvey {
-    /// Asks all at once, and records each answer as it arrives.
+    /// Asks all these nodes concurrently, and records each response as it arrives.
     pub(crate) async fn query_all(&self) {
         let (identity, local_member) = block_in_place(|| {
             let local = self.local.lock();
@@ -198,6 +202,7 @@ impl LogSurvey {
             .chain(&identity.rival_urls)
             .filter(|url| !local_member.peer_urls.contains(url));
         let urls: BTreeSet<String> = member_urls.chain(extra_urls.cloned()).collect();
+        // Forget the reports from URLs that are no longer asked.
         self.peers.retain(&urls);
 
         let cluster_id = identity.cluster_id.unwrap_or_default();
@@ -212,15 +217,15 @@ impl LogSurvey {
 
     async fn query_peer(&self, url: &str, request: &LogReportRequest, identity: &Identity) {
         let log = self.peers.summary_for(url);
-        // A member that is far behind follows no leader until it has these terms, so they must also
-        // pass a slow link.
+        // Allow more time for a long summary. A member that is far behind follows no leader until
+        // it has received it, so it must arrive even over a slow link.
         let term_count = log.as_ref().map_or(0, |log| log.terms.len());
-        let call_timeout = self.timeout * (1 + term_count / TERMS_PER_TIMEOUT) as u32;
+        let call_timeout = self.timeout * (1 + term_count / TERMS_PER_EXTRA_TIMEOUT) as u32;
 
         let message = &RequestWithLogSummary { request, log };
-        let call = self
-            .client
-            .call::<Option<LogReport>>(url, CALL_NAME, message, call_timeout);
+        let call =
+            self.client
+                .call::<Option<LogReport>>(url, LOG_REPORT_CALL, message, call_timeout);
         let outcome = match timeout(call_timeout, call).await {
             Ok(Ok(Some(report))) if report.member_id != identity.node_id => {
                 match self.is_outsider(url, &report, identity).await {
@@ -272,11 +277,11 @@ impl LogSurvey {
         // A node whose log continues this node's log is a member that has joined since this node's
         // disk was written.
         let local_log = self.peers.history().full_summary().unwrap_or_default();
-        let is_ahead = report
+        let is_at_least_as_recent = report
             .log
             .as_ref()
             .is_some_and(|log| log.last_term_and_index() >= local_log.last_term_and_index());
-        if is_ahead && !report.conflicts_with(&local_log) {
+        if is_at_least_as_recent && !report.conflicts_with(&local_log) {
             return Ok(false);
         }
 
@@ -287,10 +292,10 @@ impl LogSurvey {
             return Ok(true);
         }
 
-        // Otherwise, the node is a member only if this node has run in its cluster. A list from
-        // flags can name this node too, but only a member that has run has client URLs.
+        // Otherwise, the other node is a member only if its membership shows that this node has run
+        // there, that is, has client URLs. An entry that only comes from flags has none.
         let hello = self.client.hello(url).await?;
-        let listed = hello.members.get(&identity.node_id);
-        Ok(listed.is_none_or(|member| member.client_urls.is_empty()))
+        let local_entry = hello.members.get(&identity.node_id);
+        Ok(local_entry.is_none_or(|member| member.client_urls.is_empty()))
     }
 }

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use clap::Arg;
-use kv_process::{duration, settings};
+use kv_process::{
+    duration,
+    settings::{clean as trim_and_unquote, integer as parse_integer},
+};
 
 /// What etcd uses instead of an invalid `--bcrypt-cost`.
 const DEFAULT_BCRYPT_COST: &str = "10";
@@ -14,10 +17,9 @@ const PROGRESS_INTERVAL_MIN: &str = "100ms";
 /// leave 0 where they want the default.
 pub(super) fn replacement_value(arg: &Arg, value: &str) -> Option<String> {
     let default = || arg.get_default_values().first()?.to_str();
-    // Strip the spaces and quotes that env files leave around a value.
-    let value = settings::clean(value);
+    let value = trim_and_unquote(value);
 
-    let replacement = match (arg.get_long()?, settings::integer(value)) {
+    let replacement = match (arg.get_long()?, parse_integer(value)) {
         (
             "snapshot-count"
             | "auth-token-ttl"
@@ -26,8 +28,10 @@ pub(super) fn replacement_value(arg: &Arg, value: &str) -> Option<String> {
             | "max-request-bytes",
             Some(0),
         ) => default()?,
+        // bcrypt accepts costs from 4 to 31.
         ("bcrypt-cost", Some(0..4 | 32..)) => DEFAULT_BCRYPT_COST,
-        // Raise these two to the minimum of their flags. etcd rejects still lower values too.
+        // Raise these to our minimums, 5 ms and 20 ms. Values below the two ranges remain errors,
+        // as in etcd.
         ("heartbeat-interval", Some(1..5)) => "5",
         ("election-timeout", Some(5..20)) => "20",
         ("watch-progress-notify-interval", _) => {

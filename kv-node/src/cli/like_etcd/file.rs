@@ -6,7 +6,7 @@
 use std::{any::TypeId, collections::BTreeMap, io, path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgAction, Command};
-use kv_process::settings;
+use kv_process::settings::{self, similar as find_similar_name};
 
 use super::{
     Argument, find_flag, flag_names,
@@ -31,9 +31,9 @@ const OBSOLETE_SETTINGS: [&str; 2] = ["ca-file", "peer-client-cert-auth"];
 /// Durations, which a file gives in nanoseconds.
 const NANOSECOND_SETTINGS: [&str; 2] = ["corrupt-check-time", "watch-progress-notify-interval"];
 /// Settings that decide which data a node opens.
-const IDENTITY_SETTINGS: [&str; 3] = ["name", "data-dir", "wal-dir"];
+const DATA_LOCATION_SETTINGS: [&str; 3] = ["name", "data-dir", "wal-dir"];
 /// More unknown settings than this are not listed: it is probably the file of another program.
-const UNKNOWN_MAX: usize = 50;
+const UNKNOWN_SETTING_WARNINGS_MAX: usize = 50;
 
 /// Why a file cannot be used. Only names of settings are quoted, because values may be secret.
 #[derive(Debug, thiserror::Error)]
@@ -47,28 +47,33 @@ pub(super) enum FileError {
     #[error("{0} is not supported there")]
     Unsupported(String),
     #[error("line {line}: {key} must be {expected}, but is {found}")]
-    Shape {
+    WrongType {
         line: u64,
         key: String,
         expected: &'static str,
         found: &'static str,
     },
-    #[error("line {0}: to YAML, this {1} is the value {2}: put the {1} that you mean in quotes")]
-    NotText(u64, String, String),
+    #[error(
+        "line {line}: to YAML, this {key} is the value {number}: put the {key} that you mean in quotes"
+    )]
+    AmbiguousNumber {
+        line: u64,
+        key: String,
+        number: String,
+    },
     #[error(
         "earlier releases ignored {key} under << or with capital letters, so the data of this node may be in {earlier}. Write \
          data-dir in lower case and outside of <<, with the directory that you mean"
     )]
-    LeftBehind { key: &'static str, earlier: PathBuf },
+    DataInEarlierDir { key: &'static str, earlier: PathBuf },
 }
 
 /// The type of a setting.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SettingType {
-    Switch,
+    Boolean,
     Integer,
-    /// A duration, or another amount that can have a unit.
-    Amount,
+    NumberOrDuration,
     List,
     Text,
 }
@@ -85,13 +90,13 @@ impl SettingType {
         ];
 
         if arg.is_require_equals_set() || matches!(arg.get_action(), ArgAction::SetTrue) {
-            SettingType::Switch
+            SettingType::Boolean
         } else if integers.into_iter().any(parses_to) {
             SettingType::Integer
         } else if parses_to(TypeId::of::<Duration>())
             || arg.get_long() == Some("auto-compaction-retention")
         {
-            SettingType::Amount
+            SettingType::NumberOrDuration
         } else if arg.get_value_delimiter().is_some() || arg.get_long() == Some("auth-token") {
             SettingType::List
         } else {
@@ -101,9 +106,9 @@ impl SettingType {
 
     fn description(self) -> &'static str {
         match self {
-            SettingType::Switch => "true or false",
+            SettingType::Boolean => "true or false",
             SettingType::Integer => "a whole number",
-            SettingType::Amount => "a number or a duration",
+            SettingType::NumberOrDuration => "a number or a duration",
             SettingType::List => "text with commas, or a list of texts",
             SettingType::Text => "text",
         }
@@ -123,23 +128,22 @@ pub(super) fn parse_flags(
         text,
         warn: &mut |warning| warn(format!("--config-file: {warning}")),
         flags: Vec::new(),
-        unknown_count: 0,
-        previously_ignored: Vec::new(),
+        unknown_setting_count: 0,
+        flags_ignored_by_earlier_releases: Vec::new(),
     };
 
     let section_prefix = None;
     match documents.first().map(|first| &first.value) {
         Some(Value::Map(entries)) => reader.read_map(entries, section_prefix)?,
-        // Packages install a file in which every setting is a comment. An empty one is what a
-        // failed write leaves.
+        // Packages install a file in which every setting is a comment. A completely empty file is
+        // an error, because it is probably the result of a failed write.
         None if text.contains('#') => {
             (reader.warn)("it has no settings, so the defaults apply".to_owned())
         }
         _ => return Err(FileError::NoSettings),
     }
     if let Some(second) = documents.get(1) {
-        // `referenced` is the position of a YAML node in the file.
-        let line = second.referenced.line();
+        let line = yaml::line_number(second);
         (reader.warn)(format!(
             "nothing from line {line} on has an effect, because --- begins another document"
         ));
@@ -153,14 +157,14 @@ pub(super) fn parse_flags(
 struct Entry<'a> {
     key: String,
     line: u64,
-    value: &'a Node,
-    /// Whether earlier releases missed it, because it comes from a merge or has capital letters.
-    was_ignored: bool,
+    node: &'a Node,
+    /// Earlier releases ignored a key that comes from a merge or has capital letters.
+    is_ignored_by_earlier_releases: bool,
 }
 
 impl Entry<'_> {
     fn is_empty(&self) -> bool {
-        match &self.value.value {
+        match &self.node.value {
             Value::Null => true,
             Value::Text(text) => text.is_empty(),
             Value::List(items) => items.is_empty(),
@@ -170,7 +174,7 @@ impl Entry<'_> {
     }
 
     fn type_error(&self, expected: &'static str) -> FileError {
-        let found = match &self.value.value {
+        let found = match &self.node.value {
             Value::Null => "empty",
             Value::Boolean(_) => "true or false",
             Value::Number(_) => "another number",
@@ -184,7 +188,7 @@ impl Entry<'_> {
             Value::Map(_) => "a map",
         };
 
-        FileError::Shape {
+        FileError::WrongType {
             line: self.line,
             key: self.key.clone(),
             expected,
@@ -216,11 +220,11 @@ fn flatten_merges<'a>(
             key: match &key.value {
                 Value::Text(key) if is_valid_key(key.trim()) => key.trim().to_ascii_lowercase(),
                 // Never quote a malformed key: it may be a secret, such as a password.
-                _ => format!("the key in line {}", key.referenced.line()),
+                _ => format!("the key in line {}", yaml::line_number(key)),
             },
-            line: key.referenced.line(),
-            value,
-            was_ignored: is_merged
+            line: yaml::line_number(key),
+            node: value,
+            is_ignored_by_earlier_releases: is_merged
                 || matches!(&key.value, Value::Text(key) if key.contains(char::is_uppercase)),
         };
         if entry.key != "<<" {
@@ -251,9 +255,8 @@ struct ConfigReader<'a> {
     text: &'a str,
     warn: &'a mut dyn FnMut(String),
     flags: Vec<Argument>,
-    unknown_count: usize,
-    /// The flags among `flags` that earlier releases missed.
-    previously_ignored: Vec<String>,
+    unknown_setting_count: usize,
+    flags_ignored_by_earlier_releases: Vec<String>,
 }
 
 impl ConfigReader<'_> {
@@ -269,7 +272,7 @@ impl ConfigReader<'_> {
 
         for (index, entry) in entries.iter().enumerate() {
             let section = SECTIONS.iter().find(|(section, _)| *section == entry.key);
-            match (section.filter(|_| prefix.is_none()), &entry.value.value) {
+            match (section.filter(|_| prefix.is_none()), &entry.node.value) {
                 // Only the last occurrence of a key counts.
                 _ if last_index.get(&*entry.key) != Some(&index) => {}
                 (Some((_, prefix)), Value::Map(map)) => self.read_map(map, Some(prefix))?,
@@ -292,11 +295,11 @@ impl ConfigReader<'_> {
                 let value = self.flag_value(entry, name, SettingType::from_arg(arg))?;
                 self.flags
                     .push(Argument::Flag(name.to_owned(), Some(value)));
-                if entry.was_ignored {
-                    self.previously_ignored.push(name.to_owned());
+                if entry.is_ignored_by_earlier_releases {
+                    self.flags_ignored_by_earlier_releases.push(name.to_owned());
                 }
             }
-            // An unknown key in this section may restrict who can connect, so ignoring it is
+            // An unknown key inside a section may restrict who can connect, so ignoring it is
             // unsafe.
             None if prefix.is_some()
                 && !entry.is_empty()
@@ -316,15 +319,18 @@ impl ConfigReader<'_> {
     /// Fails if the node would start empty although its data may be in a default directory. That
     /// happens if an earlier release ignored the `data-dir` or `name` that now selects a directory.
     fn check_data_dir(&self) -> Result<(), FileError> {
-        let chosen = ["data-dir", "name"].into_iter().find_map(|key| {
+        // `data-dir` takes precedence. Without it, the directory is named after `name`.
+        let selecting_setting = ["data-dir", "name"].into_iter().find_map(|key| {
             self.flags.iter().find_map(|flag| match flag {
                 Argument::Flag(name, Some(value)) if name == key => Some((key, value)),
                 _ => None,
             })
         });
-        let Some((key, value)) =
-            chosen.filter(|(key, _)| self.previously_ignored.iter().any(|name| name == key))
-        else {
+        let Some((key, value)) = selecting_setting.filter(|(key, _)| {
+            self.flags_ignored_by_earlier_releases
+                .iter()
+                .any(|name| name == key)
+        }) else {
             return Ok(());
         };
 
@@ -333,22 +339,22 @@ impl ConfigReader<'_> {
             _ => value.clone(),
         };
         match similar_dirs::find_abandoned_default_dir(dir.as_ref()) {
-            Some(earlier) => Err(FileError::LeftBehind { key, earlier }),
+            Some(earlier) => Err(FileError::DataInEarlierDir { key, earlier }),
             None => Ok(()),
         }
     }
 
     fn warn_unknown_setting(&mut self, name: &str) {
-        self.unknown_count += 1;
-        if self.unknown_count <= UNKNOWN_MAX {
+        self.unknown_setting_count += 1;
+        if self.unknown_setting_count <= UNKNOWN_SETTING_WARNINGS_MAX {
             let sections = SECTIONS.map(|(section, _)| section);
-            let known = self
+            let known_names = self
                 .command
                 .get_arguments()
                 .flat_map(flag_names)
                 .chain(sections);
-            let hint =
-                settings::similar(name, known).map(|known| format!(" (did you mean {known}?)"));
+            let hint = find_similar_name(name, known_names)
+                .map(|similar| format!(" (did you mean {similar}?)"));
             let hint = hint.unwrap_or_default();
             (self.warn)(format!(
                 "{name} is not a known setting, and has no effect{hint}"
@@ -363,15 +369,15 @@ impl ConfigReader<'_> {
         name: &str,
         kind: SettingType,
     ) -> Result<String, FileError> {
-        let value = match (kind, &entry.value.value) {
-            (SettingType::Switch, Value::Boolean(is_on)) => Some(is_on.to_string()),
-            (SettingType::Switch, Value::Number(text) | Value::Text(text)) => {
+        let value = match (kind, &entry.node.value) {
+            (SettingType::Boolean, Value::Boolean(is_on)) => Some(is_on.to_string()),
+            (SettingType::Boolean, Value::Number(text) | Value::Text(text)) => {
                 settings::boolean(text).map(|is_on| is_on.to_string())
             }
             (SettingType::Integer, Value::Number(text) | Value::Text(text)) => {
                 settings::integer(text).map(|number| number.to_string())
             }
-            (SettingType::Amount, Value::Number(text) | Value::Text(text)) => {
+            (SettingType::NumberOrDuration, Value::Number(text) | Value::Text(text)) => {
                 let has_no_unit =
                     NANOSECOND_SETTINGS.contains(&name) && text.parse::<i64>().is_ok();
                 Some(format!("{text}{}", if has_no_unit { "ns" } else { "" }))
@@ -385,10 +391,10 @@ impl ConfigReader<'_> {
             (SettingType::Text, Value::List(_) | Value::Map(_)) if etcd_flags::is_ignored(name) => {
                 Some("…".to_owned())
             }
-            (SettingType::Text, _) if IDENTITY_SETTINGS.contains(&name) => {
-                self.identity_value(entry)?
+            (SettingType::Text, _) if DATA_LOCATION_SETTINGS.contains(&name) => {
+                self.data_location_value(entry)?
             }
-            (SettingType::List | SettingType::Text, _) => self.scalar_text(entry.value),
+            (SettingType::List | SettingType::Text, _) => self.scalar_text(entry.node),
             _ => None,
         };
         value.ok_or_else(|| entry.type_error(kind.description()))
@@ -406,20 +412,22 @@ impl ConfigReader<'_> {
         }
     }
 
-    /// The text of a setting that decides which data a node opens. Fails for an unquoted number
-    /// such as `name: 01`, which etcd rejects too: earlier releases read it as `1`, so with either
-    /// reading a node might miss its data. They read a number with `_` as text, so that is safe.
-    fn identity_value(&self, entry: &Entry<'_>) -> Result<Option<String>, FileError> {
-        let source_text = self.scalar_text(entry.value);
-        match (&entry.value.value, &source_text) {
+    /// The text of one of the `DATA_LOCATION_SETTINGS`.
+    ///
+    /// Fails for an unquoted number that YAML spells differently, such as `name: 01`, which etcd
+    /// rejects too. Earlier releases read it as `1`, so the data could be under either name. A
+    /// number that contains `_` is accepted, because earlier releases read it as text.
+    fn data_location_value(&self, entry: &Entry<'_>) -> Result<Option<String>, FileError> {
+        let source_text = self.scalar_text(entry.node);
+        match (&entry.node.value, &source_text) {
             (Value::Number(number), Some(source_text))
                 if number != source_text && !source_text.contains('_') =>
             {
-                Err(FileError::NotText(
-                    entry.line,
-                    entry.key.clone(),
-                    number.clone(),
-                ))
+                Err(FileError::AmbiguousNumber {
+                    line: entry.line,
+                    key: entry.key.clone(),
+                    number: number.clone(),
+                })
             }
             _ => Ok(source_text),
         }
@@ -432,8 +440,13 @@ mod tests {
 
     use super::*;
 
-    /// The flags or the error, and the warnings.
-    fn read(text: &str) -> (Result<String, String>, String) {
+    #[derive(Debug)]
+    struct ParseOutput {
+        command_line: Result<String, String>,
+        warnings: String,
+    }
+
+    fn read(text: &str) -> ParseOutput {
         let command = crate::cli::Args::augment_args(Command::new("node"));
         let mut warnings = Vec::new();
         let words = parse_flags(&command, text, &mut |warning| warnings.push(warning));
@@ -443,7 +456,10 @@ mod tests {
                 .map(|word| word.into_os_string(&command).into_string().unwrap());
             words.collect::<Vec<_>>().join(" ")
         });
-        (line.map_err(|error| error.to_string()), warnings.join("\n"))
+        ParseOutput {
+            command_line: line.map_err(|error| error.to_string()),
+            warnings: warnings.join("\n"),
+        }
     }
 
     #[test]
@@ -486,7 +502,7 @@ mod tests {
             ),
             ("# name: a", ""),
         ] {
-            assert_eq!(read(text).0.as_deref(), Ok(expected), "{text}");
+            assert_eq!(read(text).command_line.as_deref(), Ok(expected), "{text}");
         }
     }
 
@@ -519,14 +535,14 @@ mod tests {
             ("\n", "expected settings"),
             ("ETCD_NAME=a", "expected settings"),
         ] {
-            let error = read(text).0.unwrap_err();
+            let error = read(text).command_line.unwrap_err();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
     fn unknown_settings_and_extra_documents_cause_warnings() {
-        let warnings = read("data_dir: d\n---\nname: a").1;
+        let warnings = read("data_dir: d\n---\nname: a").warnings;
         assert!(warnings.contains("(did you mean data-dir?)"), "{warnings}");
         assert!(warnings.contains("nothing from line 3 on"), "{warnings}");
     }
@@ -553,6 +569,7 @@ mod tests {
 
     #[test]
     fn nesting_and_aliases_have_limits() {
+        // Each line refers twice to the previous one, so the expanded size doubles per line.
         let doubling = (0..40).map(|n| format!("k{}: &a{} [*a{n}, *a{n}]\n", n + 1, n + 1));
         for text in [
             format!("x:\n{}a", "- ".repeat(100_000)),
@@ -564,7 +581,7 @@ mod tests {
                 "*a,".repeat(10_000)
             ),
         ] {
-            let error = read(&text).0.unwrap_err();
+            let error = read(&text).command_line.unwrap_err();
             assert!(error.contains("limit"), "{error}");
         }
     }

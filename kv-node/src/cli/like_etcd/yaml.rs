@@ -63,8 +63,14 @@ pub(super) fn parse_documents(text: &str) -> Result<Vec<Node>, YamlError> {
         .map_err(|error| convert_error(&error))
 }
 
+/// The line in which `node` is used. For an alias, that is not the line of its anchor.
+pub(super) fn line_number(node: &Node) -> u64 {
+    node.referenced.line()
+}
+
 /// The spelling of an unquoted value in `text`, such as `007` for the number 7.
 pub(super) fn source_text<'a>(node: &Node, text: &'a str) -> Option<&'a str> {
+    // For an alias, `defined` is the location of the anchored value.
     let span = node.defined.span();
     let start = usize::try_from(span.byte_offset()?).ok()?;
     text.get(start..start + usize::try_from(span.byte_len()?).ok()?)
@@ -105,8 +111,7 @@ impl<'de> Deserialize<'de> for Value {
 
 struct ValueVisitor;
 
-/// Methods of the visitor for each type of number.
-macro_rules! numbers {
+macro_rules! number_visitor_methods {
     ($($method:ident: $kind:ty),*) => {$(
         fn $method<E>(self, number: $kind) -> Result<Value, E> {
             Ok(Value::Number(number.to_string()))
@@ -121,7 +126,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
         f.write_str("any value")
     }
 
-    numbers!(visit_i64: i64, visit_u64: u64, visit_i128: i128, visit_u128: u128, visit_f64: f64);
+    number_visitor_methods!(visit_i64: i64, visit_u64: u64, visit_i128: i128, visit_u128: u128, visit_f64: f64);
 
     fn visit_unit<E>(self) -> Result<Value, E> {
         Ok(Value::Null)

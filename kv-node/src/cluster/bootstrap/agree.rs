@@ -21,8 +21,8 @@
 //! founder that has no ballot. Without ballots, the node with the lowest ID writes one, and no
 //! floor prevents that.
 //!
-//! If a founder never comes back, its ballot is never founded: the other nodes wait, and report for
-//! whom. This is the price of never creating two clusters.
+//! If a founder never comes back, its ballot is never founded: the other nodes wait, and report
+//! which founder is missing. This is the price of never creating two clusters.
 
 use std::collections::BTreeMap;
 
@@ -113,27 +113,27 @@ pub(crate) fn next_action(
         return NextAction::DropBallot;
     }
 
-    let mut missing: Vec<u64> = Vec::new();
+    let mut pending_founders: Vec<u64> = Vec::new();
     for id in ballot.founders.keys() {
         let has_agreed = *id == local.node_id
             || peers
                 .get(id)
                 .is_some_and(|peer| peer.ballot.as_ref() == Some(ballot));
         if !has_agreed {
-            missing.push(*id);
+            pending_founders.push(*id);
         }
     }
-    if missing.is_empty() {
+    if pending_founders.is_empty() {
         return NextAction::CreateCluster;
     }
 
-    let reachable: Vec<u64> = missing
+    let reachable: Vec<u64> = pending_founders
         .iter()
         .filter(|id| peers.contains_key(id))
         .copied()
         .collect();
     if reachable.is_empty() {
-        let names: Vec<&str> = missing
+        let names: Vec<&str> = pending_founders
             .iter()
             .map(|id| ballot.founders[id].name.as_str())
             .collect();
@@ -182,7 +182,8 @@ fn next_action_without_ballot(
     }
 
     let founders: BTreeMap<u64, Member> = candidates.into_iter().take(founder_count).collect();
-    if founders.keys().next() == Some(&local.node_id) && local.floor_allows(local.node_id) {
+    let has_lowest_id = founders.keys().next() == Some(&local.node_id);
+    if has_lowest_id && local.floor_allows(local.node_id) {
         NextAction::WriteBallot(founders)
     } else {
         NextAction::Wait("waiting for the ballot of the node with the lowest ID".to_owned())
@@ -206,6 +207,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    const FOUNDER_COUNT: usize = 3;
 
     fn member(id: u64) -> Member {
         Member {
@@ -235,7 +238,7 @@ mod tests {
         id: u64,
         reachable: &[u64],
         founder_count: usize,
-        next_cluster: &mut u64,
+        last_cluster_id: &mut u64,
     ) {
         let local = nodes[&id].clone();
         if local.cluster_id.is_some() {
@@ -255,10 +258,10 @@ mod tests {
                 local.ballot = None;
             }
             NextAction::WriteBallot(founders) => {
-                *next_cluster += 1;
+                *last_cluster_id += 1;
                 let ballot = Ballot {
                     author: id,
-                    cluster_id: *next_cluster,
+                    cluster_id: *last_cluster_id,
                     founders,
                 };
                 accept_ballot(nodes.get_mut(&id).unwrap(), ballot);
@@ -281,6 +284,7 @@ mod tests {
         }
     }
 
+    // In these tests, each of the `steps` is the node that acts and the nodes that it can reach.
     proptest! {
         /// Nodes act in any order, and each can reach any subset of the others. All nodes in a
         /// cluster are in the same one.
@@ -291,13 +295,13 @@ mod tests {
         ) {
             // If half of the nodes were enough, two halves that never see each other could each
             // create a cluster. Users must set --bootstrap-expect to more than that.
-            let count = (2 * founder_count - 1) as u64;
-            let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..count).map(|id| (id, new_node(id))).collect();
-            let mut next_cluster = 100;
+            let node_count = (2 * founder_count - 1) as u64;
+            let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..node_count).map(|id| (id, new_node(id))).collect();
+            let mut last_cluster_id = 100;
 
             for (id, reachable) in steps {
-                let reachable: Vec<u64> = reachable.into_iter().map(|peer| peer % count).collect();
-                run_step(&mut nodes, id % count, &reachable, founder_count, &mut next_cluster);
+                let reachable: Vec<u64> = reachable.into_iter().map(|peer| peer % node_count).collect();
+                run_step(&mut nodes, id % node_count, &reachable, founder_count, &mut last_cluster_id);
                 let clusters: std::collections::BTreeSet<u64> =
                     nodes.values().filter_map(|node| node.cluster_id).collect();
                 prop_assert!(clusters.len() <= 1, "{nodes:?}");
@@ -309,21 +313,23 @@ mod tests {
         #[test]
         fn remaining_founders_join_a_cluster_that_one_has_created(stopped_id in 0u64..3) {
             let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..3).map(|id| (id, new_node(id))).collect();
-            let everyone = vec![0, 1, 2];
-            let mut next_cluster = 100;
+            let all_ids = vec![0, 1, 2];
+            let mut last_cluster_id = 100;
+            // Run until exactly one founder has created the cluster.
             while nodes.values().all(|node| node.cluster_id.is_none()) {
-                for id in &everyone {
-                    run_step(&mut nodes, *id, &everyone, 3, &mut next_cluster);
+                for id in &all_ids {
+                    run_step(&mut nodes, *id, &all_ids, FOUNDER_COUNT, &mut last_cluster_id);
                     if nodes[id].cluster_id.is_some() {
                         break;
                     }
                 }
             }
 
-            let remaining: Vec<u64> = everyone.into_iter().filter(|id| *id != stopped_id).collect();
+            // Stop another founder. One step must bring the remaining one into the cluster.
+            let remaining: Vec<u64> = all_ids.into_iter().filter(|id| *id != stopped_id).collect();
             prop_assume!(remaining.iter().any(|id| nodes[id].cluster_id.is_some()));
             for id in &remaining {
-                run_step(&mut nodes, *id, &remaining, 3, &mut next_cluster);
+                run_step(&mut nodes, *id, &remaining, FOUNDER_COUNT, &mut last_cluster_id);
             }
 
             prop_assert!(remaining.iter().all(|id| nodes[id].cluster_id.is_some()), "{nodes:?}");
@@ -336,16 +342,16 @@ mod tests {
             steps in prop::collection::vec((0u64..5, prop::collection::vec(0u64..5, 0..5)), 0..60),
         ) {
             let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..5).map(|id| (id, new_node(id))).collect();
-            let mut next_cluster = 100;
+            let mut last_cluster_id = 100;
             for (id, reachable) in steps {
-                run_step(&mut nodes, id, &reachable, 3, &mut next_cluster);
+                run_step(&mut nodes, id, &reachable, FOUNDER_COUNT, &mut last_cluster_id);
             }
 
-            let everyone: Vec<u64> = nodes.keys().copied().collect();
+            let all_ids: Vec<u64> = nodes.keys().copied().collect();
             let rounds_to_converge = 20;
             for _ in 0..rounds_to_converge {
-                for id in &everyone {
-                    run_step(&mut nodes, *id, &everyone, 3, &mut next_cluster);
+                for id in &all_ids {
+                    run_step(&mut nodes, *id, &all_ids, FOUNDER_COUNT, &mut last_cluster_id);
                 }
             }
 

@@ -1,9 +1,9 @@
 //! Carries out the decisions of [`super::agree`], and creates clusters from a static list.
 //!
 //! A founder is an initial member, and a ballot is a proposal to create a cluster with certain
-//! founders. Nodes discover each other with hello requests; `hello.seen` is the responder's own
-//! name, addresses and cluster. `CallerTracker` notices whether an existing cluster still calls
-//! this node's peer port, in which case the node must not create an empty one.
+//! founders. Nodes discover each other with `hello` requests. `CallerTracker` notices whether an
+//! existing cluster still calls this node's peer port, in which case the node must not create an
+//! empty one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::{
     BootstrapError, SRV_SERVICE, StartMode, StaticIds,
     agree::{self, BootstrapStatus, NextAction},
-    discover::{self, HelloResponses},
+    discover::{self, HelloResponses, ResolvedNames},
     listening::{CallerTracker, PeerCaller},
     unstarted,
 };
@@ -69,7 +69,7 @@ pub(crate) async fn create_static_cluster(
     // A restored node has data, and is meant to replace the cluster that may still call it.
     let starts_empty = local.lock().identity().restored.is_none();
     if starts_empty {
-        callers.listen().await;
+        callers.wait_for_listening_period().await;
     }
 
     let mut caller = None;
@@ -79,15 +79,15 @@ pub(crate) async fn create_static_cluster(
             |cluster_id: Option<u64>| cluster_id.is_some_and(|id| id != ids.cluster_id);
         let other_cluster_url = responses
             .values()
-            .find(|(_, hello)| is_other_cluster(hello.seen.cluster_id))
+            .find(|(_, hello)| is_other_cluster(hello.cluster_id()))
             .map(|(url, _)| url.clone());
         if replaces_cluster {
-            responses.retain(|_, (_, hello)| !is_other_cluster(hello.seen.cluster_id));
+            responses.retain(|_, (_, hello)| !is_other_cluster(hello.cluster_id()));
         }
 
-        let backup = local.lock().identity().restored.clone();
-        let other_backup_url = exclude_other_backups(&mut responses, &ids, backup.as_deref());
-        check_same_backup(&responses, &ids, backup)?;
+        let backup_hash = local.lock().identity().restored.clone();
+        let other_backup_url = exclude_other_backups(&mut responses, &ids, backup_hash.as_deref());
+        check_same_backup(&responses, &ids, backup_hash)?;
         check_id_not_reused(&responses, &ids)?;
 
         // The majority consists of this node and the responders whose IDs are in the list.
@@ -97,15 +97,15 @@ pub(crate) async fn create_static_cluster(
                 .filter(|(id, _)| ids.members.contains_key(id))
         };
         let cluster_exists =
-            listed_responses().any(|(_, (_, hello))| hello.seen.cluster_id == Some(ids.cluster_id));
+            listed_responses().any(|(_, (_, hello))| hello.cluster_id() == Some(ids.cluster_id));
         let found_count = 1 + listed_responses().count();
 
         // A call from a member that joined later proves that this very cluster exists. That remains
         // true when the calls end because this member is removed.
-        let later_member = caller.filter(|caller: &PeerCaller| {
+        let caller_that_joined_later = caller.filter(|caller: &PeerCaller| {
             caller.cluster_id == ids.cluster_id && !ids.members.contains_key(&caller.member_id)
         });
-        caller = later_member.or(callers.active_caller());
+        caller = caller_that_joined_later.or(callers.active_caller());
         // Wait while a cluster calls this node. Calls are expected if a listed member has already
         // created this cluster, and another cluster at a listed URL is reported further down.
         if let Some(caller) = caller
@@ -122,9 +122,9 @@ pub(crate) async fn create_static_cluster(
         // second one, unless they have already done so or are meant to replace it. That node's ID
         // need not be in the list: a single node that is to be extended often had the URL of
         // localhost, from which its ID was derived.
-        if found_count >= majority
-            && (other_cluster_url.is_none() || cluster_exists || replaces_cluster)
-        {
+        let is_blocked_by_other_cluster =
+            other_cluster_url.is_some() && !cluster_exists && !replaces_cluster;
+        if found_count >= majority && !is_blocked_by_other_cluster {
             local.lock().update(|identity| {
                 identity.cluster_id = Some(ids.cluster_id);
                 identity.members = ids.members.clone();
@@ -171,8 +171,8 @@ fn describe_wait(
 /// Removes the answers of founders that lack this node's backup, if the others can still form a
 /// majority. Returns the URL of one such founder; `None` if nothing was removed.
 ///
-/// A node without a backup excludes nobody: it would help to create an empty cluster beside the
-/// data.
+/// A node without a backup excludes no founder. Otherwise it could create an empty cluster while
+/// the excluded founders have the data.
 fn exclude_other_backups(
     responses: &mut HelloResponses,
     ids: &StaticIds,
@@ -180,13 +180,17 @@ fn exclude_other_backups(
 ) -> Option<String> {
     let local_backup = local_backup?;
     let has_other_backup = |hello: &HelloResponse| {
-        hello.seen.cluster_id.is_none() && hello.restored.as_deref() != Some(local_backup)
+        hello.cluster_id().is_none() && hello.restored_backup_hash() != Some(local_backup)
     };
-    let differing = responses
+    let with_other_backup = responses
         .values()
         .filter(|(_, hello)| has_other_backup(hello));
-    let url = differing.clone().next()?.0.clone();
-    if differing.count() * 2 >= ids.members.len() {
+    let url = with_other_backup
+        .clone()
+        .next()
+        .map(|(url, _)| url.clone())?;
+    let is_minority = with_other_backup.count() * 2 < ids.members.len();
+    if !is_minority {
         return None;
     }
 
@@ -204,7 +208,8 @@ fn check_same_backup(
     // A responder with the expected cluster ID is no mismatch, because that ID depends on the hash
     // of the backup. It may report no backup if it joined after the restore.
     let mismatches = responses.values().filter(|(_, hello)| {
-        hello.restored != local_backup && hello.seen.cluster_id != Some(ids.cluster_id)
+        hello.restored_backup_hash() != local_backup.as_deref()
+            && hello.cluster_id() != Some(ids.cluster_id)
     });
     let Some((url, hello)) = mismatches.clone().next() else {
         return Ok(());
@@ -214,36 +219,39 @@ fn check_same_backup(
     // backup. `check_never_started` returns a more specific error for that case. Every responder is
     // checked, because only a majority is certain to know that the member has started. The member
     // is looked up by name, because its ID depends on the backup.
-    for (_, hello) in mismatches.filter(|(_, hello)| hello.seen.cluster_id.is_some()) {
+    for (_, hello) in mismatches.filter(|(_, hello)| hello.cluster_id().is_some()) {
         let name = &ids.members[&ids.node_id].name;
-        let former = hello
+        let former_entry = hello
             .members
             .iter()
             .find(|(_, member)| member.name == *name);
         check_never_started(
             name,
-            former.map_or(ids.node_id, |(id, _)| *id),
-            former.map(|(_, member)| member),
+            former_entry.map_or(ids.node_id, |(id, _)| *id),
+            former_entry.map(|(_, member)| member),
         )?;
     }
 
-    Err(BootstrapError::OtherBackup {
+    Err(BootstrapError::BackupMismatch {
         url: url.clone(),
         ours: local_backup,
-        theirs: hello.restored.clone(),
+        theirs: hello.restored_backup_hash().map(str::to_owned),
     })
 }
 
-/// A member that has announced itself may have voted and acknowledged entries. If it has lost its
-/// data, it must not return with the same ID, even if it was removed. A list that was changed since
-/// describes another cluster, but the ID of this node may still be the same.
+/// Fails if a responder knows that a member with this node's ID has run before. That member may
+/// have voted and acknowledged entries, so it must not return without its data, even if it was
+/// removed.
+///
+/// Responders from other clusters count too: editing `--initial-cluster` changes the cluster ID,
+/// but may leave this node's ID the same.
 fn check_id_not_reused(responses: &HelloResponses, ids: &StaticIds) -> Result<(), BootstrapError> {
     let name = &ids.members[&ids.node_id].name;
     let node_id = ids.node_id;
 
     for (_, hello) in responses.values() {
         let member = hello.members.get(&node_id);
-        if hello.seen.cluster_id == Some(ids.cluster_id) || member.is_some() {
+        if hello.cluster_id() == Some(ids.cluster_id) || member.is_some() {
             check_never_started(name, node_id, member)?;
         }
     }
@@ -262,7 +270,7 @@ fn check_never_started(
         // A member gets its client URLs when it first starts and announces itself.
         Some(member) if member.client_urls.is_empty() => Ok(()),
         Some(_) => Err(BootstrapError::AlreadyBootstrapped { name, node_id }),
-        None => Err(BootstrapError::RemovedBefore { name, node_id }),
+        None => Err(BootstrapError::PreviouslyRemoved { name, node_id }),
     }
 }
 
@@ -296,25 +304,25 @@ pub(crate) async fn wait_for_srv_urls(
 pub(crate) async fn create_or_join(
     local: &Arc<Mutex<LocalNode>>,
     client: &ControlClient,
-    join: &[String],
+    join_hosts: &[String],
     founder_count: Option<usize>,
     callers: &CallerTracker,
     progress: &ProgressSender,
 ) -> Result<StartMode, BootstrapError> {
-    let mut has_listened = false;
+    let mut has_waited_for_callers = false;
     loop {
         let local_status = local.lock().bootstrap_status();
-        let (urls, unresolved) = discover::resolve(join).await;
+        let ResolvedNames { urls, unresolved } = discover::resolve(join_hosts).await;
         let responses = discover::discover_peers(client, &urls, local_status.node_id).await?;
         check_single_cluster(&responses)?;
 
         let peers: BTreeMap<u64, BootstrapStatus> = responses
             .iter()
-            .map(|(id, (_, hello))| (*id, hello.seen.clone()))
+            .map(|(id, (_, hello))| (*id, hello.bootstrap_status().clone()))
             .collect();
         let action = match founder_count {
             Some(founder_count) => agree::next_action(&local_status, &peers, founder_count),
-            None => next_action_for_joiner(&peers, join),
+            None => next_action_for_joiner(&peers, join_hosts),
         };
 
         match action {
@@ -354,10 +362,11 @@ pub(crate) async fn create_or_join(
                     return Ok(StartMode::Join);
                 }
             }
-            // The responses are outdated after listening, so the ballot is left to the next round.
-            NextAction::WriteBallot(_) if !has_listened => {
-                callers.listen().await;
-                has_listened = true;
+            // Before the first ballot, give an existing cluster time to call this node. That
+            // outdates the responses, so the ballot is written in the next round.
+            NextAction::WriteBallot(_) if !has_waited_for_callers => {
+                callers.wait_for_listening_period().await;
+                has_waited_for_callers = true;
             }
             NextAction::WriteBallot(founders) => match callers.active_caller() {
                 None => write_ballot(local, founders)?,
@@ -366,8 +375,8 @@ pub(crate) async fn create_or_join(
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             },
-            NextAction::RequestAgreement(ids) => {
-                request_agreement(client, &local_status.ballot, &responses, &ids).await;
+            NextAction::RequestAgreement(founder_ids) => {
+                request_agreement(client, &local_status.ballot, &responses, &founder_ids).await;
             }
             NextAction::DropBallot => local.lock().update(|identity| identity.ballot = None)?,
             NextAction::CreateCluster => {
@@ -390,7 +399,7 @@ pub(crate) async fn create_or_join(
 fn check_single_cluster(responses: &HelloResponses) -> Result<(), BootstrapError> {
     let mut members = responses
         .values()
-        .filter_map(|(url, hello)| hello.seen.cluster_id.map(|cluster_id| (cluster_id, url)));
+        .filter_map(|(url, hello)| hello.cluster_id().map(|cluster_id| (cluster_id, url)));
     let Some((first, url)) = members.next() else {
         return Ok(());
     };
@@ -407,12 +416,15 @@ fn check_single_cluster(responses: &HelloResponses) -> Result<(), BootstrapError
 }
 
 /// Decides the next step of a node without `--bootstrap-expect`, which never creates a cluster.
-fn next_action_for_joiner(peers: &BTreeMap<u64, BootstrapStatus>, join: &[String]) -> NextAction {
+fn next_action_for_joiner(
+    peers: &BTreeMap<u64, BootstrapStatus>,
+    join_hosts: &[String],
+) -> NextAction {
     match peers.values().find_map(|other| other.cluster_id) {
         Some(cluster_id) => NextAction::Join { cluster_id },
         None => NextAction::Wait(format!(
             "no member of a cluster answers at {} (--join)",
-            join.join(", ")
+            join_hosts.join(", ")
         )),
     }
 }
@@ -421,11 +433,11 @@ fn next_action_for_joiner(peers: &BTreeMap<u64, BootstrapStatus>, join: &[String
 fn collect_members(responses: &HelloResponses, cluster_id: u64) -> BTreeMap<u64, Member> {
     let cluster_responses = responses
         .values()
-        .filter(|(_, hello)| hello.seen.cluster_id == Some(cluster_id));
+        .filter(|(_, hello)| hello.cluster_id() == Some(cluster_id));
     let mut members = BTreeMap::new();
     for (_, hello) in cluster_responses {
         members.extend(hello.members.clone());
-        members.insert(hello.seen.node_id, hello.seen.member.clone());
+        members.insert(hello.node_id(), hello.member().clone());
     }
     members
 }
@@ -459,16 +471,16 @@ fn write_ballot(
     Ok(())
 }
 
-/// Asks these founders to agree to the ballot. Their answers show in the next round of hello
-/// requests.
+/// Asks these founders to agree to the ballot. The next round of `hello` requests shows
+/// whether they did.
 async fn request_agreement(
     client: &ControlClient,
     ballot: &Option<Ballot>,
     responses: &HelloResponses,
-    ids: &[u64],
+    founder_ids: &[u64],
 ) {
     let Some(ballot) = ballot else { return };
-    for id in ids {
+    for id in founder_ids {
         let (url, _) = &responses[id];
         if let Err(error) = client.agree(url, ballot).await {
             tracing::debug!(url, %error, "cannot ask an initial member to agree");

@@ -1,7 +1,5 @@
-//! Finds other nodes: resolves names to addresses, and asks each address which node it is.
-//!
-//! That request is called hello. In its response, `seen` has the node's identity and bootstrap
-//! status, and `speaks` the protocol versions that it supports.
+//! Finds other nodes: resolves names to addresses, and sends each a `hello` request, which asks
+//! which node is there.
 
 use std::{collections::BTreeMap, io};
 
@@ -15,11 +13,17 @@ pub(crate) const DEFAULT_PEER_PORT: u16 = 2380;
 /// Maximum number of addresses asked in one round.
 const ADDRESSES_MAX: usize = 256;
 
+/// The result of [`resolve`].
+pub(crate) struct ResolvedNames {
+    pub urls: Vec<String>,
+    /// The names that do not resolve. Their nodes may not have started yet.
+    pub unresolved: Vec<String>,
+}
+
 /// Resolves names (`host`, `host:port`, `http://host:port` or `https://host:port`) to the peer URLs
 /// of all their addresses, because a name can stand for many nodes. A URL with TLS ends with `#`
-/// and the name, because certificates are checked against the name and not the address. The second
-/// list contains the names that do not resolve: their nodes may not have started yet.
-pub(crate) async fn resolve(names: &[String]) -> (Vec<String>, Vec<String>) {
+/// and the name, because certificates are checked against the name and not the address.
+pub(crate) async fn resolve(names: &[String]) -> ResolvedNames {
     let mut urls = Vec::new();
     let mut unresolved = Vec::new();
     for name in names {
@@ -35,13 +39,14 @@ pub(crate) async fn resolve(names: &[String]) -> (Vec<String>, Vec<String>) {
     urls.sort();
     urls.dedup();
     urls.truncate(ADDRESSES_MAX);
-    (urls, unresolved)
+    ResolvedNames { urls, unresolved }
 }
 
 async fn resolve_name(name: &str) -> io::Result<Vec<String>> {
     let Address { tls, host, port } = name.parse::<Address>().map_err(io::Error::other)?;
     let addresses = tokio::net::lookup_host((&*host, port.unwrap_or(DEFAULT_PEER_PORT))).await?;
 
+    // `tls` is `None` for a name without a scheme.
     let urls = addresses.map(|address| match tls {
         Some(true) => format!("https://{address}#{host}"),
         _ => format!("http://{address}"),
@@ -55,7 +60,7 @@ pub(crate) type HelloResponses = BTreeMap<u64, (String, HelloResponse)>;
 /// Asks all addresses at once which node is there. Leaves out `local_id`, the ID of this node.
 ///
 /// # Errors
-/// [`BootstrapError::VersionsApart`].
+/// [`BootstrapError::IncompatibleProtocol`].
 pub(crate) async fn discover_peers(
     client: &ControlClient,
     urls: &[String],
@@ -64,8 +69,8 @@ pub(crate) async fn discover_peers(
     let mut responses = HelloResponses::new();
     for (url, hello) in send_hellos(client, urls).await {
         check_version(&url, &hello)?;
-        if hello.seen.node_id != local_id {
-            responses.insert(hello.seen.node_id, (url, hello));
+        if hello.node_id() != local_id {
+            responses.insert(hello.node_id(), (url, hello));
         }
     }
     Ok(responses)
@@ -93,14 +98,14 @@ pub(crate) async fn send_hellos(
 /// Checks that this release can be in a cluster with the node at `url`.
 ///
 /// # Errors
-/// [`BootstrapError::VersionsApart`].
+/// [`BootstrapError::IncompatibleProtocol`].
 pub(crate) fn check_version(url: &str, hello: &HelloResponse) -> Result<(), BootstrapError> {
-    if hello.speaks.is_compatible() {
+    if hello.supported_protocols().is_compatible() {
         return Ok(());
     }
-    Err(BootstrapError::VersionsApart {
+    Err(BootstrapError::IncompatibleProtocol {
         url: url.to_owned(),
-        theirs: hello.speaks,
+        theirs: hello.supported_protocols(),
         ours: ProtocolRange::CURRENT,
     })
 }

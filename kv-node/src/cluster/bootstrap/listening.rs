@@ -17,6 +17,10 @@ use crate::consensus::peer::network::{CLUSTER_HEADER, caller_id};
 /// not delay a first start.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
+/// The number of listening periods after its last call for which a caller counts as active. It is
+/// more than one, because a few calls may get lost.
+const CALLER_EXPIRY_PERIODS: u32 = 4;
+
 /// How often members call a member that does not respond. A listening node waits for longer than
 /// this.
 pub(crate) fn call_interval(election_timeout: Duration) -> Duration {
@@ -56,8 +60,8 @@ impl PeerCaller {
 #[derive(Clone)]
 pub(crate) struct CallerTracker {
     opened_at: Instant,
-    /// How long the port must be silent.
-    listen_duration: Duration,
+    /// How long the port must be open without a call before the node may create a cluster.
+    listening_period: Duration,
     latest_call: Arc<Mutex<Option<(PeerCaller, Instant)>>>,
 }
 
@@ -67,7 +71,7 @@ impl CallerTracker {
         CallerTracker {
             opened_at: Instant::now(),
             // Longer than a call interval, and shorter than an election timeout.
-            listen_duration: call_interval(election_timeout) * 7 / 4,
+            listening_period: call_interval(election_timeout) * 7 / 4,
             latest_call: Arc::default(),
         }
     }
@@ -77,17 +81,16 @@ impl CallerTracker {
     }
 
     /// Waits until the port has been open for long enough to receive a call.
-    pub(super) async fn listen(&self) {
+    pub(super) async fn wait_for_listening_period(&self) {
         test_only_bug!("empty-founder-serves" => return);
-        sleep_until(self.opened_at + self.listen_duration).await;
+        sleep_until(self.opened_at + self.listening_period).await;
     }
 
-    /// The latest caller, unless its cluster has stopped calling. A caller counts for several call
-    /// intervals after its last call, because a few calls may get lost.
+    /// The latest caller, unless its cluster has stopped calling.
     pub(super) fn active_caller(&self) -> Option<PeerCaller> {
         test_only_bug!("empty-founder-serves" => return None);
         let (caller, called_at) = (*self.latest_call.lock())?;
-        (called_at.elapsed() < self.listen_duration * 4).then_some(caller)
+        (called_at.elapsed() < self.listening_period * CALLER_EXPIRY_PERIODS).then_some(caller)
     }
 }
 
@@ -99,7 +102,9 @@ mod tests {
     async fn a_node_listens_for_longer_than_a_call_interval_and_at_most_an_election_timeout() {
         for election_timeout in [20, 250, 1000, 50_000].map(Duration::from_millis) {
             let started = Instant::now();
-            CallerTracker::new(election_timeout).listen().await;
+            CallerTracker::new(election_timeout)
+                .wait_for_listening_period()
+                .await;
 
             assert!(started.elapsed() > call_interval(election_timeout));
             assert!(started.elapsed() <= election_timeout);

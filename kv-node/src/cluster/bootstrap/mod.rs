@@ -55,7 +55,8 @@ pub enum Bootstrap {
     Dynamic {
         /// Host names to ask, as `host` or `host:port`.
         join: Vec<String>,
-        /// How many nodes create a cluster; `None` to only join an existing one.
+        /// `--bootstrap-expect`: the number of founders. With `None`, the node only joins an
+        /// existing cluster.
         expect: Option<usize>,
     },
     /// etcd's `--discovery-srv`: the SRV records of a domain list the founders.
@@ -74,7 +75,7 @@ impl Bootstrap {
     pub(crate) async fn discovery_urls(&self) -> Vec<String> {
         match self {
             Bootstrap::Static { members, .. } => members.values().flatten().cloned().collect(),
-            Bootstrap::Dynamic { join, .. } => discover::resolve(join).await.0,
+            Bootstrap::Dynamic { join, .. } => discover::resolve(join).await.urls,
             Bootstrap::Srv { domain, suffix, .. } => {
                 match timeout(DNS_TIMEOUT, srv_urls(SRV_SERVICE, domain, suffix)).await {
                     Ok(Ok(urls)) => urls,
@@ -104,13 +105,13 @@ pub enum BootstrapError {
     Dir(#[from] crate::data_dir::identity::DirError),
     /// `--name` is not in `--initial-cluster`.
     #[error(
-        "couldn't find local name {name:?} in the initial cluster configuration: add it to --initial-cluster, or set --name to one of {known}"
+        "couldn't find local name {name:?} in the initial cluster configuration: add it to --initial-cluster, or set --name to one of {listed_names}"
     )]
     NameNotInCluster {
         /// The name given.
         name: String,
-        /// The names there are.
-        known: String,
+        /// The names in `--initial-cluster`.
+        listed_names: String,
     },
     /// `--initial-cluster` and `--initial-advertise-peer-urls` disagree.
     #[error(
@@ -158,7 +159,7 @@ pub enum BootstrapError {
     #[error(
         "member {name:?} ({node_id:x}) was removed from this cluster: to admit it as a new member, add it (quorate member add) and start it with --initial-cluster-state existing, or start it with --join"
     )]
-    RemovedBefore {
+    PreviouslyRemoved {
         /// The member's name.
         name: String,
         /// The member's former ID.
@@ -167,10 +168,10 @@ pub enum BootstrapError {
     /// Not all founders have the same backup.
     #[error(
         "this node {}, but the one at {url} {}: restore the same backup on every member of --initial-cluster, or on none",
-        restored_from(ours),
-        restored_from(theirs)
+        describe_backup(ours),
+        describe_backup(theirs)
     )]
-    OtherBackup {
+    BackupMismatch {
         /// The other node.
         url: String,
         /// The hash of this node's backup.
@@ -182,7 +183,7 @@ pub enum BootstrapError {
     #[error(
         "the peer at {url} supports versions {theirs} of the protocol between nodes, but this release supports {ours}: upgrade all nodes one release at a time"
     )]
-    VersionsApart {
+    IncompatibleProtocol {
         /// The peer.
         url: String,
         /// The versions that the peer supports.
@@ -210,7 +211,7 @@ pub enum BootstrapError {
 }
 
 /// Describes the backup with which a node starts, for an error message.
-fn restored_from(backup: &Option<String>) -> String {
+fn describe_backup(backup: &Option<String>) -> String {
     match backup {
         Some(hash) => format!("starts with the backup {hash}"),
         None => "starts without a backup".to_owned(),
@@ -221,6 +222,7 @@ fn restored_from(backup: &Option<String>) -> String {
 fn hashed_id(parts: &[&str]) -> u64 {
     let mut hasher = blake3::Hasher::new();
     for part in parts {
+        // The length keeps different lists of parts from hashing as the same bytes.
         hasher.update(&(part.len() as u64).to_le_bytes());
         hasher.update(part.as_bytes());
     }
@@ -262,7 +264,7 @@ pub(crate) fn derive_static_ids(
         let names: Vec<&str> = members.keys().map(String::as_str).collect();
         return Err(BootstrapError::NameNotInCluster {
             name: name.to_owned(),
-            known: names.join(", "),
+            listed_names: names.join(", "),
         });
     };
     if sorted(listed_urls) != sorted(advertised_urls) {

@@ -19,19 +19,19 @@ use crate::{
 pub(super) fn find_reserved_id(
     members: &BTreeMap<u64, Member>,
     identity: &Identity,
-    member: &Member,
+    local_member: &Member,
 ) -> Option<u64> {
     // A node with a log already has its final ID.
     if identity.log_created {
         return None;
     }
 
-    for (id, listed) in members {
+    for (id, listed_member) in members {
         // Until a node adopts a member ID, its `node_id` is the random number of its claim.
-        let is_reserved_for_this_node = if listed.is_started() {
-            listed.claim == identity.node_id
+        let is_reserved_for_this_node = if listed_member.is_started() {
+            listed_member.claim == identity.node_id
         } else {
-            listed.shares_url(&member.peer_urls)
+            listed_member.shares_url(&local_member.peer_urls)
         };
         if is_reserved_for_this_node {
             return Some(*id);
@@ -55,20 +55,23 @@ pub(super) async fn claim_id(
         claim: local_status.node_id,
         ..local_status.member.clone()
     };
+    let supported_protocols = ProtocolRange::CURRENT;
     let request = MemberRequest {
-        speaks: ProtocolRange::CURRENT,
+        speaks: supported_protocols,
         cluster_id,
         node_id: id,
         member,
+        // The member already exists, so the leader must not add another one.
         join: false,
         receives_heartbeats: false,
     };
 
-    let others = members.iter().filter(|(other, _)| **other != id);
-    let mut urls: Vec<String> = others
+    let other_members = members.iter().filter(|(other, _)| **other != id);
+    let mut urls: Vec<String> = other_members
         .flat_map(|(_, member)| member.addresses().to_vec())
         .collect();
 
+    // Ask the other members in turn. The list grows when one of them refers to the leader.
     let mut next_index = 0;
     while let Some(url) = urls.get(next_index).cloned() {
         next_index += 1;

@@ -1,8 +1,7 @@
 //! The server side of control calls: dispatches each call to the handler that is registered under
 //! its name.
 //!
-//! Control calls are the requests between nodes outside Raft. A caller has another history (a fork)
-//! if its log has committed other entries than this node's.
+//! Control calls are the requests between nodes outside Raft.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -58,25 +57,25 @@ impl CallRegistry {
     }
 
     /// Adds a call, with the state that its handler needs.
-    pub(crate) fn with_handler<S, Q, A, F>(
+    pub(crate) fn with_handler<S, Req, Resp, Fut>(
         mut self,
         name: &'static str,
         state: &S,
-        handle: impl Fn(S, Q) -> F + Send + Sync + 'static,
+        handle: impl Fn(S, Req) -> Fut + Send + Sync + 'static,
     ) -> CallRegistry
     where
         S: Clone + Send + Sync + 'static,
-        Q: DeserializeOwned,
-        A: Serialize,
-        F: Future<Output = Result<A, Status>> + Send + 'static,
+        Req: DeserializeOwned,
+        Resp: Serialize,
+        Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
     {
         let state = state.clone();
         let handler = move |json: Bytes| {
             let request = serde_json::from_slice(&json);
-            let response = request.map(|request| handle(state.clone(), request));
+            let handling = request.map(|request| handle(state.clone(), request));
             let encoded = async move {
                 let response =
-                    response.map_err(|error| Status::invalid_argument(error.to_string()))?;
+                    handling.map_err(|error| Status::invalid_argument(error.to_string()))?;
                 let json = serde_json::to_vec(&response.await?);
                 json.map(Bytes::from)
                     .map_err(|error| Status::internal(error.to_string()))
@@ -88,35 +87,41 @@ impl CallRegistry {
         self
     }
 
-    /// Like [`CallRegistry::with_handler`], for a call whose response is only valid within one
-    /// history. It refuses a caller that sends a [`RequestWithLogSummary`] from another one.
-    pub(crate) fn with_history_check<S, Q, A, F>(
+    /// Like [`CallRegistry::with_handler`], but refuses a caller whose log has forked from this
+    /// node's, that is, has committed different entries. The caller describes its log in a
+    /// [`RequestWithLogSummary`].
+    pub(crate) fn with_history_check<S, Req, Resp, Fut>(
         self,
         name: &'static str,
         history: &TermHistory,
         state: &S,
-        handle: impl Fn(S, Q) -> F + Send + Sync + 'static,
+        handle: impl Fn(S, Req) -> Fut + Send + Sync + 'static,
     ) -> CallRegistry
     where
         S: Clone + Send + Sync + 'static,
-        Q: DeserializeOwned,
-        A: Serialize,
-        F: Future<Output = Result<A, Status>> + Send + 'static,
+        Req: DeserializeOwned,
+        Resp: Serialize,
+        Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
     {
         let history = history.clone();
-        self.with_handler(name, state, move |state, call: RequestWithLogSummary<Q>| {
-            let checked = match call.log {
-                Some(log) => history.check_for_fork(&log),
-                // A caller that runs an earlier release, or has not opened its log yet, sends no
-                // summary.
-                None => Ok(()),
-            };
-            let response = checked.map(|()| handle(state, call.request));
-            async move { response?.await }
-        })
+        self.with_handler(
+            name,
+            state,
+            move |state, call: RequestWithLogSummary<Req>| {
+                let checked = match call.log {
+                    Some(log) => history.check_for_fork(&log),
+                    // A caller that runs an earlier release, or has not opened its log yet, sends no
+                    // summary.
+                    None => Ok(()),
+                };
+                let response = checked.map(|()| handle(state, call.request));
+                async move { response?.await }
+            },
+        )
     }
 
-    /// Adds a call that returns its request, which need not be JSON, if that begins with `prefix`.
+    /// Adds a call that echoes its request, which need not be JSON. A request that does not begin
+    /// with `prefix` is meant for another member, and fails.
     pub(crate) fn with_echo_handler(mut self, name: &'static str, prefix: Vec<u8>) -> CallRegistry {
         let handler = move |request: Bytes| {
             let echo = if request.starts_with(&prefix) {

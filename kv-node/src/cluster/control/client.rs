@@ -26,14 +26,14 @@ use crate::{
 /// Timeout for connecting, and for most responses.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a membership change, which takes one or two commits.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of peers whose last logged error is remembered. Beyond it, errors may be logged
 /// again.
-const LAST_ERRORS_MAX: usize = 64;
+const TRACKED_PEERS_MAX: usize = 64;
 /// Maximum number of peers whose errors a starting node shows.
 const SHOWN_FAILURES_MAX: usize = 5;
 /// Maximum size of a response from a node that runs release 0.1.0.
-const RESPONSE_BYTES_MAX: usize = 4 << 20;
+const LEGACY_RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The error message with which a client port rejects control calls.
 pub(crate) const CLIENT_PORT_ERROR: &str =
@@ -95,8 +95,9 @@ impl ControlClient {
         self.call(peer_url, "hello", &(), CALL_TIMEOUT).await
     }
 
-    /// Like [`ControlClient::hello`], at the address of a member. If the node there has no data, it
-    /// learns that it must not create a cluster.
+    /// Like [`ControlClient::hello`], but identifies the caller as a member that expects another
+    /// member at this URL. If the node there has no data, it learns that it must not create a
+    /// cluster.
     ///
     /// # Errors
     /// See [`ControlError`].
@@ -129,7 +130,7 @@ impl ControlClient {
         peer_url: &str,
         request: &MemberRequest,
     ) -> Result<MemberResponse, ControlError> {
-        self.call(peer_url, "members", request, MEMBERS_TIMEOUT)
+        self.call(peer_url, "members", request, MEMBERSHIP_CHANGE_TIMEOUT)
             .await
     }
 
@@ -142,7 +143,7 @@ impl ControlClient {
         peer_url: &str,
         request: &ChangeRequest,
     ) -> Result<ChangeResponse, ControlError> {
-        self.call(peer_url, "change", request, MEMBERS_TIMEOUT)
+        self.call(peer_url, "change", request, MEMBERSHIP_CHANGE_TIMEOUT)
             .await
     }
 
@@ -169,13 +170,13 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub(crate) async fn call<A: DeserializeOwned>(
+    pub(crate) async fn call<Resp: DeserializeOwned>(
         &self,
         peer_url: &str,
         name: &'static str,
         request: &impl Serialize,
         timeout: Duration,
-    ) -> Result<A, ControlError> {
+    ) -> Result<Resp, ControlError> {
         // A fragment is the server name for TLS.
         let (base, server_name) = match peer_url.split_once('#') {
             Some((base, name)) => (base, Some(name.to_owned())),
@@ -198,7 +199,8 @@ impl ControlClient {
         let json = Bytes::from(serde_json::to_vec(request).expect("messages are valid JSON"));
         // Boxed, because it is large and becomes part of the futures of all callers.
         let sending = Box::pin(send((self.dial)(endpoint, connector), name, json));
-        let response = match tokio::time::timeout(CALL_TIMEOUT + timeout, sending).await {
+        let connect_and_response_timeout = CALL_TIMEOUT + timeout;
+        let response = match tokio::time::timeout(connect_and_response_timeout, sending).await {
             Ok(response) => response,
             Err(_) => Err(Status::deadline_exceeded(format!(
                 "no answer within {timeout:?}"
@@ -228,6 +230,7 @@ impl ControlClient {
             self.record_failure(&url, &why);
         }
 
+        // A call that the peer never accepted cannot have been executed.
         if was_never_accepted(status) {
             ControlError::NotExecuted { url, why }
         } else {
@@ -241,7 +244,7 @@ impl ControlClient {
     fn record_failure(&self, peer_url: &str, cause: &str) {
         let mut last_errors = self.last_errors.lock();
         if last_errors.get(peer_url).map(String::as_str) != Some(cause) {
-            if last_errors.len() >= LAST_ERRORS_MAX {
+            if last_errors.len() >= TRACKED_PEERS_MAX {
                 last_errors.clear();
             }
             if peer_url.starts_with("https:") || cause == CLIENT_PORT_ERROR {
@@ -254,6 +257,7 @@ impl ControlClient {
     /// Formats `; URL: cause` for the first few of these peers that do not answer.
     pub(crate) fn describe_failures(&self, peer_urls: &[String]) -> String {
         let last_errors = self.last_errors.lock();
+        // Errors are recorded under the URL without its fragment, the server name for TLS.
         let urls = peer_urls.iter().filter_map(|url| url.split('#').next());
         let failures = urls.filter_map(|url| Some(format!("; {url}: {}", last_errors.get(url)?)));
         failures.take(SHOWN_FAILURES_MAX).collect()
@@ -299,6 +303,7 @@ async fn send_legacy_http(
     name: &'static str,
     json: Bytes,
 ) -> Option<Result<Bytes, Status>> {
+    // `look-again` is the wire name of `recheck_membership`, and `hash` compares members' data.
     let method = match name {
         "hello" | "autopilot" => Method::GET,
         "agree" | "members" | "change" | "look-again" | "hash" => Method::POST,
@@ -314,7 +319,7 @@ async fn send_legacy_http(
     let response = async {
         let response = peer.oneshot(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX);
+        let body = Limited::new(response.into_body(), LEGACY_RESPONSE_BYTES_MAX);
         Ok::<_, BoxError>((status, body.collect().await?.to_bytes()))
     };
     Some(match response.await {

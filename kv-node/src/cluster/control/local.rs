@@ -12,24 +12,26 @@ use crate::{
 pub(crate) struct LocalNode {
     dir: DataDir,
     identity: Identity,
+    /// The name and addresses from the current settings.
     member: Member,
-    protocol: u32,
+    newest_protocol: u32,
+    /// Chosen at random by each process, to tell apart processes that use the same data.
     instance_id: u64,
 }
 
 impl LocalNode {
-    /// Describes a node with its data directory, which speaks the protocol up to this version.
+    /// `newest_protocol` is the newest version of the peer protocol that the node offers.
     pub(crate) fn new(
         dir: DataDir,
         identity: Identity,
         member: Member,
-        protocol: u32,
+        newest_protocol: u32,
     ) -> LocalNode {
         LocalNode {
             dir,
             identity,
             member,
-            protocol,
+            newest_protocol,
             instance_id: rand::random(),
         }
     }
@@ -77,7 +79,7 @@ impl LocalNode {
         Ok(())
     }
 
-    /// See [`DataDir::repair_identity_files`].
+    /// Saves the identity again if one of its files is damaged.
     pub(crate) fn repair_identity_files(&self) {
         self.dir.repair_identity_files(&self.identity);
     }
@@ -91,14 +93,17 @@ impl LocalNode {
 
     /// The response to a `hello` call.
     pub(crate) fn hello(&self) -> HelloResponse {
+        let supported_protocols = ProtocolRange {
+            protocol: self.newest_protocol,
+            ..ProtocolRange::CURRENT
+        };
+        let restored_backup_hash = self.identity.restored.clone();
+        // The field names are part of the wire format.
         HelloResponse {
-            speaks: ProtocolRange {
-                protocol: self.protocol,
-                ..ProtocolRange::CURRENT
-            },
+            speaks: supported_protocols,
             instance: self.instance_id,
             seen: self.bootstrap_status(),
-            restored: self.identity.restored.clone(),
+            restored: restored_backup_hash,
             members: self.identity.members.clone(),
             // The clusters that `quorate recover` has replaced with this one.
             predecessors: self.identity.predecessors.clone(),

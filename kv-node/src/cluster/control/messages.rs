@@ -24,10 +24,10 @@ use crate::{
 /// send the oldest one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProtocolRange {
-    /// The node's `PROTOCOL`.
+    /// The newest version that the node supports.
     #[serde(default = "first_protocol")]
     pub protocol: u32,
-    /// The node's `PROTOCOL_MIN`.
+    /// The oldest version that the node supports.
     #[serde(default = "first_protocol")]
     pub protocol_min: u32,
 }
@@ -63,31 +63,60 @@ pub struct HelloResponse {
     pub speaks: ProtocolRange,
     /// A random number chosen by each process. It distinguishes processes that use the same data.
     pub instance: u64,
-    /// The node's name, addresses and cluster.
+    /// The node's own ID, name, addresses and cluster. The field name is part of the wire format.
     pub seen: BootstrapStatus,
     /// The hash of the backup that its cluster was created from, if any.
     #[serde(default)]
     pub restored: Option<String>,
-    /// The members of its cluster, as last seen.
+    /// The members of its cluster, as far as the node knows.
     pub members: BTreeMap<u64, Member>,
     /// The clusters that `recover` has replaced with its cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) predecessors: Vec<Predecessor>,
 }
 
+impl HelloResponse {
+    /// The ID of the node that responded.
+    pub(crate) fn node_id(&self) -> u64 {
+        self.seen.node_id
+    }
+
+    /// The cluster of the node that responded; `None` if it has not created or joined one yet.
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
+        self.seen.cluster_id
+    }
+
+    /// The name and addresses of the node that responded.
+    pub(crate) fn member(&self) -> &Member {
+        &self.seen.member
+    }
+
+    pub(crate) fn bootstrap_status(&self) -> &BootstrapStatus {
+        &self.seen
+    }
+
+    pub(crate) fn supported_protocols(&self) -> ProtocolRange {
+        self.speaks
+    }
+
+    pub(crate) fn restored_backup_hash(&self) -> Option<&str> {
+        self.restored.as_deref()
+    }
+}
+
 /// A request together with the summary of its sender's log. Releases before 0.1.4 neither send nor
 /// read the summary.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RequestWithLogSummary<Q> {
+pub(crate) struct RequestWithLogSummary<Req> {
     #[serde(flatten)]
-    pub request: Q,
-    /// `None` also if the sender has not opened its log yet.
+    pub request: Req,
+    /// `None` if the sender runs such a release, or has not opened its log yet.
     #[serde(default)]
     pub log: Option<LogSummary>,
 }
 
-impl<Q> RequestWithLogSummary<Q> {
-    pub(crate) fn new(history: &TermHistory, request: Q) -> RequestWithLogSummary<Q> {
+impl<Req> RequestWithLogSummary<Req> {
+    pub(crate) fn new(history: &TermHistory, request: Req) -> RequestWithLogSummary<Req> {
         let log = history.summary();
         RequestWithLogSummary { request, log }
     }

@@ -100,11 +100,12 @@ async fn handle_hello(
     }
 
     let mut hello = block_in_place(|| control.local.lock().hello());
-    // The list on disk is saved a moment after `member add` has returned, and the new node would
-    // miss the ID that is reserved for it.
-    let listed = control.members.get().map(|members| members.list_members());
-    if let Some(listed) = listed.filter(|listed| !listed.is_empty()) {
-        hello.members = listed;
+    // Prefer the members in the log. The list on disk is saved a moment after `member add` has
+    // returned, so with that list the new node could miss the ID that is reserved for it.
+    let members_in_log = control.members.get().map(|handler| handler.list_members());
+    if let Some(members_in_log) = members_in_log.filter(|members_in_log| !members_in_log.is_empty())
+    {
+        hello.members = members_in_log;
     }
     Ok(hello)
 }
@@ -134,7 +135,7 @@ async fn handle_member_request(
     }
 
     Ok(match control.members.get() {
-        Some(members) => members.admit(request).await,
+        Some(handler) => handler.admit(request).await,
         // Raft is not running yet, so there is no leader to refer the caller to.
         None => MemberResponse::Leader(None),
     })
@@ -146,10 +147,10 @@ async fn handle_change(
 ) -> Result<ChangeResponse, Status> {
     let local_cluster_id = block_in_place(|| control.local.lock().identity().cluster_id);
     Ok(match control.members.get() {
-        Some(members) if local_cluster_id == Some(request.cluster_id) => {
+        Some(handler) if local_cluster_id == Some(request.cluster_id) => {
             // A separate task, so that the change is completed even if the caller disconnects.
-            let members = members.clone();
-            let task = tokio::spawn(async move { members.change(request.change).await });
+            let handler = handler.clone();
+            let task = tokio::spawn(async move { handler.change(request.change).await });
             task.await.unwrap_or(ChangeResponse::Unknown)
         }
         _ => ChangeResponse::NotLeader,
@@ -160,15 +161,13 @@ async fn handle_autopilot(
     control: ControlState,
     _: IgnoredAny,
 ) -> Result<Option<AutopilotReport>, Status> {
-    Ok(control
-        .members
-        .get()
-        .and_then(|members| members.autopilot_report()))
+    let handler = control.members.get();
+    Ok(handler.and_then(|handler| handler.autopilot_report()))
 }
 
 async fn handle_recheck_membership(control: ControlState, _: IgnoredAny) -> Result<(), Status> {
-    if let Some(members) = control.members.get() {
-        members.recheck_membership();
+    if let Some(handler) = control.members.get() {
+        handler.recheck_membership();
     }
     Ok(())
 }

@@ -31,27 +31,28 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Whether the probe of a voter has succeeded within `limit`.
-    pub(super) fn reaches(&self, id: u64, limit: Duration) -> bool {
+    /// Whether the probe of a voter has succeeded within `time_limit`.
+    pub(super) fn reaches(&self, id: u64, time_limit: Duration) -> bool {
         self.probes
             .get(&id)
-            .is_some_and(|elapsed| *elapsed <= limit)
+            .is_some_and(|elapsed| *elapsed <= time_limit)
     }
 
-    /// Whether the voter does not reach the leader, but does reach enough others within `limit` to
-    /// elect one of them.
+    /// Whether the voter does not reach the leader, but does reach enough others within
+    /// `time_limit` to elect one of them.
     pub(super) fn reaches_majority_without_leader(
         &self,
         leader: u64,
         voter_count: usize,
-        limit: Duration,
+        time_limit: Duration,
     ) -> bool {
         let reachable_count = self
             .probes
             .values()
-            .filter(|elapsed| **elapsed <= limit)
+            .filter(|elapsed| **elapsed <= time_limit)
             .count();
-        !self.probes.contains_key(&leader) && 1 + reachable_count > voter_count / 2
+        let is_majority_with_self = 1 + reachable_count > voter_count / 2;
+        !self.probes.contains_key(&leader) && is_majority_with_self
     }
 }
 
@@ -63,7 +64,7 @@ pub(super) struct Connectivity {
     /// A candidate's link counts if its probes took no longer than this. The leader's probes may
     /// take twice as long, so that two voters with similar links do not transfer the leadership to
     /// each other.
-    pub limit: Duration,
+    pub probe_timeout: Duration,
     /// The reports that have arrived, by voter.
     pub reports: BTreeMap<u64, Report>,
 }
@@ -73,25 +74,25 @@ impl Connectivity {
     /// would serve a voter in `faulty` that the leader does not, or the leader itself is in
     /// `faulty`.
     pub(super) fn better_leaders(&self, faulty: &BTreeSet<u64>) -> Vec<u64> {
-        let served_now = self.voters_served_by(self.leader);
-        // A majority with quick links comes before one with slow links.
-        let healthy =
-            [self.limit, 2 * self.limit].map(|limit| self.healthy_majority_members(limit));
-        // Scores compare in order: the served members of majorities with quick links, those of
-        // majorities with slow links, and all served voters.
+        let served_by_leader = self.voters_served_by(self.leader);
+        let quick_majority_members = self.healthy_majority_members(self.probe_timeout);
+        let slow_majority_members = self.healthy_majority_members(2 * self.probe_timeout);
+        // The elements of a score are in order of importance.
         let score = |served: &BTreeSet<u64>| {
-            let healthy_counts = healthy
-                .each_ref()
-                .map(|healthy| served.intersection(healthy).count());
-            (healthy_counts, served.len())
+            (
+                served.intersection(&quick_majority_members).count(),
+                served.intersection(&slow_majority_members).count(),
+                served.len(),
+            )
         };
 
         let mut scores = Vec::new();
         for (id, served) in self.candidates() {
             let resolves_fault = faulty.iter().any(|voter| {
-                *voter == self.leader || (served.contains(voter) && !served_now.contains(voter))
+                *voter == self.leader
+                    || (served.contains(voter) && !served_by_leader.contains(voter))
             });
-            if score(&served) > score(&served_now) && resolves_fault {
+            if score(&served) > score(&served_by_leader) && resolves_fault {
                 scores.push((score(&served), id));
             }
         }
@@ -104,28 +105,31 @@ impl Connectivity {
     /// Whether a voter would serve more members of the majorities with quick links than the leader
     /// does.
     pub(super) fn serves_more_healthy_voters(&self, id: u64) -> bool {
-        let healthy = self.healthy_majority_members(self.limit);
+        let healthy = self.healthy_majority_members(self.probe_timeout);
         let served_count = |leader| self.voters_served_by(leader).intersection(&healthy).count();
         served_count(id) > served_count(self.leader)
     }
 
     /// The voters that would serve every member that the leader does.
     pub(super) fn equally_good_leaders(&self) -> Vec<u64> {
-        let served_now = self.voters_served_by(self.leader);
+        let served_by_leader = self.voters_served_by(self.leader);
         let equal = self
             .candidates()
-            .filter(|(_, served)| served.is_superset(&served_now));
+            .filter(|(_, served)| served.is_superset(&served_by_leader));
         equal.map(|(id, _)| id).collect()
     }
 
-    /// Whether the reports suffice: those of a majority, or any that show a voter that can commit
-    /// while the leader cannot.
+    /// Whether enough reports have arrived for a decision.
     pub(super) fn is_conclusive(&self) -> bool {
-        self.reports.len() > self.voters.len() / 2
-            || (self.voters_served_by(self.leader).is_empty() && self.candidates().next().is_some())
+        if self.reports.len() > self.voters.len() / 2 {
+            return true;
+        }
+        // Without a majority, it is enough to know that the leader cannot lead, and another voter
+        // can.
+        self.voters_served_by(self.leader).is_empty() && self.candidates().next().is_some()
     }
 
-    /// Whether every voter has reached all others within the time that the leader's probes have.
+    /// Whether every voter has reported, and has reached all others.
     pub(super) fn is_fully_connected(&self) -> bool {
         self.reports.len() == self.voters.len()
             && self
@@ -146,7 +150,7 @@ impl Connectivity {
             .reports
             .iter()
             .filter(|(id, _)| !leader_report.probes.contains_key(id));
-        unreached.any(|(_, report)| report.reaches(self.leader, self.limit))
+        unreached.any(|(_, report)| report.reaches(self.leader, self.probe_timeout))
     }
 
     /// The longest round trip to a voter that the leader has reached, and whose report is missing.
@@ -165,10 +169,10 @@ impl Connectivity {
         missing.map(|(_, elapsed)| *elapsed / 2).max()
     }
 
-    /// Whether a voter and its links within `limit` connect a majority.
-    pub(super) fn is_linked_to_majority(&self, id: u64, limit: Duration) -> bool {
+    /// Whether a voter and those that it is linked to within `time_limit` form a majority.
+    pub(super) fn is_linked_to_majority(&self, id: u64, time_limit: Duration) -> bool {
         let linked = self.voters.iter().filter(|other| {
-            self.reports.contains_key(other) && self.are_linked(id, **other, limit)
+            self.reports.contains_key(other) && self.are_linked(id, **other, time_limit)
         });
         linked.count() > self.voters.len() / 2
     }
@@ -183,16 +187,16 @@ impl Connectivity {
     /// The voters that a leader would serve; none if it could not commit anything, or declines to
     /// lead.
     fn voters_served_by(&self, leader: u64) -> BTreeSet<u64> {
-        let limit = if leader == self.leader {
-            2 * self.limit
+        let time_limit = if leader == self.leader {
+            2 * self.probe_timeout
         } else {
-            self.limit
+            self.probe_timeout
         };
         let served: BTreeSet<u64> = self
             .voters
             .iter()
             .copied()
-            .filter(|id| self.has_healthy_disks(*id) && self.are_linked(leader, *id, limit))
+            .filter(|id| self.has_healthy_disks(*id) && self.are_linked(leader, *id, time_limit))
             .collect();
 
         let can_commit = served.contains(&leader) && served.len() > self.voters.len() / 2;
@@ -207,9 +211,9 @@ impl Connectivity {
         }
     }
 
-    /// The members of all majorities that have healthy disks and reach each other within `limit`.
-    /// These voters take precedence if no leader can serve all.
-    fn healthy_majority_members(&self, limit: Duration) -> BTreeSet<u64> {
+    /// The members of all majorities that have healthy disks and reach each other within
+    /// `time_limit`. These voters take precedence if no leader can serve all.
+    fn healthy_majority_members(&self, time_limit: Duration) -> BTreeSet<u64> {
         let count = self.voters.len();
         if count > VOTERS_ENUMERATED_MAX {
             return BTreeSet::new();
@@ -222,20 +226,20 @@ impl Connectivity {
         for mask in majorities {
             let indexes = (0..count).filter(|index| (mask >> index) & 1 == 1);
             let group: Vec<u64> = indexes.map(|index| self.voters[index]).collect();
-            if self.is_healthy_group(&group, limit) {
+            if self.is_healthy_group(&group, time_limit) {
                 members.extend(group);
             }
         }
         members
     }
 
-    /// Whether these voters have healthy disks, and all reach each other within `limit`.
-    fn is_healthy_group(&self, group: &[u64], limit: Duration) -> bool {
+    /// Whether these voters have healthy disks, and all reach each other within `time_limit`.
+    fn is_healthy_group(&self, group: &[u64], time_limit: Duration) -> bool {
         group.iter().all(|id| {
             self.has_healthy_disks(*id)
                 && group
                     .iter()
-                    .all(|other| self.are_linked(*id, *other, limit))
+                    .all(|other| self.are_linked(*id, *other, time_limit))
         })
     }
 
@@ -246,12 +250,12 @@ impl Connectivity {
             .is_none_or(|report| !report.health.is_stalled)
     }
 
-    /// Whether two voters reach each other within `limit`. A missing report does not count against
-    /// the link, because a voter that the leader does not reach cannot report.
-    fn are_linked(&self, first: u64, second: u64, limit: Duration) -> bool {
+    /// Whether two voters reach each other within `time_limit`. A missing report does not count
+    /// against the link, because a voter that the leader does not reach cannot report.
+    fn are_linked(&self, first: u64, second: u64, time_limit: Duration) -> bool {
         let reaches = |from, to| {
             let report = self.reports.get(&from);
-            report.is_none_or(|report| report.reaches(to, limit))
+            report.is_none_or(|report| report.reaches(to, time_limit))
         };
         first == second || (reaches(first, second) && reaches(second, first))
     }
@@ -263,19 +267,22 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Duration = Duration::from_millis(250);
+    const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+    /// The voter that leads in most tests.
+    const LEADER: u64 = 0;
+    const QUICK_MS: u64 = 1;
     /// The duration of a probe that fails.
     const TIMED_OUT_MS: u64 = 9999;
 
-    /// A check by `leader`, in which a probe takes `probe_ms(from, to)`, or fails after twice the
-    /// limit.
+    /// A check by `leader`, in which a probe takes `probe_ms(from, to)`, or fails after twice
+    /// `PROBE_TIMEOUT`.
     fn connectivity(voters: u64, leader: u64, probe_ms: impl Fn(u64, u64) -> u64) -> Connectivity {
         let reports = (0..voters).map(|from| {
             let probes = (0..voters).map(|to| (to, Duration::from_millis(probe_ms(from, to))));
             let report = Report {
                 health: VoterHealth::with_priority(1),
                 probes: probes
-                    .filter(|(_, elapsed)| *elapsed <= 2 * LIMIT)
+                    .filter(|(_, elapsed)| *elapsed <= 2 * PROBE_TIMEOUT)
                     .collect(),
             };
             (from, report)
@@ -284,18 +291,18 @@ mod tests {
         Connectivity {
             leader,
             voters: (0..voters).collect(),
-            limit: LIMIT,
+            probe_timeout: PROBE_TIMEOUT,
             reports: reports.collect(),
         }
     }
 
     /// A check by voter 0, in which the probes along the `(from, to)` links in `cut` time out.
     fn with_cut_links(voters: u64, cut: &[(u64, u64)]) -> Connectivity {
-        connectivity(voters, 0, |from, to| {
+        connectivity(voters, LEADER, |from, to| {
             if cut.contains(&(from, to)) {
                 TIMED_OUT_MS
             } else {
-                1
+                QUICK_MS
             }
         })
     }
@@ -303,15 +310,17 @@ mod tests {
     #[test]
     fn best_connected_voter_is_chosen_if_it_resolves_the_fault() {
         for (voters, cut, faulty, expected) in [
+            // Only the link to voter 1 is cut, so voter 2 would serve all three.
             (3, &[(0, 1)][..], 1, &[2][..]),
             // The leader accepts no connections.
             (3, &[(1, 0), (2, 0)], 1, &[1, 2]),
             // One voter is down.
             (3, &[(0, 1), (2, 1)], 1, &[]),
-            // Only voter 4 is faulty, and nobody reaches it. The cut link to voter 1 has delayed no
-            // work, so it justifies no transfer.
+            // Only voter 4 is faulty, and no voter reaches it. The cut link to voter 1 has delayed
+            // no work, so it justifies no transfer.
             (5, &[(0, 1), (0, 4), (1, 4), (2, 4), (3, 4)], 4, &[]),
-            // The leader serves as many, but one of them is in no healthy majority.
+            // Voters 1 and 2 would serve as many voters as the leader. But the leader serves voter
+            // 4, which is in no healthy majority, instead of voter 3.
             (5, &[(0, 3), (4, 1), (4, 2), (4, 3)], 3, &[1, 2]),
         ] {
             let better = with_cut_links(voters, cut).better_leaders(&[faulty].into());
@@ -321,9 +330,11 @@ mod tests {
 
     #[test]
     fn a_majority_with_quick_links_is_served_before_one_with_a_slow_link() {
-        // The sum of two IDs selects the link: 0-1 is cut, 0-2 is slow, and 1-2 is quick.
-        let connectivity = connectivity(3, 0, |from, to| {
-            [0, TIMED_OUT_MS, 480, 1, 0][(from + to) as usize]
+        let slow_ms = 480;
+        let connectivity = connectivity(3, LEADER, |from, to| match (from.min(to), from.max(to)) {
+            (0, 1) => TIMED_OUT_MS,
+            (0, 2) => slow_ms,
+            _ => QUICK_MS,
         });
         assert_eq!(connectivity.better_leaders(&[1].into()), [1, 2]);
     }
@@ -341,6 +352,7 @@ mod tests {
     #[test]
     fn a_stalled_leader_is_replaced_unless_the_others_are_stalled_too() {
         let mut connectivity = with_cut_links(3, &[]);
+        // The leader stalls first. Then voter 1 stalls too, which leaves no healthy majority.
         for (stalled, expected) in [(0, &[1, 2][..]), (1, &[])] {
             connectivity
                 .reports
@@ -348,13 +360,14 @@ mod tests {
                 .unwrap()
                 .health
                 .is_stalled = true;
-            assert_eq!(connectivity.better_leaders(&[0].into()), expected);
+            assert_eq!(connectivity.better_leaders(&[LEADER].into()), expected);
         }
     }
 
     #[test]
     fn a_voter_without_space_does_not_lead_but_counts_towards_the_quorum() {
         let mut connectivity = with_cut_links(3, &[(0, 2), (1, 2)]);
+        // Voter 2 is unreachable. The leader declines first, and then voter 1 does too.
         for (declining, expected) in [(0, &[1][..]), (1, &[])] {
             connectivity
                 .reports
@@ -362,7 +375,7 @@ mod tests {
                 .unwrap()
                 .health
                 .declines_leadership = true;
-            assert_eq!(connectivity.better_leaders(&[0].into()), expected);
+            assert_eq!(connectivity.better_leaders(&[LEADER].into()), expected);
         }
     }
 
@@ -373,11 +386,12 @@ mod tests {
             (400, 1, false),
             (TIMED_OUT_MS, 400, false),
         ] {
-            let connectivity = connectivity(3, 0, |_, to| {
+            // Voter 1 probes the leader and voter 2.
+            let connectivity = connectivity(3, LEADER, |_, to| {
                 [to_leader_ms, TIMED_OUT_MS, to_other_ms][to as usize]
             });
             assert_eq!(
-                connectivity.reports[&1].reaches_majority_without_leader(0, 3, LIMIT),
+                connectivity.reports[&1].reaches_majority_without_leader(LEADER, 3, PROBE_TIMEOUT),
                 expected
             );
         }
@@ -385,11 +399,14 @@ mod tests {
 
     #[test]
     fn missing_report_delay_is_the_longest_round_trip() {
-        let mut connectivity = connectivity(4, 0, |_, to| [0, 2, 400, TIMED_OUT_MS][to as usize]);
+        let probe_ms_by_target = [0, 2, 400, TIMED_OUT_MS];
+        let mut connectivity = connectivity(4, LEADER, |_, to| probe_ms_by_target[to as usize]);
+        // The report of a voter that the leader has not reached is not awaited.
         connectivity.reports.remove(&3);
         assert_eq!(connectivity.missing_report_delay(), None);
 
-        connectivity.reports.retain(|id, _| *id == 0);
+        // The slowest successful probe took 400 ms, which is two round trips.
+        connectivity.reports.retain(|id, _| *id == LEADER);
         assert_eq!(
             connectivity.missing_report_delay(),
             Some(Duration::from_millis(200))
@@ -398,9 +415,12 @@ mod tests {
 
     #[test]
     fn distant_voter_is_not_linked_to_a_majority() {
-        let connectivity =
-            connectivity(3, 0, |from, to| if from == 2 || to == 2 { 400 } else { 1 });
-        let near = [0, 1, 2].map(|id| connectivity.is_linked_to_majority(id, LIMIT));
+        let connectivity = connectivity(
+            3,
+            LEADER,
+            |from, to| if from == 2 || to == 2 { 400 } else { 1 },
+        );
+        let near = [0, 1, 2].map(|id| connectivity.is_linked_to_majority(id, PROBE_TIMEOUT));
         assert_eq!(near, [true, true, false]);
     }
 
@@ -413,11 +433,12 @@ mod tests {
     proptest! {
         #[test]
         fn a_fault_that_all_links_share_changes_nothing(ms in 0..1000_u64, voters in 2..8_u64) {
-            let better = connectivity(voters, 0, |_, _| ms).better_leaders(&(1..voters).collect());
+            let better = connectivity(voters, LEADER, |_, _| ms).better_leaders(&(1..voters).collect());
             prop_assert!(better.is_empty());
         }
 
-        /// While the links stay the same, the leadership never returns to a voter.
+        /// While the links stay the same, the leadership never returns to a voter. `ms` is the
+        /// 5 × 5 matrix of probe durations.
         #[test]
         fn transfers_never_cycle(ms in prop::collection::vec(prop::sample::select(vec![1, 1, 1, 300, TIMED_OUT_MS]), 25)) {
             let mut leaders = vec![0];

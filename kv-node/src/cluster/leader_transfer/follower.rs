@@ -2,8 +2,7 @@
 //! probes its own links to decide whether to help elect another leader, and whether to reject
 //! clients.
 //!
-//! The `limits` are numbers of ticks, the interval at which health is measured. In this node's
-//! health, `misses_leader` means that a call to the leader is overdue.
+//! The `limits` are numbers of ticks, the interval at which health is measured.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
@@ -24,60 +23,60 @@ impl LeaderTransfer {
     /// majority agrees.
     pub(super) async fn monitor_leader(&self, leader_contact: &LeaderContact) {
         test_only_bug!("useless-leader-stays" => return);
-        let deadlines = self.0.network.timeouts();
-        let mut request = ProbeRequest::new(CheckKind::Small, deadlines.tick());
+        let timeouts = self.0.network.timeouts();
+        let mut request = ProbeRequest::new(CheckKind::Small, timeouts.tick());
         let mut false_alarm_until = Instant::now();
         let mut health = self.0.health.subscribe();
         let mut is_distrusted = false;
 
+        // Probe whenever a call to the leader is overdue, and continuously while the leader is
+        // distrusted, that is, treated as lost.
         while is_distrusted
             || health
-                .wait_for(|current| current.misses_leader)
+                .wait_for(|current| current.is_leader_call_overdue())
                 .await
                 .is_ok()
         {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
+            let leader_node_id = leader.voted_for;
             let voters: BTreeSet<u64> = self.0.raft.voter_ids().collect();
             // Each other follower counts as unreachable until its probe has succeeded. This node
             // campaigns later while there are any.
             *self.0.unreachable_followers.lock() =
-                &voters - &[self.local_id(), leader.voted_for].into();
+                &voters - &[self.local_id(), leader_node_id].into();
 
             // The probes end early if the `suspect`, here the leader, is completely silent. But a
             // process that is paused on a busy machine is silent too. Such pauses also cause false
             // alarms, in which all probes succeed. So for a while after a false alarm there is no
             // suspect, and the leader gets the full time to respond.
-            request.suspect = (Instant::now() >= false_alarm_until).then_some(leader.voted_for);
+            request.suspect = (Instant::now() >= false_alarm_until).then_some(leader_node_id);
             let report = self.clone().probe_voters(request.clone()).await;
             let reaches_all_voters = report.probes.len() + 1 == voters.len();
             if reaches_all_voters {
-                false_alarm_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
+                false_alarm_until = Instant::now() + timeouts.tick() * limits::FALSE_ALARM;
             }
 
             // Trust the leader again as soon as it answers. Otherwise, short faults of two
             // followers could add up to an election.
-            if is_distrusted && report.reaches(leader.voted_for, request.limit) {
+            if is_distrusted && report.reaches(leader_node_id, request.limit) {
                 leader_contact.clear_distrust(leader);
             }
 
-            let is_unreachable = report.reaches_majority_without_leader(
-                leader.voted_for,
-                voters.len(),
-                request.limit,
-            );
+            let is_unreachable =
+                report.reaches_majority_without_leader(leader_node_id, voters.len(), request.limit);
             is_distrusted = is_unreachable && self.pending_call_becomes_overdue().await;
             if is_distrusted {
                 tracing::debug!("this member does not reach its leader");
-                // The leader counts as lost until after the next probe, which takes up to twice the
-                // limit.
-                let duration = 3 * request.limit;
-                // A leader that has been silent for this long may only be paused, so the distrust
-                // takes effect with its next message.
+                // The leader counts as lost until after the next probe, which takes up to twice
+                // `request.limit`.
+                let distrust_duration = 3 * request.limit;
+                // If the leader has been silent for this long, it may only be paused. The distrust
+                // then takes effect only once it sends another message.
                 let silence_threshold = request.limit / 2;
-                leader_contact.distrust(leader, duration, silence_threshold);
+                leader_contact.distrust(leader, distrust_duration, silence_threshold);
             } else if !is_unreachable {
                 // The probes give no reason for an election, so do not repeat them at once.
-                sleep(deadlines.effective_election_timeout()).await;
+                sleep(timeouts.effective_election_timeout()).await;
             }
 
             self.0.unreachable_followers.lock().clear();
@@ -91,7 +90,7 @@ impl LeaderTransfer {
         let mut health = self.0.health.subscribe();
         let result = timeout(
             overdue_after,
-            health.wait_for(|current| current.misses_leader),
+            health.wait_for(|current| current.is_leader_call_overdue()),
         )
         .await;
         result.is_ok_and(|health| health.is_ok())
@@ -100,18 +99,18 @@ impl LeaderTransfer {
     /// Keeps `ServingState::loses_large_requests` up to date. If a link drops large packets, the
     /// leader answers reads and pings while writes time out.
     pub(super) async fn monitor_forwarding(&self, leadership: &Leadership) {
-        let loses_requests = &leadership.serving().loses_large_requests;
+        let loses_large_requests = &leadership.serving().loses_large_requests;
         let mut health = self.0.health.subscribe();
 
         while health
-            .wait_for(|current| current.misses_leader)
+            .wait_for(|current| current.is_leader_call_overdue())
             .await
             .is_ok()
         {
             if let Leader::Remote(leader, _) = leadership.current() {
                 let probing = async {
                     while !self.can_forward(leader).await {
-                        if !loses_requests.swap(true, Ordering::Relaxed) {
+                        if !loses_large_requests.swap(true, Ordering::Relaxed) {
                             tracing::warn!(
                                 "the requests of this node do not reach the leader: rejecting client requests"
                             );
@@ -129,7 +128,7 @@ impl LeaderTransfer {
                     () = probing => {}
                     () = leader_changed => {}
                 }
-                loses_requests.store(false, Ordering::Relaxed);
+                loses_large_requests.store(false, Ordering::Relaxed);
             }
 
             sleep(leadership.tick_interval() * limits::OVERDUE_TICKS).await;

@@ -7,14 +7,27 @@ use tokio::time::Instant;
 
 use crate::consensus::health::limits;
 
+/// A transfer because of a fault.
+#[derive(Clone, Copy)]
+struct ForcedTransfer {
+    made_at: Instant,
+    /// For how long afterwards this node is passed over as a leader, if possible.
+    cooldown: Duration,
+}
+
+/// A transfer to a voter with a higher priority.
+#[derive(Clone, Copy)]
+struct PriorityTransfer {
+    made_at: Instant,
+    /// The number of such transfers in quick succession, including this one.
+    consecutive_count: u32,
+}
+
 pub(super) struct TransferHistory {
     /// The interval at which health is measured, and the unit of `limits`.
     tick: Duration,
-    /// When the last transfer because of a fault was made, and the cooldown after it.
-    last_forced_transfer: Option<(Instant, Duration)>,
-    /// When the last transfer to a voter with a higher priority was made, and how many there were
-    /// in a row.
-    last_priority_transfer: Option<(Instant, u32)>,
+    last_forced_transfer: Option<ForcedTransfer>,
+    last_priority_transfer: Option<PriorityTransfer>,
     /// When a call to the leader was last overdue.
     leader_call_overdue_at: Option<Instant>,
 }
@@ -29,28 +42,31 @@ impl TransferHistory {
         }
     }
 
-    /// Records a transfer because of a fault. The cooldown doubles if the previous one has ended
-    /// recently.
+    /// Records a transfer because of a fault. The cooldown doubles if the previous one ended less
+    /// than the maximum cooldown ago.
     pub(super) fn record_forced_transfer(&mut self, now: Instant) {
         let cooldown_max = self.tick * limits::COOLDOWN_MAX;
         let cooldown = match self.last_forced_transfer {
-            Some((recorded_at, previous)) if now < recorded_at + previous + cooldown_max => {
-                cooldown_max.min(2 * previous)
+            Some(previous) if now < previous.made_at + previous.cooldown + cooldown_max => {
+                cooldown_max.min(2 * previous.cooldown)
             }
             _ => self.tick * limits::COOLDOWN,
         };
-        self.last_forced_transfer = Some((now, cooldown));
+        self.last_forced_transfer = Some(ForcedTransfer {
+            made_at: now,
+            cooldown,
+        });
     }
 
     pub(super) fn is_in_cooldown(&self, now: Instant) -> bool {
         self.last_forced_transfer
-            .is_some_and(|(recorded_at, cooldown)| now < recorded_at + cooldown)
+            .is_some_and(|transfer| now < transfer.made_at + transfer.cooldown)
     }
 
     /// Whether a transfer because of a fault was made within this time.
     pub(super) fn has_recent_forced_transfer(&self, now: Instant, window: Duration) -> bool {
         self.last_forced_transfer
-            .is_some_and(|(recorded_at, _)| now < recorded_at + window)
+            .is_some_and(|transfer| now < transfer.made_at + window)
     }
 
     pub(super) fn record_overdue_leader_call(&mut self, now: Instant) {
@@ -63,15 +79,17 @@ impl TransferHistory {
     }
 
     pub(super) fn record_priority_transfer(&mut self, now: Instant) {
-        self.last_priority_transfer =
-            Some((now, self.recent_priority_transfers(now).saturating_add(1)));
+        self.last_priority_transfer = Some(PriorityTransfer {
+            made_at: now,
+            consecutive_count: self.recent_priority_transfers(now).saturating_add(1),
+        });
     }
 
     /// The number of recent transfers to a voter with a higher priority.
     pub(super) fn recent_priority_transfers(&self, now: Instant) -> u32 {
         let cooldown_max = self.tick * limits::COOLDOWN_MAX;
         match self.last_priority_transfer {
-            Some((recorded_at, count)) if now < recorded_at + cooldown_max => count,
+            Some(last) if now < last.made_at + cooldown_max => last.consecutive_count,
             _ => 0,
         }
     }
@@ -86,7 +104,9 @@ mod tests {
         let mut history = TransferHistory::new(Duration::from_millis(100));
         let mut now = Instant::now();
 
-        let cooldowns = [0, 0, 0, 0, 0, 479, 480].map(|quiet_s| {
+        // Each input is the number of seconds from the end of a cooldown to the next transfer. The
+        // maximum cooldown is 480 s.
+        let cooldowns_s = [0, 0, 0, 0, 0, 479, 480].map(|quiet_s| {
             now += Duration::from_secs(quiet_s);
             history.record_forced_transfer(now);
             let started_at = now;
@@ -96,6 +116,6 @@ mod tests {
             (now - started_at).as_secs()
         });
 
-        assert_eq!(cooldowns, [30, 60, 120, 240, 480, 480, 30]);
+        assert_eq!(cooldowns_s, [30, 60, 120, 240, 480, 480, 30]);
     }
 }

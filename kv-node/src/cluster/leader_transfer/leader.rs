@@ -138,7 +138,7 @@ impl LeaderTransfer {
         let mut ticks = interval(tick);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-        let sample = || self.sample(voters, &health.lock(), term_started_at.elapsed());
+        let take_sample = || self.sample_cluster(voters, &health.lock(), term_started_at.elapsed());
         let priority_transfers = self
             .0
             .history
@@ -148,38 +148,41 @@ impl LeaderTransfer {
         let mut running_check = Box::pin(Fuse::terminated());
         // A result is kept for a while, because the fault that it explains may be confirmed only
         // after the check has ended.
-        let mut latest: Option<(Connectivity, CheckKind, Instant)> = None;
+        let mut latest_check: Option<(Connectivity, CheckKind, Instant)> = None;
 
         loop {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    if let Some(check) = watchdog.tick(&sample()) {
+                    if let Some(check) = watchdog.tick(&take_sample()) {
                         tracing::debug!(?check, "checking the connectivity");
-                        let result = self.check_connectivity(voters.to_vec(), self.probe_request(check, term_started_at));
-                        running_check.set(result.map(move |result| (result, check)).fuse());
+                        let request = self.probe_request(check, term_started_at);
+                        let checking = self.check_connectivity(voters.to_vec(), request);
+                        running_check.set(checking.map(move |connectivity| (connectivity, check)).fuse());
                     }
                     *self.0.ready_voters.lock() = watchdog.ready_voters();
                     self.0.expects_transfer.store(watchdog.expects_transfer(), Ordering::Relaxed);
-                    latest.take_if(|(_, _, ended_at)| ended_at.elapsed() > tick * limits::FAULT_CONFIRMATION_TICKS);
+                    latest_check.take_if(|(_, _, ended_at)| ended_at.elapsed() > tick * limits::FAULT_CONFIRMATION_TICKS);
                 }
-                (result, check) = &mut running_check => {
-                    tracing::debug!(?result, faulty = ?watchdog.confirmed_faults(), "the connectivity check has ended");
-                    watchdog.finish_check(result.is_fully_connected());
-                    if result.is_contradictory() {
+                (connectivity, check) = &mut running_check => {
+                    tracing::debug!(result = ?connectivity, faulty = ?watchdog.confirmed_faults(), "the connectivity check has ended");
+                    watchdog.finish_check(connectivity.is_fully_connected());
+                    if connectivity.is_contradictory() {
                         // The probes of a link disagree, which points to paused processes and not
                         // to a fault.
                         watchdog.record_false_alarm();
                     }
-                    latest = Some((result, check, Instant::now()));
+                    latest_check = Some((connectivity, check, Instant::now()));
                 }
             }
 
-            let Some((result, check, _)) = &mut latest else {
+            let Some((connectivity, check, _)) = &mut latest_check else {
                 continue;
             };
-            let current = sample();
-            let Some(successor) = choose_successor(result, *check, &watchdog, &current) else {
+            let cluster_sample = take_sample();
+            let Some(successor) =
+                choose_successor(connectivity, *check, &watchdog, &cluster_sample)
+            else {
                 continue;
             };
 
@@ -189,13 +192,13 @@ impl LeaderTransfer {
             if watchdog.confirm_transfer() {
                 log_transfer_cause(
                     successor,
-                    current.leader_health,
+                    cluster_sample.leader_health,
                     &watchdog.confirmed_faults(),
                 );
                 return (successor, *check);
             }
             // A second check has to agree. Discard this result, so that it cannot confirm itself.
-            latest = None;
+            latest_check = None;
         }
     }
 
@@ -204,23 +207,23 @@ impl LeaderTransfer {
     /// winner may have faulty links too. So a check at the beginning of such a term takes half the
     /// time.
     fn probe_request(&self, check: CheckKind, term_started_at: Instant) -> ProbeRequest {
-        let deadlines = self.0.network.timeouts();
-        let mut request = ProbeRequest::new(check, deadlines.tick());
+        let timeouts = self.0.network.timeouts();
+        let mut request = ProbeRequest::new(check, timeouts.tick());
 
         let follows_fault = self
             .0
             .history
             .lock()
-            .was_leader_call_overdue_within(term_started_at, deadlines.call());
-        if follows_fault
-            && term_started_at.elapsed() < deadlines.effective_election_timeout() * 3 / 4
-        {
+            .was_leader_call_overdue_within(term_started_at, timeouts.call());
+        let is_early_in_term =
+            term_started_at.elapsed() < timeouts.effective_election_timeout() * 3 / 4;
+        if follows_fault && is_early_in_term {
             request.limit /= 2;
         }
         request
     }
 
-    fn sample(
+    fn sample_cluster(
         &self,
         voters: &[u64],
         health: &BTreeMap<u64, VoterHealth>,
@@ -236,6 +239,7 @@ impl LeaderTransfer {
 
         let others = voters.iter().filter(|id| **id != metrics.id);
         let samples = others.map(|id| {
+            // The time at which the last heartbeat that the voter has answered was sent.
             let last_acked = metrics
                 .heartbeat
                 .as_ref()
@@ -271,18 +275,18 @@ impl LeaderTransfer {
 /// between the best candidates go to a voter that is not in cooldown, then to one whose priority is
 /// not 0, then to the longest log.
 fn choose_successor(
-    result: &mut Connectivity,
+    connectivity: &mut Connectivity,
     check: CheckKind,
     watchdog: &Watchdog,
-    current: &ClusterSample,
+    cluster_sample: &ClusterSample,
 ) -> Option<u64> {
     test_only_bug!("useless-leader-stays" => return None);
-    // The leader's report has its health as a candidate, which a brief fault already spoils. Judge
-    // it by the more tolerant limits for a leader.
-    result.reports.get_mut(&result.leader)?.health = current.leader_health;
-    let health = |id: &u64| result.reports[id].health;
+    // Reports use the strict limits for candidates, by which even a brief fault counts as a stall.
+    // Judge the leader by the more tolerant limits for a leader instead.
+    connectivity.reports.get_mut(&connectivity.leader)?.health = cluster_sample.leader_health;
+    let health = |id: &u64| connectivity.reports[id].health;
     let match_index = |id: &u64| {
-        current
+        cluster_sample
             .voters
             .get(id)
             .map(|voter| voter.replication.matched)
@@ -290,15 +294,16 @@ fn choose_successor(
 
     if check == CheckKind::Priority {
         let preferred = watchdog.preferred_voters();
-        let equal = result.equally_good_leaders().into_iter();
-        let preferred = equal.filter(|id| preferred.contains(id));
+        let equally_good = connectivity.equally_good_leaders().into_iter();
+        let preferred = equally_good.filter(|id| preferred.contains(id));
         return preferred.max_by_key(|id| (health(id).priority, match_index(id)));
     }
 
     let faulty = watchdog.confirmed_faults();
-    let better = result.better_leaders(&faulty).into_iter();
-    // A voter in cooldown was the leader recently, so it takes more to return the leadership to it.
-    let better = better.filter(|id| match check {
+    let candidates = connectivity.better_leaders(&faulty).into_iter();
+    // A voter in cooldown was the leader recently, so returning the leadership to it needs a
+    // stronger reason.
+    let candidates = candidates.filter(|id| match check {
         _ if !health(id).in_cooldown => true,
         // Large probes may fail only because the leader's own traffic fills a link. The previous
         // leader would have the same problem if it took over again.
@@ -307,24 +312,20 @@ fn choose_successor(
         // would do so again if the previous leader took over. So return the leadership only if that
         // benefits members with quick links.
         CheckKind::Small | CheckKind::Slow | CheckKind::Priority => {
-            result.serves_more_healthy_voters(*id)
+            connectivity.serves_more_healthy_voters(*id)
         }
     });
 
     // Followers replace a distant leader if they are near each other, so a slow check must not
-    // choose a distant voter unless the current leader is distant too. Near means within the
-    // ordinary probe timeout, to which the limit of the slow check is scaled down here.
-    let is_near_majority = |id: u64| {
-        result.is_linked_to_majority(
-            id,
-            result.limit * limits::PROBE_TIMEOUT_TICKS / limits::SLOW_PROBE_TIMEOUT_TICKS,
-        )
-    };
-    let better = better.filter(|id| {
-        check != CheckKind::Slow || is_near_majority(*id) || !is_near_majority(result.leader)
+    // choose a distant voter unless the current leader is distant too.
+    let ordinary_probe_timeout =
+        connectivity.probe_timeout * limits::PROBE_TIMEOUT_TICKS / limits::SLOW_PROBE_TIMEOUT_TICKS;
+    let is_near_majority = |id: u64| connectivity.is_linked_to_majority(id, ordinary_probe_timeout);
+    let candidates = candidates.filter(|id| {
+        check != CheckKind::Slow || is_near_majority(*id) || !is_near_majority(connectivity.leader)
     });
 
-    better.max_by_key(|id| {
+    candidates.max_by_key(|id| {
         (
             !health(id).in_cooldown,
             health(id).priority > 0,

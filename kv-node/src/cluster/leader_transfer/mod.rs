@@ -92,6 +92,9 @@ pub(crate) const DEFAULT_PRIORITY: u8 = 1;
 
 const SET_PRIORITY_CALL: &str = "set-priority";
 
+/// Maximum number of broken links that add to the delay before this node campaigns.
+const DELAYING_LINKS_MAX: usize = 2;
+
 /// This node's part in the choice of a leader. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LeaderTransfer(Arc<Inner>);
@@ -104,10 +107,10 @@ struct Inner {
     health: watch::Sender<VoterHealth>,
     /// The priorities of the voters that could take over at once, while this node leads.
     ready_voters: Mutex<BTreeMap<u64, u8>>,
-    /// While a call to the leader is overdue: the other followers that its probes have not reached
-    /// within their limit.
+    /// The other followers that this node's probes have not reached in time. Only filled while this
+    /// node is a follower whose call to the leader is overdue.
     unreachable_followers: Mutex<BTreeSet<u64>>,
-    /// See `Watchdog::expects_transfer`.
+    /// Whether this node leads, and has just noticed a fault that may cause a transfer.
     expects_transfer: AtomicBool,
     is_stopping: AtomicBool,
     faults: Mutex<LocalFaults>,
@@ -222,9 +225,10 @@ impl LeaderTransfer {
         }
 
         let election_timeout = Duration::from_millis(self.0.raft.config().election_timeout_min);
-        // A leader with broken links would have to be replaced again. So for each of up to two
-        // unreachable followers, this node waits until the other candidates have had their turns.
-        let broken_links = self.0.unreachable_followers.lock().len().min(2) as u32;
+        // A leader with broken links would have to be replaced again. So for each
+        // unreachable follower, this node waits until the other candidates have had their turns.
+        let unreachable_count = self.0.unreachable_followers.lock().len();
+        let broken_links = unreachable_count.min(DELAYING_LINKS_MAX) as u32;
         let link_delay = elections::campaign_spread(election_timeout) * broken_links;
         self.health()
             .campaign_delay(election_timeout)
@@ -244,10 +248,12 @@ impl LeaderTransfer {
             .health
             .send_modify(|health| health.declines_leadership = true);
 
-        let ready = self.0.ready_voters.lock().clone();
+        let priority_by_ready_voter = self.0.ready_voters.lock().clone();
         // Rank the voters by priority. One that could not take over at once gets the lowest rank.
-        transfer::transfer_to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0))
-            .await;
+        transfer::transfer_to_best_voter(&self.0.raft, |id| {
+            priority_by_ready_voter.get(&id).copied().unwrap_or(0)
+        })
+        .await;
     }
 
     /// Runs the tasks of both roles, until the future is dropped.
@@ -317,21 +323,21 @@ impl LeaderTransfer {
     }
 
     /// Registers a control call that rejects requests for other members.
-    fn register_handler<Q, A, F>(
+    fn register_handler<Req, Resp, Fut>(
         &self,
         calls: CallRegistry,
         name: &'static str,
-        handle: impl Fn(LeaderTransfer, Q) -> F + Send + Sync + 'static,
+        handle: impl Fn(LeaderTransfer, Req) -> Fut + Send + Sync + 'static,
     ) -> CallRegistry
     where
-        Q: DeserializeOwned,
-        A: Serialize,
-        F: Future<Output = A> + Send + 'static,
+        Req: DeserializeOwned,
+        Resp: Serialize,
+        Fut: Future<Output = Resp> + Send + 'static,
     {
         calls.with_handler(
             name,
             self,
-            move |this: LeaderTransfer, call: AddressedRequest<Q>| {
+            move |this: LeaderTransfer, call: AddressedRequest<Req>| {
                 let is_recipient =
                     call.cluster_id == this.0.cluster_id && call.member_id == this.local_id();
                 let response = is_recipient.then(|| handle(this, call.request));
@@ -340,13 +346,14 @@ impl LeaderTransfer {
         )
     }
 
-    async fn call<A: DeserializeOwned>(
+    /// Sends a control call that only the member with this ID accepts.
+    async fn call<Resp: DeserializeOwned>(
         &self,
         transport: Transport,
         member_id: u64,
         name: &str,
         request: impl Serialize,
-    ) -> Result<A, Status> {
+    ) -> Result<Resp, Status> {
         let addressed = AddressedRequest {
             cluster_id: self.0.cluster_id,
             member_id,

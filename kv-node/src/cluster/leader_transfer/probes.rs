@@ -38,9 +38,9 @@ pub(super) struct ProbeRequest {
     bytes: usize,
     /// The time in which a probe should succeed. Probes continue for up to twice as long.
     pub limit: Duration,
-    /// The probes end after `limit` if this voter answers no packet at all, and a majority has
-    /// answered quickly. A short pause of either process looks the same, so a leader never asks for
-    /// that.
+    /// A voter that may be down. If it answers no packet at all while a majority answers quickly,
+    /// the probes end early, after `limit`. Only a follower sets this, for its leader: a briefly
+    /// paused process is silent too, which must not cause a transfer.
     #[serde(skip)]
     pub suspect: Option<u64>,
 }
@@ -72,32 +72,39 @@ impl LeaderTransfer {
         let timeouts = self.0.network.timeouts();
         let started_at = Instant::now();
         // The extra time for a report to arrive after the probes have ended.
-        let slack = timeouts.effective_election_timeout() / 8;
+        let report_grace_period = timeouts.effective_election_timeout() / 8;
         let mut pending_reports: FuturesUnordered<_> = voters
             .iter()
             .map(|id| self.request_report(*id, &request))
             .collect();
-        let mut result = Connectivity {
+        let mut connectivity = Connectivity {
             leader: self.local_id(),
             voters: voters.clone(),
-            limit: request.limit,
+            probe_timeout: request.limit,
             reports: BTreeMap::new(),
         };
 
         loop {
-            let deadline = match (result.is_conclusive(), result.missing_report_delay()) {
-                // Only voters that the leader's probes have not reached have yet to report. They
-                // get the time of a quick probe.
-                (true, None) => Instant::now().max(started_at + request.limit) + slack,
+            let deadline = match (
+                connectivity.is_conclusive(),
+                connectivity.missing_report_delay(),
+            ) {
+                // The only missing reports are from voters that the leader's probes have not
+                // reached. Wait for those only until a probe within the limit could have ended.
+                (true, None) => {
+                    Instant::now().max(started_at + request.limit) + report_grace_period
+                }
                 // Wait for the slowest possible probes, and for the round trip of the report.
-                (true, Some(delay)) => started_at + 2 * request.limit + slack + delay,
-                // If most reports are late, the links of this node are slow, and that is when the
-                // reports are needed.
-                (false, _) => started_at + 2 * request.limit + slack + timeouts.call(),
+                (true, Some(delay)) => started_at + 2 * request.limit + report_grace_period + delay,
+                // Too few reports have arrived. The links of this node may be slow, and then the
+                // reports matter most, so wait for the timeout of a call as well.
+                (false, _) => {
+                    started_at + 2 * request.limit + report_grace_period + timeouts.call()
+                }
             };
             match timeout_at(deadline, pending_reports.next()).await {
-                Ok(Some(report)) => result.reports.extend(report),
-                Ok(None) | Err(_) => return result,
+                Ok(Some(report)) => connectivity.reports.extend(report),
+                Ok(None) | Err(_) => return connectivity,
             }
         }
     }
@@ -125,7 +132,7 @@ impl LeaderTransfer {
             .voter_ids()
             .filter(|id| *id != self.local_id())
             .collect();
-        let mut pending: FuturesUnordered<_> = others
+        let mut pending_probes: FuturesUnordered<_> = others
             .iter()
             .map(|id| self.probe_voter(*id, bytes, limit))
             .collect();
@@ -133,16 +140,17 @@ impl LeaderTransfer {
         let mut probes = BTreeMap::new();
         // A response is quick if it arrives in the first quarter of the limit. The suspect gets the
         // other three quarters.
-        let _ = timeout(limit / 4, collect_probes(&mut pending, &mut probes)).await;
+        let _ = timeout(limit / 4, collect_probes(&mut pending_probes, &mut probes)).await;
 
         // Once a majority has responded quickly, stop waiting for a suspect that answers nothing.
-        let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
+        let voter_count = others.len() + 1;
+        let has_quick_majority = 1 + probes.len() > voter_count / 2;
         let suspect = request
             .suspect
             .filter(|id| has_quick_majority && !probes.contains_key(id));
         tokio::select! {
             biased;
-            () = collect_probes(&mut pending, &mut probes) => {}
+            () = collect_probes(&mut pending_probes, &mut probes) => {}
             true = self.is_silent(suspect, limit * 3 / 4) => {}
         }
 
@@ -156,13 +164,15 @@ impl LeaderTransfer {
     /// False for `None`.
     async fn is_silent(&self, voter: Option<u64>, window: Duration) -> bool {
         let Some(id) = voter else { return false };
-        let bytes = 0;
+        let empty_payload_bytes = 0;
         // A probe lasts for up to twice its limit.
-        self.probe_voter(id, bytes, window / 2).await.is_none()
+        self.probe_voter(id, empty_payload_bytes, window / 2)
+            .await
+            .is_none()
     }
 
-    /// How long it takes until a probe of a voter succeeds on a new connection, within twice the
-    /// limit.
+    /// Probes a voter on a new connection. Returns its ID and the time until a probe succeeded, or
+    /// `None` after twice `limit`. A success within `limit` marks the voter as reachable.
     async fn probe_voter(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
         let connect = || {
             self.0
@@ -199,13 +209,13 @@ impl LeaderTransfer {
         // A failure to connect counts as a failed attempt.
         let attempt = || async { self.probe_target(id).probe(connect()?, bytes).await };
         let started_at = Instant::now();
-        let reached = async {
+        let retrying = async {
             while attempt().await.is_err() {
                 sleep(limit / 4).await;
             }
         };
 
-        timeout(2 * limit, reached).await.ok()?;
+        timeout(2 * limit, retrying).await.ok()?;
         Some(started_at.elapsed())
     }
 
@@ -218,10 +228,10 @@ impl LeaderTransfer {
 }
 
 async fn collect_probes(
-    pending: &mut (impl Stream<Item = Option<(u64, Duration)>> + Unpin),
+    pending_probes: &mut (impl Stream<Item = Option<(u64, Duration)>> + Unpin),
     probes: &mut BTreeMap<u64, Duration>,
 ) {
-    while let Some(probe) = pending.next().await {
+    while let Some(probe) = pending_probes.next().await {
         probes.extend(probe);
     }
 }

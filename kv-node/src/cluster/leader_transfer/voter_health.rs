@@ -21,10 +21,11 @@ const LONG_POLL_ELECTION_TIMEOUTS: u32 = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VoterHealth {
+    /// `--leader-priority`. A voter with 0 leads only if no other voter can.
     pub priority: u8,
     /// The voter's log or store has work, and makes no progress.
     pub is_stalled: bool,
-    /// A call to the leader is overdue.
+    /// A call from this voter to the leader is overdue.
     pub misses_leader: bool,
     /// The voter has recently transferred the leadership because of a fault.
     #[serde(rename = "is_resting")]
@@ -36,6 +37,7 @@ pub(super) struct VoterHealth {
 }
 
 impl VoterHealth {
+    /// The health of a voter without any fault.
     pub(super) fn with_priority(priority: u8) -> VoterHealth {
         VoterHealth {
             priority,
@@ -46,9 +48,13 @@ impl VoterHealth {
         }
     }
 
+    pub(super) fn is_leader_call_overdue(self) -> bool {
+        self.misses_leader
+    }
+
     /// Whether the voter has no fault that keeps it from leading.
     pub(super) fn is_eligible_to_lead(self) -> bool {
-        self == VoterHealth::with_priority(self.priority)
+        !self.is_stalled && !self.misses_leader && !self.in_cooldown && !self.declines_leadership
     }
 
     /// How long the voter lets the others campaign first.
@@ -77,30 +83,37 @@ impl LeaderTransfer {
         self.health()
     }
 
-    /// Keeps a voter's entry in `voters` up to date. A voter that does not answer has none.
-    pub(super) async fn poll_health(&self, id: u64, voters: &Mutex<BTreeMap<u64, VoterHealth>>) {
-        let base_timeout = self.0.network.timeouts().effective_election_timeout();
+    /// Keeps a voter's entry in `health_by_voter` up to date. A voter that does not answer has
+    /// none.
+    pub(super) async fn poll_health(
+        &self,
+        id: u64,
+        health_by_voter: &Mutex<BTreeMap<u64, VoterHealth>>,
+    ) {
+        let election_timeout = self.0.network.timeouts().effective_election_timeout();
+        let retry_interval = election_timeout / 4;
+        let upgrade_check_interval = 5 * election_timeout;
         loop {
-            let last_reported = voters.lock().get(&id).copied();
+            let last_reported = health_by_voter.lock().get(&id).copied();
             let response = async {
                 self.call(self.connection(id)?, id, HEALTH_CALL, last_reported)
                     .await
             };
             match response.await {
                 Ok(health) => {
-                    voters.lock().insert(id, health);
+                    health_by_voter.lock().insert(id, health);
                 }
                 // The voter runs release 0.1.2 or earlier, so assume the defaults. Ask again only
                 // occasionally, because the answer changes only with an upgrade.
                 Err(status) if status.code() == Code::Unimplemented => {
-                    voters
+                    health_by_voter
                         .lock()
                         .insert(id, VoterHealth::with_priority(DEFAULT_PRIORITY));
-                    sleep(5 * base_timeout).await;
+                    sleep(upgrade_check_interval).await;
                 }
                 Err(_) => {
-                    voters.lock().remove(&id);
-                    sleep(base_timeout / 4).await;
+                    health_by_voter.lock().remove(&id);
+                    sleep(retry_interval).await;
                 }
             }
         }

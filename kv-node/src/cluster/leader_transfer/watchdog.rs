@@ -5,10 +5,7 @@
 //! While the fault lasts, the series is repeated with exponential backoff.
 //!
 //! The constants in `limits` are numbers of ticks: work is overdue after `OVERDUE_TICKS`, and
-//! justifies a transfer once it has been overdue for `FAULT_CONFIRMATION_TICKS`. In a
-//! `VoterHealth`, `misses_leader` means that a call to the leader is overdue, and
-//! `declines_leadership` that the voter does not want to lead, because it is stopping or its disk
-//! is nearly full.
+//! justifies a transfer once it has been overdue for `FAULT_CONFIRMATION_TICKS`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,19 +66,20 @@ struct VoterState {
 }
 
 impl VoterState {
-    fn tick(&mut self, voter: &VoterSample, now: Duration, tick: Duration) {
-        let overdue_after = tick * limits::OVERDUE_TICKS;
-        self.progress.record(now, tick, voter.replication);
+    fn update(&mut self, voter: &VoterSample, elapsed: Duration, tick_interval: Duration) {
+        let overdue_after = tick_interval * limits::OVERDUE_TICKS;
+        self.progress
+            .record(elapsed, tick_interval, voter.replication);
 
-        let reports = |condition: fn(VoterHealth) -> bool| voter.health.is_some_and(condition);
+        let has_reported = |condition: fn(VoterHealth) -> bool| voter.health.is_some_and(condition);
         let is_overdue = self.progress.stuck_for() >= overdue_after
             || voter.is_heartbeat_overdue
-            || reports(|health| health.misses_leader);
+            || has_reported(VoterHealth::is_leader_call_overdue);
         // Ignore a follower whose own disk is stalled: a transfer would not help it.
-        let is_faulty = is_overdue && !reports(|health| health.is_stalled);
+        let is_faulty = is_overdue && !has_reported(|health| health.is_stalled);
         let is_ready = !is_faulty
-            && self.progress.lag(now) < overdue_after
-            && reports(VoterHealth::is_eligible_to_lead);
+            && self.progress.lag(elapsed) < overdue_after
+            && has_reported(VoterHealth::is_eligible_to_lead);
 
         self.faulty_ticks = next_streak(self.faulty_ticks, is_faulty);
         self.ready_ticks = next_streak(self.ready_ticks, is_ready);
@@ -94,22 +92,22 @@ impl VoterState {
 #[derive(Debug)]
 pub(super) struct Watchdog {
     leader: u64,
-    tick: Duration,
-    /// The time of all ticks so far.
-    now: Duration,
+    tick_interval: Duration,
+    /// The time since the watchdog was created, counted in whole ticks.
+    elapsed: Duration,
     /// For how many ticks a voter has to be ready before its priority counts.
-    stable_ticks: u32,
-    /// The leader's own priority.
-    priority: u8,
+    required_ready_ticks: u32,
+    leader_priority: u8,
     /// Whether the leader has a fault of its own that another leader could avoid.
-    has_local_fault: bool,
+    is_leader_faulty: bool,
     voters: BTreeMap<u64, VoterState>,
     running_check: Option<CheckKind>,
     /// The next check of a series.
     next_check: Option<CheckKind>,
     /// The voters whose current fault a check has covered.
     checked_faults: BTreeSet<u64>,
-    /// The voters whose fault has lasted long enough at some tick since the check began.
+    /// The voters whose fault has reached `FAULT_CONFIRMATION_TICKS` at some tick since the latest
+    /// check began.
     lasting_faults: BTreeSet<u64>,
     /// Ticks until the next check of a known fault.
     backoff_ticks: u32,
@@ -123,22 +121,24 @@ pub(super) struct Watchdog {
     expiry_cooldown_ticks: u32,
     /// Ticks until the last false alarm is forgotten.
     false_alarm_ticks: u32,
-    /// Remaining ticks in which a check that finds a better leader counts as the second one. The
-    /// two may find different voters.
-    second_check_ticks: u32,
+    /// Starts when a check finds a better leader. Another check that finds one before it runs out
+    /// confirms the transfer, even if it prefers a different voter.
+    confirmation_window_ticks: u32,
 }
 
 impl Watchdog {
-    /// `transfers` is how often this leader has recently transferred the leadership because of a
-    /// priority. Each time, the leadership has come back, so the preferred voter may be flapping.
-    pub(super) fn new(leader: u64, tick: Duration, transfers: u32) -> Watchdog {
+    /// `priority_transfers` is how often this leader has recently transferred the leadership
+    /// because of a priority. Each time, the leadership has come back, so the preferred voter may
+    /// be flapping.
+    pub(super) fn new(leader: u64, tick_interval: Duration, priority_transfers: u32) -> Watchdog {
         Watchdog {
             leader,
-            tick,
-            now: Duration::ZERO,
-            stable_ticks: limits::PRIORITY_STABLE << transfers.min(STABLE_DOUBLINGS_MAX),
-            priority: 0,
-            has_local_fault: false,
+            tick_interval,
+            elapsed: Duration::ZERO,
+            required_ready_ticks: limits::PRIORITY_STABLE
+                << priority_transfers.min(STABLE_DOUBLINGS_MAX),
+            leader_priority: 0,
+            is_leader_faulty: false,
             voters: BTreeMap::new(),
             running_check: None,
             next_check: None,
@@ -150,26 +150,28 @@ impl Watchdog {
             large_probe_cooldown_ticks: 0,
             expiry_cooldown_ticks: 0,
             false_alarm_ticks: 0,
-            second_check_ticks: 0,
+            confirmation_window_ticks: 0,
         }
     }
 
     /// Returns a check that is to begin now, in place of any that is running.
     pub(super) fn tick(&mut self, sample: &ClusterSample) -> Option<CheckKind> {
-        self.now += self.tick;
-        self.priority = sample.leader_health.priority;
+        self.elapsed += self.tick_interval;
+        self.leader_priority = sample.leader_health.priority;
+        // A leader declines the leadership if its disk is nearly full. That counts as a fault only
+        // if another voter is willing to lead.
         let has_willing_voter = sample.voters.values().any(|voter| {
             voter
                 .health
                 .is_some_and(|health| !health.declines_leadership)
         });
-        self.has_local_fault = sample.leader_health.is_stalled
+        self.is_leader_faulty = sample.leader_health.is_stalled
             || (sample.leader_health.declines_leadership && has_willing_voter);
         for (id, voter) in &sample.voters {
             self.voters
                 .entry(*id)
                 .or_default()
-                .tick(voter, self.now, self.tick);
+                .update(voter, self.elapsed, self.tick_interval);
         }
 
         for countdown in [
@@ -178,21 +180,23 @@ impl Watchdog {
             &mut self.large_probe_cooldown_ticks,
             &mut self.expiry_cooldown_ticks,
             &mut self.false_alarm_ticks,
-            &mut self.second_check_ticks,
+            &mut self.confirmation_window_ticks,
         ] {
             *countdown = countdown.saturating_sub(1);
         }
 
+        // Update the faults. A new one postpones lease expiry, unless another has recently done so.
         self.lasting_faults
-            .extend(self.faulty_voters(limits::FAULT_CONFIRMATION_TICKS));
-        let faulty = self.faulty_voters(1);
+            .extend(self.voters_faulty_for(limits::FAULT_CONFIRMATION_TICKS));
+        let faulty = self.faulty_voters();
         self.checked_faults.retain(|id| faulty.contains(id));
         let has_new_fault = faulty != self.checked_faults;
         if has_new_fault && self.expiry_cooldown_ticks == 0 {
             self.expiry_cooldown_ticks = limits::EXPIRY_DELAY_INTERVAL;
         }
 
-        let check = self.due_check(has_new_fault, !faulty.is_empty())?;
+        let has_fault = !faulty.is_empty();
+        let check = self.due_check(has_new_fault, has_fault)?;
         if has_new_fault {
             self.next_backoff_ticks = limits::ELECTION_TICKS;
         }
@@ -214,7 +218,7 @@ impl Watchdog {
             .voters
             .values()
             .any(|voter| voter.faulty_ticks > 0 && !voter.is_heartbeat_overdue);
-        let first = if has_responsive_faulty_voter {
+        let first_of_series = if has_responsive_faulty_voter {
             CheckKind::Large
         } else {
             CheckKind::Small
@@ -223,15 +227,19 @@ impl Watchdog {
         let check = match self.running_check {
             // A new fault restarts the series, unless the running check is at least as strict as
             // the first one. `Large` is the strictest.
-            Some(running) if has_new_fault && running != first && running != CheckKind::Large => {
-                first
+            Some(running)
+                if has_new_fault && running != first_of_series && running != CheckKind::Large =>
+            {
+                first_of_series
             }
             Some(_) => return None,
-            None if has_new_fault => first,
+            None if has_new_fault => first_of_series,
             None if self.priority_cooldown_ticks == 0 && !self.preferred_voters().is_empty() => {
                 CheckKind::Priority
             }
-            None if has_fault && self.backoff_ticks == 0 => self.next_check.unwrap_or(first),
+            None if has_fault && self.backoff_ticks == 0 => {
+                self.next_check.unwrap_or(first_of_series)
+            }
             None => return None,
         };
 
@@ -245,9 +253,10 @@ impl Watchdog {
     /// which case the fault may be a false alarm.
     pub(super) fn finish_check(&mut self, is_fully_connected: bool) {
         // At the beginning of a term, voters still report that they missed the previous leader.
-        let is_settled = self.now > self.tick * limits::ELECTION_TICKS;
+        let is_past_term_start = self.elapsed > self.tick_interval * limits::ELECTION_TICKS;
         // Only large probes prove the links healthy: small ones also succeed with a low bandwidth.
-        if is_fully_connected && is_settled && self.running_check == Some(CheckKind::Large) {
+        if is_fully_connected && is_past_term_start && self.running_check == Some(CheckKind::Large)
+        {
             self.record_false_alarm();
         }
 
@@ -277,17 +286,20 @@ impl Watchdog {
     ///
     /// On a busy machine, the pauses of two processes can follow each other so that their link
     /// seems broken for a whole check. Such a machine causes false alarms far more often, so after
-    /// one, a second check has to agree. The Lifeguard extension of SWIM has the same idea.
+    /// one, a second check has to agree. The Lifeguard extension of the SWIM failure detector has
+    /// the same idea.
     pub(super) fn confirm_transfer(&mut self) -> bool {
-        let is_second = std::mem::replace(&mut self.second_check_ticks, limits::FALSE_ALARM) > 0;
-        is_second || self.false_alarm_ticks == 0 || self.has_local_fault
+        let is_second_check = self.confirmation_window_ticks > 0;
+        self.confirmation_window_ticks = limits::FALSE_ALARM;
+        let has_recent_false_alarm = self.false_alarm_ticks > 0;
+        is_second_check || !has_recent_false_alarm || self.is_leader_faulty
     }
 
     /// The voters whose faults justify a transfer at the end of this check. The leader is among
     /// them only while it still has its own fault.
     pub(super) fn confirmed_faults(&self) -> BTreeSet<u64> {
         let mut faulty = self.lasting_faults.clone();
-        if self.has_local_fault {
+        if self.is_leader_faulty {
             faulty.insert(self.leader);
         } else {
             faulty.remove(&self.leader);
@@ -295,39 +307,43 @@ impl Watchdog {
         faulty
     }
 
+    /// The voters that are faulty at this tick, including the leader.
+    fn faulty_voters(&self) -> BTreeSet<u64> {
+        self.voters_faulty_for(1)
+    }
+
     /// The voters that have been faulty for at least `ticks`, and the leader if it has a fault.
-    fn faulty_voters(&self, ticks: u32) -> BTreeSet<u64> {
+    fn voters_faulty_for(&self, ticks: u32) -> BTreeSet<u64> {
         let others = self
             .voters
             .iter()
             .filter(|(_, voter)| voter.faulty_ticks >= ticks);
-        let faulty_leader = self.has_local_fault.then_some(self.leader);
+        let faulty_leader = self.is_leader_faulty.then_some(self.leader);
         others.map(|(id, _)| *id).chain(faulty_leader).collect()
     }
 
-    /// Whether there is a fault that is too new for the checks to have settled it.
+    /// Whether there is a fault so recent that the checks may still lead to a transfer.
     pub(super) fn expects_transfer(&self) -> bool {
         // The countdown starts at `EXPIRY_DELAY_INTERVAL` when a new fault appears, so this holds
         // for the first `EXPIRY_DELAY` ticks.
         let is_recent =
             self.expiry_cooldown_ticks > limits::EXPIRY_DELAY_INTERVAL - limits::EXPIRY_DELAY;
-        is_recent && !self.faulty_voters(1).is_empty()
+        is_recent && !self.faulty_voters().is_empty()
     }
 
     /// The voters that should lead because of their priority.
     pub(super) fn preferred_voters(&self) -> BTreeSet<u64> {
         // A leader with priority 0 leads only until another voter can, so it does not wait for that
         // voter to prove stable.
-        let ticks = if self.priority == 0 {
+        let ticks = if self.leader_priority == 0 {
             limits::OVERDUE_TICKS
         } else {
-            self.stable_ticks
+            self.required_ready_ticks
         };
 
-        let preferred = self
-            .voters
-            .iter()
-            .filter(|(_, voter)| voter.priority > self.priority && voter.ready_ticks >= ticks);
+        let preferred = self.voters.iter().filter(|(_, voter)| {
+            voter.priority > self.leader_priority && voter.ready_ticks >= ticks
+        });
         preferred.map(|(id, _)| *id).collect()
     }
 
@@ -346,6 +362,8 @@ mod tests {
     use super::*;
 
     const TICK: Duration = Duration::from_millis(100);
+    const LEADER: u64 = 0;
+    const NO_PRIORITY_TRANSFERS: u32 = 0;
 
     /// Leader 0 and two healthy voters at a tick, under steady writes.
     fn healthy_sample(tick: u64) -> ClusterSample {
@@ -365,10 +383,11 @@ mod tests {
     }
 
     /// Runs 200 ticks, with checks that take `CHECK_TICKS` and find nothing. `change` alters what
-    /// the leader sees at a tick. Returns the first checks, each with the tick at which it begins.
+    /// the leader sees at a tick. Returns the first six checks as "TICK KIND", where TICK is the
+    /// tick at which the check begins.
     fn simulate_checks(change: impl Fn(u64, &mut ClusterSample)) -> String {
         const CHECK_TICKS: u64 = 6;
-        let mut watchdog = Watchdog::new(0, TICK, 0);
+        let mut watchdog = Watchdog::new(LEADER, TICK, NO_PRIORITY_TRANSFERS);
         let mut started_checks = Vec::new();
         let mut end_tick = None;
 
@@ -376,7 +395,8 @@ mod tests {
             let mut sample = healthy_sample(tick);
             change(tick, &mut sample);
             if end_tick.take_if(|end| *end == tick).is_some() {
-                watchdog.finish_check(false);
+                let is_fully_connected = false;
+                watchdog.finish_check(is_fully_connected);
             }
             if let Some(check) = watchdog.tick(&sample) {
                 started_checks.push(format!("{tick} {check:?}"));
@@ -456,6 +476,7 @@ mod tests {
     fn a_new_fault_does_not_wait_for_a_slow_check() {
         let started_checks = simulate_checks(|tick, sample| {
             voter_mut(sample, 1).is_heartbeat_overdue = true;
+            // Voter 2's call to the leader is overdue during the slow check that begins at tick 6.
             health_mut(sample, 2).misses_leader = (8..12).contains(&tick);
         });
 
@@ -467,11 +488,12 @@ mod tests {
 
     #[test]
     fn intermittent_fault_is_never_confirmed_and_delays_expiry_only_briefly() {
-        let mut watchdog = Watchdog::new(0, TICK, 0);
+        let mut watchdog = Watchdog::new(LEADER, TICK, NO_PRIORITY_TRANSFERS);
         let mut delayed_ticks = 0;
 
         for tick in 0..1000 {
             let mut sample = healthy_sample(tick);
+            // The fault always ends one tick before it would be confirmed.
             voter_mut(&mut sample, 1).is_heartbeat_overdue =
                 tick % u64::from(limits::FAULT_CONFIRMATION_TICKS) > 0;
             watchdog.tick(&sample);
@@ -487,13 +509,16 @@ mod tests {
 
     #[test]
     fn after_a_false_alarm_a_second_check_has_to_agree() {
+        // Raises a false alarm at tick `alarm_at`, and runs until tick `ticks`. Returns whether a
+        // first and a second check would then lead to a transfer.
         let confirmations = |alarm_at: u64, ticks: u64| {
-            let mut watchdog = Watchdog::new(0, TICK, 0);
+            let mut watchdog = Watchdog::new(LEADER, TICK, NO_PRIORITY_TRANSFERS);
             for tick in 0..ticks {
                 let mut sample = healthy_sample(tick);
                 health_mut(&mut sample, 1).misses_leader = tick == alarm_at;
                 if watchdog.tick(&sample).is_some() {
-                    watchdog.finish_check(true);
+                    let is_fully_connected = true;
+                    watchdog.finish_check(is_fully_connected);
                 }
             }
             [watchdog.confirm_transfer(), watchdog.confirm_transfer()]
@@ -521,6 +546,7 @@ mod tests {
             })
         };
 
+        // The voter must be ready for 50 ticks in a row. A cooldown or a stall restarts the count.
         assert_eq!(checks_with_preferred_voter(|_, _| {}), "49 Priority");
         assert_eq!(
             checks_with_preferred_voter(
@@ -534,6 +560,7 @@ mod tests {
             ),
             ""
         );
+        // A leader with the same priority stays, and one with priority 0 waits for only 5 ticks.
         assert_eq!(
             checks_with_preferred_voter(|_, sample| sample.leader_health.priority = 2),
             ""
@@ -546,8 +573,8 @@ mod tests {
 
     #[test]
     fn a_preferred_voter_waits_longer_each_time_that_the_leadership_has_come_back() {
-        let waited_ticks = [0, 1, 2, 6, 40].map(|transfers| {
-            let mut watchdog = Watchdog::new(0, TICK, transfers);
+        let waited_ticks = [0, 1, 2, 6, 40].map(|priority_transfers| {
+            let mut watchdog = Watchdog::new(LEADER, TICK, priority_transfers);
             (1..10_000).find(|tick| {
                 let mut sample = healthy_sample(*tick);
                 health_mut(&mut sample, 1).priority = 2;

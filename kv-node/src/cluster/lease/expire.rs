@@ -25,7 +25,7 @@ use crate::{
 
 /// Maximum number of leases that one command expires: all their keys are deleted in one step of the
 /// state machine.
-const IDS_MAX: usize = 256;
+const EXPIRED_IDS_MAX: usize = 256;
 /// Maximum number of leases that one command renews.
 const RENEWALS_MAX: usize = 4096;
 /// Maximum number of replaced leases that one command revokes.
@@ -35,14 +35,18 @@ const REPLACED_IDS_MAX: usize = 1024;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after an attempt that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Minimum pause between two checks, in microseconds for each lease that the first has scanned. A
+/// Minimum pause between two checks, in microseconds per lease that the previous check scanned. A
 /// check scans all leases that are kept alive, and blocks the state machine meanwhile.
-const PAUSE_PER_LEASE_US: u64 = 20;
-/// Members before release 0.1.2 tell the time left by their own clocks, which fall behind when they
-/// restart. For them, the replicated clock advances at least this often while there are leases.
+const PAUSE_PER_SCANNED_LEASE_US: u64 = 20;
+/// Members before release 0.1.2 compute a lease's remaining time with their own clocks, which fall
+/// behind when they restart. For them, the replicated clock advances at least this often while
+/// there are leases.
 const CLOCK_ADVANCE_INTERVAL_MS: u64 = 10_000;
 /// Timeout for confirming leadership and proposing a command.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The `now_ms` of a command that has not been given a time. [`LeaseExpirer::propose`] fills it in.
+const TIME_NOT_SET: u64 = 0;
 
 /// Expires leases while this node leads.
 pub(crate) struct LeaseExpirer {
@@ -57,11 +61,11 @@ impl LeaseExpirer {
         tokio::select! {
             biased;
             () = Box::pin(self.run_expiry()) => {}
-            () = Box::pin(self.run_revocation()) => {}
+            () = Box::pin(self.run_replaced_lease_revocation()) => {}
         }
     }
 
-    async fn run_revocation(&self) {
+    async fn run_replaced_lease_revocation(&self) {
         loop {
             // After a full batch, more leases may be waiting, so continue without a pause.
             if self.revoke_replaced().await != Some(REPLACED_IDS_MAX) {
@@ -76,7 +80,8 @@ impl LeaseExpirer {
         let ids: Vec<i64> = self.keeper.store.with_state(|state| {
             let replaced = lease_grants(state).replaced().take(REPLACED_IDS_MAX);
             // A standby copies the revocations of its source.
-            state.source().is_none().then(|| replaced.collect())
+            let is_standby = state.source().is_some();
+            (!is_standby).then(|| replaced.collect())
         })?;
         let count = ids.len();
         if count == 0
@@ -89,13 +94,17 @@ impl LeaseExpirer {
         }
 
         let revocation = LogCommand::RevokeLeases {
-            command: Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 }).by(Caller::Node),
+            command: Command::LeaseExpire(LeaseExpire {
+                ids,
+                now_ms: TIME_NOT_SET,
+            })
+            .by(Caller::Node),
             // No keys are deleted: a lease that has received one meanwhile is kept.
             keys_until: None,
         };
         let outcome = self
             .proposer
-            .propose_as_leader(&revocation, term, Instant::now() + TIMEOUT)
+            .propose_as_leader(&revocation, term, Instant::now() + PROPOSAL_TIMEOUT)
             .await;
         outcome.ok()?.result.is_ok().then_some(count)
     }
@@ -104,7 +113,10 @@ impl LeaseExpirer {
         let mut leadership = self.keeper.leadership.clone();
         loop {
             let pause = match leadership.leading_term() {
-                Some(term) => self.step_with_quorum(term).await.unwrap_or(RETRY_INTERVAL),
+                Some(term) => self
+                    .check_leases_while_quorum_lasts(term)
+                    .await
+                    .unwrap_or(RETRY_INTERVAL),
                 None => CHECK_INTERVAL,
             };
             if !pause.is_zero() {
@@ -113,9 +125,9 @@ impl LeaseExpirer {
         }
     }
 
-    /// Abandons a step if the quorum is lost meanwhile. Otherwise it could end when the quorum is
-    /// back, and the time without one would go unnoticed.
-    async fn step_with_quorum(&self, term: u64) -> Option<Duration> {
+    /// Runs [`LeaseExpirer::check_leases`], and cancels it if the quorum is lost. Otherwise the
+    /// check could outlast the outage, and the leases would not be restarted afterwards.
+    async fn check_leases_while_quorum_lasts(&self, term: u64) -> Option<Duration> {
         let quorum_lost = async {
             while self.keeper.leadership.has_quorum() {
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -125,21 +137,22 @@ impl LeaseExpirer {
         tokio::select! {
             biased;
             () = quorum_lost => {
-                self.keeper.with_ledger(term, |ledger, _, _| ledger.has_restarted_leases = false);
+                self.require_lease_restart(term);
                 None
             }
-            pause = self.step(term) => pause,
+            pause = self.check_leases(term) => pause,
         }
     }
 
-    /// Does what is next for the leader of `term`. Returns the pause until the next step, or `None`
-    /// after a failure.
-    async fn step(&self, term: u64) -> Option<Duration> {
+    /// Restarts the leases if that is due in `term`, or else expires those whose TTL has elapsed.
+    /// Returns the pause until the next check, or `None` after a failure.
+    async fn check_leases(&self, term: u64) -> Option<Duration> {
         let keeper = &self.keeper;
-        // In a standby, leases end when they end in the source. After its promotion they begin
-        // anew.
-        if keeper.store.with_state(|state| state.source().is_some()) {
-            keeper.with_ledger(term, |ledger, _, _| ledger.has_restarted_leases = false);
+        // In a standby, leases end when they end in the source. After its promotion, they are
+        // restarted with their full TTL.
+        let is_standby = keeper.store.with_state(|state| state.source().is_some());
+        if is_standby {
+            self.require_lease_restart(term);
             return Some(CHECK_INTERVAL);
         }
 
@@ -150,7 +163,7 @@ impl LeaseExpirer {
                 return None;
             }
             Some((
-                ledger.find_expired(state, now_ms, IDS_MAX),
+                ledger.find_expired(state, now_ms, EXPIRED_IDS_MAX),
                 now_ms,
                 should_advance_clock,
             ))
@@ -158,7 +171,7 @@ impl LeaseExpirer {
         // There is no scan until this node has applied an entry of its term, and has restarted the
         // leases.
         let Some((scan, now_ms, should_advance_clock)) = scan.flatten() else {
-            self.restart_all(term).await?;
+            self.restart_all_leases(term).await?;
             return Some(Duration::ZERO);
         };
 
@@ -182,23 +195,26 @@ impl LeaseExpirer {
                 next_expiry_ms,
                 scanned,
             } => {
-                let pause_min = Duration::from_micros(scanned as u64 * PAUSE_PER_LEASE_US);
-                return Some(
-                    Duration::from_millis(next_expiry_ms - now_ms)
-                        .max(pause_min)
-                        .min(CHECK_INTERVAL),
-                );
+                let pause_min = Duration::from_micros(scanned as u64 * PAUSE_PER_SCANNED_LEASE_US);
+                let until_next_expiry = Duration::from_millis(next_expiry_ms - now_ms);
+                return Some(until_next_expiry.max(pause_min).min(CHECK_INTERVAL));
             }
         }
         Some(Duration::ZERO)
     }
 
+    /// Makes the next check restart all leases before it expires any.
+    fn require_lease_restart(&self, term: u64) {
+        self.keeper
+            .with_ledger(term, |ledger, _, _| ledger.has_restarted_leases = false);
+    }
+
     /// Restarts all leases with their full TTL. Returns `None` after a failure.
-    async fn restart_all(&self, term: u64) -> Option<()> {
+    async fn restart_all_leases(&self, term: u64) -> Option<()> {
         // Without the barrier, the list could lack a lease of an earlier term.
         self.keeper
             .read_index
-            .barrier(Instant::now() + TIMEOUT)
+            .barrier(Instant::now() + PROPOSAL_TIMEOUT)
             .await
             .ok()?;
 
@@ -207,8 +223,14 @@ impl LeaseExpirer {
             .with_ledger(term, |_, state, _| state.leases().collect())?;
         for ids in ids.chunks(RENEWALS_MAX) {
             let ids = ids.to_vec();
-            self.propose(term, Command::LeaseRenew(LeaseRenew { ids, now_ms: 0 }))
-                .await?;
+            self.propose(
+                term,
+                Command::LeaseRenew(LeaseRenew {
+                    ids,
+                    now_ms: TIME_NOT_SET,
+                }),
+            )
+            .await?;
         }
 
         self.keeper
@@ -222,13 +244,13 @@ impl LeaseExpirer {
         // chance to renew.
         self.keeper
             .read_index
-            .barrier(Instant::now() + TIMEOUT)
+            .barrier(Instant::now() + PROPOSAL_TIMEOUT)
             .await
             .ok()?;
 
         let expire = LeaseExpire {
             ids: ids.clone(),
-            now_ms: 0,
+            now_ms: TIME_NOT_SET,
         };
         self.propose(term, Command::LeaseExpire(expire)).await?;
 
@@ -243,7 +265,7 @@ impl LeaseExpirer {
         let command = self
             .proposer
             .with_origin(command, Caller::Node, client_address);
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         let result = self.proposer.propose_in_term(command, term, deadline).await;
         result
             .inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"))

@@ -1,4 +1,4 @@
-//! The leader's side of leases: renews them in memory, and tells how long they have left.
+//! The leader's side of leases: renews them in memory, and reports their remaining time.
 //!
 //! The *ledger* is the in-memory record of renewals. A `TermAck` is the asking member's statement
 //! that it has voted in no later term, which counts towards the quorum that confirms the leader.
@@ -40,9 +40,9 @@ pub(super) struct LeaseResponse {
     pub(super) values: Vec<Option<u64>>,
     /// The leader's applied index.
     pub(super) applied_index: u64,
-    /// Whether all leases were renewed, on a primary. Nothing that the asking node has yet to apply
-    /// can change that answer, so it needs no working disk to pass it on. Releases before 0.1.3 do
-    /// not say so.
+    /// Whether the asking node may respond without first applying up to `applied_index`, so that a
+    /// stalled disk does not delay it. True if all leases were renewed and the cluster is not a
+    /// standby. Releases before 0.1.3 do not send this field.
     #[serde(default)]
     pub(super) is_final: bool,
 }
@@ -65,6 +65,7 @@ pub(crate) struct LeaseKeeper {
     pub(super) clock: ClusterClock,
     pub(super) leadership: Leadership,
     pub(super) read_index: ReadIndex,
+    /// Tracks which features the releases of all members support.
     pub(super) releases: VersionTracker,
     ledger: Arc<Mutex<LeaseLedger>>,
 }
@@ -109,7 +110,6 @@ impl LeaseKeeper {
             return Ok(LeaseResponse::deferred_to_log(ids));
         }
 
-        // A deliberate bug that tests can enable, to show that they detect it.
         test_only_bug!("lease-renewed-without-quorum" if operation == LeaseOperation::Renew => return self.execute(term, operation, ids));
         if operation == LeaseOperation::Renew {
             self.postpone_expiry(term, ids);
@@ -156,8 +156,8 @@ impl LeaseKeeper {
             );
         }
 
-        let all_renewed =
-            operation == LeaseOperation::Renew && values.iter().all(|ttl_s| *ttl_s > Some(0));
+        let is_renewed = |ttl_s: &Option<u64>| ttl_s.is_some_and(|ttl_s| ttl_s > 0);
+        let all_renewed = operation == LeaseOperation::Renew && values.iter().all(is_renewed);
         Ok(LeaseResponse {
             // A cluster without a replication source is a primary, as opposed to a standby.
             is_final: all_renewed && self.store.with_state(|state| state.source().is_none()),
@@ -166,7 +166,8 @@ impl LeaseKeeper {
         })
     }
 
-    /// Calls `work` with the ledger of a term in which this node has led, the state, and the time.
+    /// Calls `work` with the ledger of `term`, the replicated state, and the cluster time in
+    /// milliseconds.
     /// Returns `None` unless the last applied entry is from that term.
     pub(super) fn with_ledger<T>(
         &self,

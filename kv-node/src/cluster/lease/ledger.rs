@@ -1,11 +1,10 @@
 //! The leader's in-memory record of lease renewals and pending expiries. Has no I/O and no clock.
 //!
-//! A new leader *restarts* all leases: it gives each its full TTL again. A `LeaseTerm` is the TTL
-//! and the replicated deadline of a lease, and is unrelated to Raft's terms.
+//! A new leader *restarts* all leases: it gives each its full TTL again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::{LeaseTerm, State};
+use kv_core::{LeaseTerm as LeaseTiming, State};
 
 /// The renewals and the pending expiries of one term. They mean nothing in the next: other leaders
 /// may have set the cluster clock back meanwhile.
@@ -14,8 +13,8 @@ pub(super) struct LeaseLedger {
     term: u64,
     /// Whether all leases were restarted since this node last gained its quorum.
     pub(super) has_restarted_leases: bool,
-    /// When each lease was last renewed. Not its deadline, which a shorter lease with the same ID
-    /// would inherit.
+    /// When each lease was last renewed. Storing a deadline instead would be wrong: a later,
+    /// shorter lease with the same ID would inherit it.
     renewed_at_ms: BTreeMap<i64, u64>,
     /// Leases whose expiry is about to be proposed, or may be in the log.
     expiring: BTreeSet<i64>,
@@ -44,13 +43,13 @@ impl LeaseLedger {
     }
 
     /// Renews a lease and returns its TTL in seconds, or 0 if there is no such lease. `None` if the
-    /// lease is expiring, so that only the log can decide.
+    /// lease is expiring: the renewal must then go through the log, which orders it with the
+    /// expiry.
     pub(super) fn renew(&mut self, state: &State, id: i64, now_ms: u64) -> Option<u64> {
         let Some(lease) = state.lease(id) else {
             return Some(0);
         };
         let is_expiring = self.expiring.contains(&id);
-        // A deliberate bug that tests can enable, to show that they detect it.
         test_only_bug!("lease-renewed-while-expiring" => let is_expiring = false);
         if is_expiring {
             return None;
@@ -72,16 +71,21 @@ impl LeaseLedger {
         })
     }
 
-    /// Marks the leases whose time is up, and returns up to `max` of the marked ones. They are
+    /// Marks the leases whose time is up, and returns up to `max_ids` of the marked ones. They are
     /// returned again until [`LeaseLedger::finish_expiry`] is called for them.
-    pub(super) fn find_expired(&mut self, state: &State, now_ms: u64, max: usize) -> ExpiryScan {
+    pub(super) fn find_expired(
+        &mut self,
+        state: &State,
+        now_ms: u64,
+        max_ids: usize,
+    ) -> ExpiryScan {
         if self.expiring.is_empty() {
             let scan = self.mark_expired(state, now_ms);
             if self.expiring.is_empty() {
                 return scan;
             }
         }
-        ExpiryScan::Expired(self.expiring.iter().copied().take(max).collect())
+        ExpiryScan::Expired(self.expiring.iter().copied().take(max_ids).collect())
     }
 
     /// Notes that an expiry of these leases has been applied, and so has any earlier attempt that
@@ -128,14 +132,14 @@ impl LeaseLedger {
 
     /// When a lease ends: a TTL after its last renewal in memory, or at its replicated deadline if
     /// that is later.
-    fn deadline_ms(&self, id: i64, lease: LeaseTerm) -> u64 {
+    fn deadline_ms(&self, id: i64, lease: LeaseTiming) -> u64 {
         let renewed = self.renewed_at_ms.get(&id);
         let deadline_ms = renewed.map_or(0, |at_ms| at_ms.saturating_add(ttl_ms(lease)));
         deadline_ms.max(lease.expires_at_ms)
     }
 }
 
-fn ttl_ms(lease: LeaseTerm) -> u64 {
+fn ttl_ms(lease: LeaseTiming) -> u64 {
     lease.ttl_s.unsigned_abs() * 1000
 }
 
@@ -166,6 +170,8 @@ mod tests {
         outcome.result.ok()
     }
 
+    const LEASE_ID: i64 = 7;
+
     fn grant(id: i64, ttl_s: i64, now_ms: u64) -> Command {
         Command::LeaseGrant(LeaseGrant { id, ttl_s, now_ms })
     }
@@ -174,13 +180,18 @@ mod tests {
     fn a_lease_does_not_inherit_the_time_of_one_with_the_same_id() {
         let mut state = State::new();
         let mut ledger = LeaseLedger::default();
-        apply(&mut state, &grant(7, 600, 0));
-        assert_eq!(ledger.renew(&state, 7, 1000), Some(600));
+        // A lease with a TTL of 600 s is granted at 0 ms, renewed at 1000 ms, and revoked.
+        apply(&mut state, &grant(LEASE_ID, 600, 0));
+        assert_eq!(ledger.renew(&state, LEASE_ID, 1000), Some(600));
 
-        apply(&mut state, &Command::LeaseRevoke(LeaseRevoke { id: 7 }));
-        assert_eq!(ledger.renew(&state, 7, 1500), Some(0));
+        apply(
+            &mut state,
+            &Command::LeaseRevoke(LeaseRevoke { id: LEASE_ID }),
+        );
+        assert_eq!(ledger.renew(&state, LEASE_ID, 1500), Some(0));
 
-        apply(&mut state, &grant(7, 2, 2000));
+        // Its ID is granted again at 2000 ms with a TTL of 2 s, which must end at 4000 ms.
+        apply(&mut state, &grant(LEASE_ID, 2, 2000));
         let max_ids = 9;
         assert!(matches!(
             ledger.find_expired(&state, 3999, max_ids),
@@ -191,7 +202,7 @@ mod tests {
         ));
         assert_eq!(
             ledger.find_expired(&state, 4000, max_ids),
-            ExpiryScan::Expired(vec![7])
+            ExpiryScan::Expired(vec![LEASE_ID])
         );
     }
 
@@ -199,43 +210,54 @@ mod tests {
     fn a_new_term_forgets_renewals_and_reports_full_ttls_until_its_restart() {
         let mut state = State::new();
         let mut ledger = LeaseLedger::default();
-        apply(&mut state, &grant(7, 10, 0));
+        apply(&mut state, &grant(LEASE_ID, 10, 0));
 
-        let first = ledger.enter_term(1).unwrap();
-        first.has_restarted_leases = true;
-        first.renew(&state, 7, 50_000);
-        assert_eq!(first.remaining_ms(&state, 7, 54_000), Some(6000));
+        // The lease has a TTL of 10 s. Four seconds after a renewal, six remain.
+        let first_term = ledger.enter_term(1).unwrap();
+        first_term.has_restarted_leases = true;
+        first_term.renew(&state, LEASE_ID, 50_000);
+        assert_eq!(
+            first_term.remaining_ms(&state, LEASE_ID, 54_000),
+            Some(6000)
+        );
 
-        let second = ledger.enter_term(3).unwrap();
-        assert_eq!(second.remaining_ms(&state, 7, 54_000), Some(10_000));
-        assert!(second.renewed_at_ms.is_empty());
+        let later_term = ledger.enter_term(3).unwrap();
+        assert_eq!(
+            later_term.remaining_ms(&state, LEASE_ID, 54_000),
+            Some(10_000)
+        );
+        assert!(later_term.renewed_at_ms.is_empty());
         assert!(ledger.enter_term(1).is_none());
     }
 
     #[derive(Debug, Clone)]
     enum Step {
         AdvanceClock(u64),
-        Grant(i64, i64),
+        Grant {
+            id: i64,
+            ttl_s: i64,
+        },
         Revoke(i64),
         Renew(i64),
-        /// The leader looks for leases to expire, whatever has become of its last attempt.
+        /// The leader looks for leases to expire, even if the outcome of its last expiry is
+        /// unknown.
         ScanForExpired,
         /// The leader appends the expiry of the chosen leases, and may miss the outcome.
         Propose {
             learns_outcome: bool,
         },
-        Apply,
+        ApplyNextEntry,
     }
 
     fn any_step() -> impl Strategy<Value = Step> {
         prop_oneof![
             3 => (1..2000u64).prop_map(Step::AdvanceClock),
-            2 => (1..3i64, 2..5i64).prop_map(|(id, ttl_s)| Step::Grant(id, ttl_s)),
+            2 => (1..3i64, 2..5i64).prop_map(|(id, ttl_s)| Step::Grant { id, ttl_s }),
             1 => (1..3i64).prop_map(Step::Revoke),
             3 => (1..3i64).prop_map(Step::Renew),
             3 => Just(Step::ScanForExpired),
             3 => any::<bool>().prop_map(|learns_outcome| Step::Propose { learns_outcome }),
-            6 => Just(Step::Apply),
+            6 => Just(Step::ApplyNextEntry),
         ]
     }
 
@@ -257,10 +279,8 @@ mod tests {
             let now_ms = self.now_ms;
             match step {
                 Step::AdvanceClock(ms) => self.now_ms += ms,
-                Step::Grant(id, ttl_s) => self.log.push_back((grant(id, ttl_s, now_ms), false)),
-                Step::Revoke(id) => self
-                    .log
-                    .push_back((Command::LeaseRevoke(LeaseRevoke { id }), false)),
+                Step::Grant { id, ttl_s } => self.append(grant(id, ttl_s, now_ms)),
+                Step::Revoke(id) => self.append(Command::LeaseRevoke(LeaseRevoke { id })),
                 Step::Renew(id) => match self.ledger.renew(&self.state, id, now_ms) {
                     Some(ttl_s) => self.record_promise(id, ttl_s, now_ms),
                     None => {
@@ -268,13 +288,14 @@ mod tests {
                             ids: vec![id],
                             now_ms,
                         };
-                        self.log.push_back((Command::LeaseRenew(renew), false));
+                        self.append(Command::LeaseRenew(renew));
                     }
                 },
                 Step::ScanForExpired if self.log.iter().any(|(_, is_awaited)| *is_awaited) => {}
                 Step::ScanForExpired => {
+                    let max_ids = 1;
                     if let ExpiryScan::Expired(ids) =
-                        self.ledger.find_expired(&self.state, now_ms, 1)
+                        self.ledger.find_expired(&self.state, now_ms, max_ids)
                     {
                         self.ids_to_expire = Some(ids);
                     }
@@ -285,8 +306,14 @@ mod tests {
                         self.log.push_back((expire, learns_outcome));
                     }
                 }
-                Step::Apply => self.apply_next(),
+                Step::ApplyNextEntry => self.apply_next(),
             }
+        }
+
+        /// Appends a command whose outcome the leader does not wait for.
+        fn append(&mut self, command: Command) {
+            let is_awaited = false;
+            self.log.push_back((command, is_awaited));
         }
 
         fn record_promise(&mut self, id: i64, ttl_s: u64, from_ms: u64) {

@@ -21,12 +21,12 @@
 //! by the leader of some term *E*, and is appended in that term or not at all. It is never
 //! forwarded.
 //!
-//! - *E* < *R*. The expiry is before the first entry of *R*, or is never committed, whoever leads
-//!   later. So the barrier has applied it, and the renewal finds no lease.
+//! - *E* < *R*. The expiry is before the first entry of *R*, or is never committed by any later
+//!   leader. So the barrier has applied it, and the renewal finds no lease.
 //! - *E* > *R*. The leader of *E* was elected after the renewal was sent, or the quorum would not
 //!   have confirmed. It chooses nothing before it has applied all earlier terms and then restarted
 //!   every lease with its full TTL. It makes no difference whether the leader of *R* died, was
-//!   paused or handed over, or is the same node.
+//!   paused or transferred the leadership, or is the same node.
 //! - *E* = *R*. Both happen in one process, because a restarted leader needs a new term, and under
 //!   the lock of the ledger. If the renewal is first, the lease is not chosen. Otherwise the lease
 //!   is marked until its expiry has been applied, also while the outcome of that is unknown, and
@@ -40,10 +40,11 @@
 //!
 //! # Mixed releases
 //!
-//! Nodes before release 0.1.2 take the replicated deadline for the real one: they report it to
+//! Nodes before release 0.1.2 treat the replicated deadline as the real one: they report it to
 //! clients, and as leaders they do not tie an expiry to the term in which they chose it. So
 //! renewals go through the log until all members are known to run 0.1.2 or later
-//! ([`super::releases`]). Both ways can be mixed freely, because the later deadline counts.
+//! ([`super::releases`]). Renewals in memory and in the log can be mixed freely, because the later
+//! deadline counts.
 
 pub(crate) mod expire;
 pub(crate) mod keeper;

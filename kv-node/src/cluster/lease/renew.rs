@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{
     keeper::LeaseOperation,
-    route::{IDS_MAX, LeaseRouter},
+    route::{LeaseRouter, REQUEST_IDS_MAX},
 };
 use crate::{
     consensus::{read_index::ReadBarrierError, write::propose::Proposer},
@@ -69,7 +69,7 @@ async fn run_batches(
     mut queue: mpsc::Receiver<RenewRequest>,
 ) {
     let mut batch = Vec::new();
-    while recv_batch(&mut queue, &mut batch, IDS_MAX).await {
+    while recv_batch(&mut queue, &mut batch, REQUEST_IDS_MAX).await {
         // Renewals whose callers are gone are dropped.
         batch.retain(|request| !request.result_tx.is_closed());
         // Each lease is renewed only once, even if several callers wait for it.
@@ -112,6 +112,7 @@ async fn renew_batch(
     let mut ttls_s = BTreeMap::new();
     let mut deferred_ids = Vec::new();
     for (&id, ttl_s) in ids.iter().zip(leader_ttls_s) {
+        // `None` means that the leader has deferred the renewal to the log.
         match ttl_s {
             Some(ttl_s) => {
                 ttls_s.insert(id, ttl_s.cast_signed());
@@ -121,11 +122,12 @@ async fn renew_batch(
     }
 
     if !deferred_ids.is_empty() {
+        let has_renewed_some = !ttls_s.is_empty();
         match renew_in_log(proposer, deferred_ids, deadline).await {
             Ok(logged_ttls_s) => ttls_s.extend(logged_ttls_s),
             // The leases that were not deferred have been renewed, so the batch must not be
             // reported as not executed. `LeaderLost` tells the callers that the outcome is unknown.
-            Err(error) if !error.is_unknown() && !ttls_s.is_empty() => {
+            Err(error) if !error.is_unknown() && has_renewed_some => {
                 return Err(ProposeError::LeaderLost);
             }
             Err(error) => return Err(error),

@@ -36,10 +36,10 @@ use crate::{
     format::types::Member,
 };
 
-/// The name of the call.
-const CALL_NAME: &str = "leases";
+/// The name of the control call that forwards a request to the leader.
+const LEASES_CALL: &str = "leases";
 /// Maximum number of leases in one request.
-pub(super) const IDS_MAX: usize = 4096;
+pub(super) const REQUEST_IDS_MAX: usize = 4096;
 /// Pause before looking for the leader again, unless it changes earlier.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -96,7 +96,7 @@ impl LeaseRouter {
 
     /// Registers the control call for leases.
     pub(crate) fn register_calls(&self, calls: CallRegistry) -> CallRegistry {
-        calls.with_handler(CALL_NAME, self, handle_forwarded)
+        calls.with_handler(LEASES_CALL, self, handle_forwarded)
     }
 
     /// The deadline for a request that is sent now.
@@ -104,8 +104,8 @@ impl LeaseRouter {
         Instant::now() + self.timeout
     }
 
-    /// The milliseconds that each lease has left; `None` for those that do not exist. Is also a
-    /// read barrier, unless there are no IDs.
+    /// The milliseconds that each lease has left; `None` for those that do not exist. The call also
+    /// acts as a read barrier, unless there are no IDs.
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
@@ -115,7 +115,7 @@ impl LeaseRouter {
     ) -> Result<Vec<Option<u64>>, ReadBarrierError> {
         let mut remaining_ms = Vec::with_capacity(ids.len());
         let deadline = self.deadline();
-        for ids in ids.chunks(IDS_MAX) {
+        for ids in ids.chunks(REQUEST_IDS_MAX) {
             let leader_values = self
                 .send_to_leader(LeaseOperation::TimeLeft, ids, deadline)
                 .await?;
@@ -136,7 +136,7 @@ impl LeaseRouter {
 
     /// Returns the values of the leader's [`LeaseResponse`], once this node has applied as much as
     /// the leader had: a client that learns here that its lease is gone must not find its keys
-    /// here. A final answer does not wait.
+    /// here. A response that has renewed all leases (`is_final`) is returned at once.
     ///
     /// After any error but `TimedOut`, no lease has been renewed. The exception is a leader that
     /// has lost its quorum, which is harmless: all leases then get their full TTL again.
@@ -146,7 +146,7 @@ impl LeaseRouter {
         ids: &[i64],
         deadline: Instant,
     ) -> Result<Vec<Option<u64>>, ReadBarrierError> {
-        let is_outcome_unknown = &AtomicBool::new(false);
+        let has_attempt_timed_out = &AtomicBool::new(false);
         // An attempt returns `None` to be repeated.
         let attempt = |leader| async move {
             let response = match leader {
@@ -164,7 +164,7 @@ impl LeaseRouter {
             match response {
                 Err(ReadBarrierError::NoLeader) => None,
                 Err(ReadBarrierError::TimedOut) => {
-                    is_outcome_unknown.store(true, Ordering::Relaxed);
+                    has_attempt_timed_out.store(true, Ordering::Relaxed);
                     None
                 }
                 response => Some(response),
@@ -178,8 +178,9 @@ impl LeaseRouter {
             .await;
         let response = response.unwrap_or(Err(ReadBarrierError::NoLeader));
 
+        // An attempt that timed out may have renewed the leases, however the later ones failed.
         let is_outcome_unknown =
-            operation == LeaseOperation::Renew && is_outcome_unknown.load(Ordering::Relaxed);
+            operation == LeaseOperation::Renew && has_attempt_timed_out.load(Ordering::Relaxed);
         let response = response.map_err(|error| {
             if is_outcome_unknown {
                 ReadBarrierError::TimedOut
@@ -189,7 +190,6 @@ impl LeaseRouter {
         })?;
 
         assert_eq!(response.values.len(), ids.len(), "each lease has one value");
-        // All leases were renewed, which no entry that is still to be applied can change.
         if response.is_final {
             return Ok(response.values);
         }
@@ -223,10 +223,11 @@ impl LeaseRouter {
 
         // Boxed, because it is large and becomes part of the futures of all callers.
         let call = Box::pin(self.call(leader, member, &request));
+        let grace_period = Duration::ZERO;
         let response = tokio::select! {
             biased;
             response = call => response,
-            () = self.keeper.leadership.wait_until_replaced(leader, Duration::ZERO) => Err(Status::aborted("the leader was replaced")),
+            () = self.keeper.leadership.wait_until_replaced(leader, grace_period) => Err(Status::aborted("the leader was replaced")),
             () = tokio::time::sleep_until(deadline) => Err(Status::deadline_exceeded("no answer")),
         };
 
@@ -262,13 +263,14 @@ impl LeaseRouter {
         request: &LeaseRequest,
     ) -> Result<Option<LeaseResponse>, Status> {
         let call = ControlRequest {
-            name: CALL_NAME.to_owned(),
+            name: LEASES_CALL.to_owned(),
             json: serde_json::to_vec(request)
                 .expect("requests are valid JSON")
                 .into(),
         };
 
-        let pending = self.keeper.leadership.serving().start_call();
+        // Track the call, so that this node notices if the leader stops responding.
+        let tracked_call = self.keeper.leadership.serving().start_call();
         let response = ControlClient::new(self.connection(leader, member)?)
             .call(call)
             .await?;
@@ -278,7 +280,7 @@ impl LeaseRouter {
                 Err(Status::internal("the answer is about other leases"))
             }
             Ok(Some(response)) => {
-                pending.record_response();
+                tracked_call.record_response();
                 Ok(Some(response))
             }
             response => response.map_err(|error| Status::internal(error.to_string())),

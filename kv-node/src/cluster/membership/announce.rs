@@ -2,9 +2,8 @@
 //! removed. Other members no longer contact a removed member, so it has to ask.
 //!
 //! Two logs have *forked* if they have committed different entries at the same index, for example
-//! after disks were replaced by older copies. A *rival* is a member with such a log that has not
-//! given way. A *duplicate* is a second process that runs as the same member. A *hello* asks a node
-//! who it is, and `seen` in the response has its ID, addresses and cluster.
+//! after disks were replaced by older copies. A *duplicate* is a second process that runs as the
+//! same member.
 
 use std::{sync::Arc, time::Duration};
 
@@ -63,7 +62,7 @@ pub(crate) struct Announcer {
     pub request: MemberRequest,
     /// Contains the last known addresses of the members.
     pub local: Arc<Mutex<LocalNode>>,
-    /// Provides the addresses for discovery, in case none of the known members is left.
+    /// Provides the addresses for discovery, in case all known members have been replaced.
     pub bootstrap: Bootstrap,
     /// When this node last heard from a leader.
     pub leader_contact: LeaderContact,
@@ -75,10 +74,10 @@ pub(crate) struct Announcer {
 
 impl Announcer {
     /// Announces the node when it starts, and again whenever there is no leader for a while.
-    /// Returns only if the cluster rejects the node, with the reason. Meanwhile, it follows members
-    /// that move.
+    /// Returns only if the cluster rejects the node, with the reason. Meanwhile, it tracks members
+    /// whose addresses change.
     pub(crate) async fn run(self) -> JoinRejection {
-        let moves = self.membership.clone().track_moves(self.network.clone());
+        let move_tracking = self.membership.clone().track_moves(self.network.clone());
         let duplicates = self.membership.duplicates.clone();
         let peer_logs = self.membership.peer_logs.clone();
         let bootstrap = self.bootstrap.clone();
@@ -90,18 +89,18 @@ impl Announcer {
             rejection = &mut announce => rejection,
             Err(duplicate) = duplicate_check => JoinRejection::Denied(duplicate.to_string()),
             // Tracking moves ends only when Raft has stopped, which is no rejection.
-            () = moves => announce.await,
+            () = move_tracking => announce.await,
         }
     }
 
     async fn announce(mut self) -> JoinRejection {
         let mut attempt = 0usize;
-        let mut logged_cluster_id = None;
+        let mut last_logged_cluster_id = None;
         let mut is_admitted = false;
 
         loop {
             // An admitted node announces itself again only if it is told to check its membership,
-            // or if it follows and has lost its leader or its entry in the membership.
+            // or if it is a follower that has lost its leader or its entry in the membership.
             if is_admitted {
                 let notified = self.membership.recheck_membership.notified();
                 let is_notified = tokio::time::timeout(LEADER_SILENCE_TIMEOUT, notified)
@@ -110,8 +109,7 @@ impl Announcer {
                 let is_leader = self.membership.leadership.current() == Leader::Local;
                 if !is_notified
                     && (is_leader
-                        || (self.is_listed()
-                            && self.leader_contact.since_last_contact() < LEADER_SILENCE_TIMEOUT))
+                        || (self.is_listed_with_zone() && self.has_recent_leader_contact()))
                 {
                     continue;
                 }
@@ -122,8 +120,8 @@ impl Announcer {
             if self.request.join && self.membership.member(self.request.node_id).is_some() {
                 self.record_admission();
             }
-            self.request.receives_heartbeats = self.leader_contact.activity().is_connected
-                && self.leader_contact.since_last_contact() < LEADER_SILENCE_TIMEOUT;
+            self.request.receives_heartbeats =
+                self.leader_contact.activity().is_connected && self.has_recent_leader_contact();
 
             match self.announce_once(attempt).await {
                 Ok(MemberResponse::Done) => {
@@ -132,17 +130,18 @@ impl Announcer {
                         self.record_admission();
                     }
                 }
+                // A rejection by members with a forked log is not final.
                 Ok(MemberResponse::Refused(_) | MemberResponse::Removed)
                     if self.has_forked_peer().await => {}
                 Ok(MemberResponse::Refused(reason)) => return JoinRejection::Denied(reason),
-                Ok(MemberResponse::Removed) => match self.protect_possible_last_copy() {
+                Ok(MemberResponse::Removed) => match self.mark_as_possible_last_copy() {
                     Ok(()) => return JoinRejection::Removed,
                     Err(error) => {
                         return JoinRejection::Denied(format!("it was removed, and {error}"));
                     }
                 },
                 Ok(MemberResponse::OtherCluster(other_cluster_id)) => {
-                    if logged_cluster_id.replace(other_cluster_id) != Some(other_cluster_id) {
+                    if last_logged_cluster_id.replace(other_cluster_id) != Some(other_cluster_id) {
                         tracing::error!(
                             ours = format!("{:x}", self.request.cluster_id),
                             theirs = format!("{other_cluster_id:x}"),
@@ -164,18 +163,23 @@ impl Announcer {
         }
     }
 
+    fn has_recent_leader_contact(&self) -> bool {
+        self.leader_contact.since_last_contact() < LEADER_SILENCE_TIMEOUT
+    }
+
     /// Whether the response may have come from members with another history. This node then keeps
     /// running, so that `status` can explain the fork, and does not mark its data as those of a
     /// removed member.
     async fn has_forked_peer(&self) -> bool {
         self.survey.query_all().await;
+        // A rival is a member with a forked log that has not yielded to this node's history.
         self.survey.peers.has_rival()
     }
 
     /// Marks the directory of a member that was removed while it was down as the possible last copy
     /// of some writes, unless the cluster is known to have them. The other members may have been
     /// rolled back meanwhile.
-    fn protect_possible_last_copy(&self) -> Result<(), DirError> {
+    fn mark_as_possible_last_copy(&self) -> Result<(), DirError> {
         let peers = &self.survey.peers;
         // A node that has caught up since its start was not removed while it was down.
         if !peers.is_starting() || peers.is_committed_log_replicated() {
@@ -183,7 +187,7 @@ impl Announcer {
         }
 
         block_in_place(|| {
-            // A member that has asked to leave has given its data up.
+            // A member that has asked to leave has agreed to discard its data.
             self.local
                 .lock()
                 .update(|identity| identity.may_be_last_copy |= !identity.leaving)
@@ -238,9 +242,9 @@ impl Announcer {
     /// Whether the membership contains this node with its zone, which leaders of older releases
     /// leave out. Addresses are not compared, because a client may change them before the node
     /// does.
-    fn is_listed(&self) -> bool {
-        let listed = self.membership.member(self.request.node_id);
-        listed.is_some_and(|listed| listed.zone == self.request.member.zone)
+    fn is_listed_with_zone(&self) -> bool {
+        let listed_member = self.membership.member(self.request.node_id);
+        listed_member.is_some_and(|listed_member| listed_member.zone == self.request.member.zone)
     }
 
     /// Finds the current addresses of the other members. All of them may have new addresses, as
@@ -254,7 +258,7 @@ impl Announcer {
         let members = block_in_place(|| self.local.lock().identity().members.clone());
         let peer_statuses = responses
             .into_iter()
-            .map(|(_, hello)| hello.seen)
+            .map(|(_, hello)| hello.bootstrap_status().clone())
             .filter(|status| {
                 status.cluster_id == Some(self.request.cluster_id)
                     && status.node_id != self.request.node_id
@@ -268,25 +272,27 @@ impl Announcer {
 
     /// Directs the calls for a member to the address that it has announced, unless it still
     /// responds at the listed one.
-    async fn update_address(&self, id: u64, listed: Option<&Member>, announced: Member) {
-        let member = listed.map_or(announced.clone(), |listed| {
-            listed.with_announcement(announced)
+    async fn update_address(&self, id: u64, listed_member: Option<&Member>, announced: Member) {
+        let member = listed_member.map_or(announced.clone(), |listed_member| {
+            listed_member.with_announcement(announced)
         });
-        // A member that is moving does not know at which of its addresses it can be reached.
+        // `member update` has given it new addresses, and it has not been reached there yet. So it
+        // does not know at which address it can be reached.
         if member.is_moving() {
             return;
         }
 
-        if let Some(listed) = listed.filter(|listed| listed.address() != member.address())
+        if let Some(listed_member) =
+            listed_member.filter(|listed_member| listed_member.address() != member.address())
             && self
                 .membership
                 .duplicates
-                .find_listed_process(id, listed)
+                .find_listed_process(id, listed_member)
                 .await
                 .is_some()
         {
             self.network
-                .record_discovered_urls(id, listed.addresses().to_vec());
+                .record_discovered_urls(id, listed_member.addresses().to_vec());
         } else {
             self.network.record_discovered_urls(id, member.peer_urls);
         }
@@ -304,6 +310,7 @@ impl Announcer {
             .collect();
         urls.extend(self.bootstrap.discovery_urls().await);
 
-        urls.get(attempt.checked_rem(urls.len())?).cloned()
+        let round_robin_index = attempt.checked_rem(urls.len())?;
+        urls.get(round_robin_index).cloned()
     }
 }

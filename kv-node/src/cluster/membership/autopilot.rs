@@ -1,5 +1,8 @@
 //! Decides which membership changes the leader makes automatically. No I/O and no clock.
 //!
+//! The `Roster` is the leader's view of all members and their health. The members that *work* are
+//! those that respond and store entries.
+//!
 //! Rules, which the property tests enforce:
 //!
 //! - There is at most one change at a time, and no voter is removed while the quorum is in doubt:
@@ -11,8 +14,8 @@
 //! - A dead voter is replaced by a learner that has caught up, in a single step. If there is none,
 //!   the voter is removed, unless fewer than `min_voters` would remain. The number of voters that
 //!   may fail never decreases.
-//! - A member that lost its data and returned with a new ID replaces its former self after a few
-//!   seconds.
+//! - A member that lost its data and returned with a new ID replaces its old member entry after a
+//!   few seconds.
 //! - Learners that joined through `--join` become voters while there is room, keeping the number of
 //!   voters odd, starting with the zones that have the fewest voters.
 //! - Members that a client added and that were never started are left alone.
@@ -93,7 +96,7 @@ pub(crate) enum KeepReason {
     /// Silent members are never removed.
     #[error("--reap-after is 0")]
     ReapingIsOff,
-    /// See [`PeerState::may_be_last_copy`].
+    /// The member may hold writes that no other member has.
     #[error("its data differs from the cluster's, and may be the only copy of some writes")]
     MayBeLastCopy,
 }
@@ -113,14 +116,15 @@ impl Roster {
             return Some(AutopilotAction::Promote { ids });
         }
 
-        let mut due: Vec<u64> = self
+        let mut due_for_removal: Vec<u64> = self
             .peers
             .keys()
             .copied()
             .filter(|id| self.is_due_for_removal(*id))
             .collect();
-        due.sort_by_key(|id| std::cmp::Reverse(self.peers[id].failed_for()));
-        if let Some(action) = due
+        // Start with the member that has failed for the longest time.
+        due_for_removal.sort_by_key(|id| std::cmp::Reverse(self.peers[id].failed_for()));
+        if let Some(action) = due_for_removal
             .into_iter()
             .find_map(|id| self.action_for_failed_member(id).ok())
         {
@@ -143,7 +147,7 @@ impl Roster {
     /// How long a member must be silent before it is removed; `None` if silent members are never
     /// removed.
     pub(crate) fn removal_timeout(&self, id: u64) -> Option<Duration> {
-        if self.has_rejoined(id) {
+        if self.has_rejoined_with_new_id(id) {
             return Some(limits::REPLACED_MEMBER_SILENCE);
         }
         self.policy.reap_after
@@ -155,15 +159,17 @@ impl Roster {
     /// The reason if it is kept.
     pub(crate) fn action_for_failed_member(&self, id: u64) -> Result<AutopilotAction, KeepReason> {
         let peer = &self.peers[&id];
-        if peer.may_be_last_copy && !self.has_rejoined(id) {
+        if peer.may_be_last_copy && !self.has_rejoined_with_new_id(id) {
             return Err(KeepReason::MayBeLastCopy);
         }
         if self.removal_timeout(id).is_none() {
             return Err(KeepReason::ReapingIsOff);
         }
-        if !peer.member.is_started() || (!peer.has_vote && peer.member.role != MemberRole::Joined) {
+        let is_learner_added_by_client = !peer.has_vote && peer.member.role != MemberRole::Joined;
+        if !peer.member.is_started() || is_learner_added_by_client {
             return Err(KeepReason::AddedByClient);
         }
+        // A member that is stalled but responds is removed only if a learner takes over its vote.
         if peer.is_responsive && !(peer.has_vote && self.find_replacement(id).is_some()) {
             return Err(KeepReason::Responds);
         }
@@ -174,14 +180,12 @@ impl Roster {
 
         // Another voter that has failed only recently may still return. If silent members are never
         // removed, recently means within `MEMBER_ABSENCE`.
-        let has_recent_failure = self.peers.iter().any(|(other, peer)| {
-            *other != id
-                && peer.has_vote
-                && !peer.is_working()
-                && peer.failed_for()
-                    < self
-                        .removal_timeout(*other)
-                        .unwrap_or(limits::MEMBER_ABSENCE)
+        let has_recent_failure = self.voters().any(|(other_id, other)| {
+            let recent_period = || {
+                self.removal_timeout(other_id)
+                    .unwrap_or(limits::MEMBER_ABSENCE)
+            };
+            other_id != id && !other.is_working() && other.failed_for() < recent_period()
         });
         if has_recent_failure || self.failure_tolerance() < 0 {
             return Err(KeepReason::QuorumInDoubt);
@@ -194,7 +198,7 @@ impl Roster {
             })
     }
 
-    /// The change by which a member can leave.
+    /// The change for a member that has asked to leave.
     ///
     /// # Errors
     /// If it is not a member, if its data may be the last copy, if too few voters would remain, or
@@ -215,7 +219,7 @@ impl Roster {
     pub(crate) fn plan_removal(&self, id: u64) -> AutopilotAction {
         let has_vote = self.peers.get(&id).is_some_and(|peer| peer.has_vote);
         match self.find_replacement(id) {
-            Some(by) if has_vote => AutopilotAction::Replace { id, by },
+            Some(learner_id) if has_vote => AutopilotAction::Replace { id, by: learner_id },
             _ => AutopilotAction::Remove { id },
         }
     }
@@ -224,7 +228,7 @@ impl Roster {
     fn plan_voter_removal(&self, id: u64) -> Result<AutopilotAction, Refusal> {
         let remaining_count = self.voters().filter(|(other, _)| *other != id).count();
         let (action, promoted_count) = match self.find_replacement(id) {
-            Some(by) => (AutopilotAction::Replace { id, by }, 1),
+            Some(learner_id) => (AutopilotAction::Replace { id, by: learner_id }, 1),
             None if remaining_count < self.policy.min_voters.max(1) => {
                 return Err(Refusal::TooFewVoters);
             }
@@ -234,6 +238,7 @@ impl Roster {
         let working = self
             .voters()
             .filter(|(other, peer)| *other != id && peer.is_working());
+        // The voters that work, including the promoted learner, must be a quorum afterwards.
         if working.count() + promoted_count < quorum_size(remaining_count + promoted_count) {
             return Err(Refusal::Unhealthy);
         }
@@ -277,16 +282,17 @@ impl Roster {
             && (first.name == second.name || first.shares_url(&second.peer_urls))
     }
 
-    /// Whether a member is silent and has returned with a new ID that is ready to replace it. A
-    /// machine that loses its data twice leaves a learner behind, whose successor may be a voter
-    /// already.
-    fn has_rejoined(&self, id: u64) -> bool {
+    /// Whether a member is silent, and its node has returned with a new ID that is ready to replace
+    /// it.
+    fn has_rejoined_with_new_id(&self, id: u64) -> bool {
         let peer = &self.peers[&id];
-        let promoted = self
-            .voters()
-            .filter(|(_, voter)| !peer.has_vote && voter.is_working());
         let mut successors = self.ready_learners(MemberRole::Joined);
-        successors.extend(promoted.map(|(other, _)| other));
+        // A machine that loses its data twice leaves a learner behind, whose successor may be a
+        // voter already.
+        if !peer.has_vote {
+            let working_voters = self.voters().filter(|(_, voter)| voter.is_working());
+            successors.extend(working_voters.map(|(voter_id, _)| voter_id));
+        }
         if peer.may_be_last_copy {
             // This member may hold writes that no other member has, so require the same name. A
             // shared URL is not enough: a new container can get the address of a member whose data
@@ -324,11 +330,15 @@ impl Roster {
         } else {
             same_machine
         };
-        self.pick_by_zone(&remaining, &candidates)
+        self.pick_from_zone_with_fewest_voters(&remaining, &candidates)
     }
 
     /// The candidate whose zone has the fewest of the given voters.
-    fn pick_by_zone(&self, voters: &BTreeSet<u64>, candidates: &[u64]) -> Option<u64> {
+    fn pick_from_zone_with_fewest_voters(
+        &self,
+        voters: &BTreeSet<u64>,
+        candidates: &[u64],
+    ) -> Option<u64> {
         let mut voters_per_zone: BTreeMap<&str, usize> = BTreeMap::new();
         for voter in voters {
             *voters_per_zone
@@ -340,11 +350,12 @@ impl Roster {
             voters_per_zone
                 .get(self.peers[id].member.zone.as_str())
                 .copied()
+                .unwrap_or(0)
         })
     }
 
     /// Learners that joined through `--join` and become voters now: as many as fit, keeping the
-    /// number of voters odd. A member that replaces its former self waits until that one is
+    /// number of voters odd. A node that has rejoined with a new ID waits until its old voter is
     /// removed, because it would count twice.
     fn learners_to_promote(&self) -> BTreeSet<u64> {
         let mut voters: BTreeSet<u64> = self.voters().map(|(id, _)| id).collect();
@@ -361,7 +372,7 @@ impl Roster {
 
         let mut chosen = BTreeSet::new();
         for _ in 0..promotion_count(voters.len(), candidates.len(), self.policy.max_voters) {
-            let Some(next) = self.pick_by_zone(&voters, &candidates) else {
+            let Some(next) = self.pick_from_zone_with_fewest_voters(&voters, &candidates) else {
                 break;
             };
             candidates.retain(|id| *id != next);

@@ -30,7 +30,7 @@ pub(super) struct Decision {
     pub(super) action: AutopilotAction,
     /// The names of the members concerned, some of which may have been removed.
     pub(super) names: Vec<String>,
-    /// Why the change may have failed.
+    /// The error, if the change was skipped or its outcome is unknown.
     pub(super) error: Option<String>,
 }
 
@@ -50,7 +50,7 @@ impl AutopilotAction {
     pub(super) fn ids(&self) -> Vec<u64> {
         match self {
             AutopilotAction::Promote { ids } => ids.iter().copied().collect(),
-            AutopilotAction::Replace { id, by } => vec![*id, *by],
+            AutopilotAction::Replace { id, by: learner_id } => vec![*id, *learner_id],
             AutopilotAction::Remove { id } => vec![*id],
         }
     }
@@ -60,8 +60,8 @@ impl AutopilotAction {
     pub(super) fn to_raft_change(&self, raft: &Raft) -> ChangeMembers<u64, Member> {
         match self {
             AutopilotAction::Promote { ids } => ChangeMembers::AddVoterIds(ids.clone()),
-            AutopilotAction::Replace { id, by } => ChangeMembers::Batch(vec![
-                ChangeMembers::AddVoterIds([*by].into()),
+            AutopilotAction::Replace { id, by: learner_id } => ChangeMembers::Batch(vec![
+                ChangeMembers::AddVoterIds([*learner_id].into()),
                 ChangeMembers::RemoveVoters([*id].into()),
             ]),
             AutopilotAction::Remove { id } if raft.voter_ids().any(|voter| voter == *id) => {
@@ -94,7 +94,8 @@ impl Membership {
         }
 
         let roster = self.roster();
-        // A joint configuration is an unfinished change, which acquiring the permit completes.
+        // A joint configuration is an unfinished change. Autopilot completes it as a side effect of
+        // acquiring the change permit, the lock that allows one membership change at a time.
         if self.is_joint_config()
             || self.find_fork_update(&roster).is_some()
             || roster.next_action().is_some()
@@ -108,7 +109,7 @@ impl Membership {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leads_with_quorum = self.leadership.live_leader_id(&metrics) == Some(metrics.id);
-        let term = self.leadership.leading_term().filter(|_| leads_with_quorum);
+        let leading_term = self.leadership.leading_term().filter(|_| leads_with_quorum);
 
         let members = metrics.membership_config.membership();
         let silence_timeout = self.silence_timeout();
@@ -121,16 +122,13 @@ impl Membership {
                 is_receiving_snapshot: is_sending_snapshot
                     && matched < metrics.purged.map(|purged| purged.index),
             };
-            (
-                *id,
-                super::has_responded(&metrics, *id, silence_timeout),
-                replication,
-            )
+            let is_responsive = super::has_responded(&metrics, *id, silence_timeout);
+            (*id, is_responsive, replication)
         });
 
         self.health
             .lock()
-            .record(self.started_at.elapsed(), term, samples);
+            .record(self.started_at.elapsed(), leading_term, samples);
     }
 
     async fn execute_next_action(&self) -> Result<(), ChangeFailure> {
@@ -140,6 +138,7 @@ impl Membership {
 
         // Decide again, because the members may have changed while waiting for the permit.
         let roster = self.roster();
+        // First correct any member whose `is_forked` flag is outdated.
         if let Some((id, member)) = self.find_fork_update(&roster) {
             return self.record_fork(id, member).await;
         }
@@ -149,8 +148,8 @@ impl Membership {
         }
     }
 
-    /// Executes a planned change, and records it in the log and the report. The caller must have
-    /// permission to change the membership.
+    /// Executes a planned change, and records it in the log and the report. The caller must hold
+    /// the change permit.
     pub(super) async fn execute_action(
         &self,
         action: AutopilotAction,

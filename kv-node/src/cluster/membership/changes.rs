@@ -1,7 +1,8 @@
 //! Membership changes requested by clients. Any node accepts them; the leader checks them and
 //! carries them out.
 //!
-//! The `Roster` is the leader's view of all members and their health.
+//! The `Roster` is the leader's view of all members and their health. The leader makes one change
+//! at a time, while it holds the `ChangePermit`.
 
 use std::time::Duration;
 
@@ -26,14 +27,14 @@ use crate::{
 pub(super) const REROUTE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The shortest time that a promotion waits for entries that are on their way to the learner.
-const IN_FLIGHT_WAIT_MIN: Duration = Duration::from_millis(200);
+const CATCH_UP_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// How long a promotion waits for the response of a learner that has all entries. The learner may
 /// have started only after the last heartbeat.
-const LEARNER_TIMEOUT: Duration = Duration::from_secs(1);
+const LEARNER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a promotion checks the learner.
 const LEARNER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Why a client's change has no result.
+/// Why a client's membership change has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// The change is not allowed. Nothing has changed.
@@ -145,13 +146,13 @@ impl Membership {
     }
 
     async fn change_with_permit(self, permit: ChangePermit, change: Change) -> ChangeResponse {
-        // The ID for a member that is added. As in etcd, 0 means no member.
-        let new_id = rand::random::<u64>().max(1);
+        // Never 0, which means no member in etcd.
+        let new_member_id = rand::random::<u64>().max(1);
         let roster = match change {
             Change::Promote { id } => self.roster_for_promotion(id, permit.read_index).await,
             _ => self.roster(),
         };
-        if let Err(refusal) = roster.check(&change, new_id) {
+        if let Err(refusal) = roster.check(&change, new_member_id) {
             tracing::warn!(?change, %refusal, "membership change rejected");
             return ChangeResponse::Refused(refusal);
         }
@@ -159,14 +160,14 @@ impl Membership {
         let local_id = *self.raft.node_id();
         if matches!(change, Change::Remove { id } | Change::Leave { id } if id == local_id) {
             // The next leader removes this node. The caller retries there.
-            let equal_rank = |_| 0;
-            transfer::transfer_to_best_voter(&self.raft, equal_rank).await;
+            let same_rank_for_all_voters = |_| 0;
+            transfer::transfer_to_best_voter(&self.raft, same_rank_for_all_voters).await;
             return ChangeResponse::NotLeader;
         }
 
         tracing::info!(?change, "changing the membership");
         // A member that leaves has made the request itself, so it needs no notification.
-        let removed = match change {
+        let member_to_notify = match change {
             Change::Remove { id } => self.member(id),
             _ => None,
         };
@@ -176,14 +177,14 @@ impl Membership {
                 Err(refusal) => return ChangeResponse::Refused(refusal),
             },
             change => {
-                let (id, raft_change) = self.to_raft_change(change, new_id, &roster);
+                let (id, raft_change) = self.to_raft_change(change, new_member_id, &roster);
                 (id, self.commit_change(raft_change).await)
             }
         };
 
         match result {
             Ok(()) => {
-                if let Some(member) = removed {
+                if let Some(member) = member_to_notify {
                     self.notify_removed(member);
                 }
                 ChangeResponse::Done(Changed {
@@ -200,13 +201,15 @@ impl Membership {
     }
 
     /// The roster for checking the promotion of `id`, after a short wait for that learner to catch
-    /// up and respond. It only counts as in sync if it has the entry at `read_index`. A slow
-    /// learner can need a long time for even a few entries, and the promotion would wait for them,
-    /// as would all writes behind it.
+    /// up and respond.
+    ///
+    /// The learner counts as in sync only if it has the entry at `read_index`. Being nearly caught
+    /// up is not enough: a slow learner can take long to store even a few entries, which would
+    /// block the promotion and all writes behind it.
     async fn roster_for_promotion(&self, id: u64, read_index: u64) -> Roster {
         let metrics = self.raft.metrics();
         let started_at = Instant::now();
-        let in_flight_wait = IN_FLIGHT_WAIT_MIN.max(self.leadership.election_timeout() / 5);
+        let catch_up_timeout = CATCH_UP_TIMEOUT_MIN.max(self.leadership.election_timeout() / 5);
 
         loop {
             let mut roster = self.roster();
@@ -221,9 +224,9 @@ impl Membership {
             learner.is_in_sync =
                 super::match_index(&metrics.borrow_watched(), id) >= Some(read_index);
             let timeout = if learner.is_in_sync {
-                LEARNER_TIMEOUT
+                LEARNER_RESPONSE_TIMEOUT
             } else {
-                in_flight_wait
+                catch_up_timeout
             };
             if (learner.is_in_sync && learner.is_responsive) || started_at.elapsed() >= timeout {
                 return roster;
@@ -249,7 +252,7 @@ impl Membership {
     fn to_raft_change(
         &self,
         change: Change,
-        new_id: u64,
+        new_member_id: u64,
         roster: &Roster,
     ) -> (u64, ChangeMembers<u64, Member>) {
         match change {
@@ -268,7 +271,10 @@ impl Membership {
                     role,
                     ..Member::default()
                 };
-                (new_id, ChangeMembers::AddNodes([(new_id, member)].into()))
+                (
+                    new_member_id,
+                    ChangeMembers::AddNodes([(new_member_id, member)].into()),
+                )
             }
             Change::Remove { id } | Change::Leave { id } => {
                 (id, roster.plan_removal(id).to_raft_change(&self.raft))

@@ -1,6 +1,6 @@
 //! Autopilot is the leader's task that promotes learners and replaces failed members. A `Roster` is
-//! the leader's view of the members. One whose data differ from the leader's may hold the last copy
-//! of some writes.
+//! the leader's view of the members. A member whose data differ from the leader's may hold the
+//! last copy of some writes.
 
 use proptest::prelude::*;
 
@@ -9,18 +9,41 @@ use crate::{cluster::membership::rules::Change, format::types::Member};
 
 const REAP_AFTER: Duration = Duration::from_secs(600);
 /// Too short for a removal, but long enough for a member that has returned with a new ID to replace
-/// its former self.
+/// its old entry.
 const BRIEF_FAILURE: Duration = Duration::from_secs(6);
 
-/// Each word is a member, `kind[zone]`, whose ID is its position. Kinds: `v` a voter, `V` a voter
-/// that a client added, `l` a learner that joined through `--join` and has caught up, `b` one that
-/// is behind, `w` a learner that will become a voter, `s` one that stays a learner, `p` a member
-/// that was never started. Suffixes: `!` silent and `#` stalled for `REAP_AFTER`, `?` silent and
-/// `~` stalled for `BRIEF_FAILURE`, `=N` has the address of member N.
+// The kinds of members in the notation of `parse_roster`. `JOINED_…` members joined through
+// `--join`, and `ADDED_…` members were added by a client.
+const JOINED_VOTER: char = 'v';
+const ADDED_VOTER: char = 'V';
+const JOINED_LEARNER_BEHIND: char = 'b';
+const ADDED_AWAITING_VOTE: char = 'w';
+const ADDED_LEARNER: char = 's';
+const ADDED_NEVER_STARTED: char = 'p';
+
+/// Builds a roster with one member for each word. A member's ID is its position, starting at 0.
+///
+/// A word has the form `KIND[ZONE][FAILURE][=N]`, and `=N` gives it the address of member N. For
+/// example, `"v v vb! l"` is two healthy voters, a dead voter in zone `b`, and a learner.
+///
+/// | kind | member |
+/// | --- | --- |
+/// | `v` | a voter that joined through `--join` |
+/// | `V` | a voter that a client added |
+/// | `l` | a learner that joined through `--join`, and has caught up |
+/// | `b` | a learner that joined through `--join`, and is behind |
+/// | `w` | a member that a client added as a voter, and that waits for its vote |
+/// | `s` | a member that a client added as a learner, and that stays one |
+/// | `p` | a member that a client added, and that was never started |
+///
+/// | failure | for `REAP_AFTER` | for `BRIEF_FAILURE` |
+/// | --- | --- | --- |
+/// | silent | `!` | `?` |
+/// | stalled | `#` | `~` |
 fn parse_roster(words: &str) -> Roster {
     let peers = words.split_whitespace().enumerate().map(|(id, word)| {
         let kind = word.chars().next().unwrap();
-        let (word, address) = word.split_once('=').unwrap_or((word, ""));
+        let (word, address_owner) = word.split_once('=').unwrap_or((word, ""));
         let silent_for = match word.chars().last() {
             Some('!') => Some(REAP_AFTER),
             Some('?') => Some(BRIEF_FAILURE),
@@ -34,15 +57,18 @@ fn parse_roster(words: &str) -> Roster {
 
         let id = id as u64;
         let member = Member {
-            name: if kind == 'p' {
+            name: if kind == ADDED_NEVER_STARTED {
                 String::new()
             } else {
                 format!("n{id}")
             },
-            peer_urls: vec![format!("http://n{}:2380", address.parse().unwrap_or(id))],
+            peer_urls: vec![format!(
+                "http://n{}:2380",
+                address_owner.parse().unwrap_or(id)
+            )],
             role: match kind {
-                'V' | 'w' | 'p' => MemberRole::Voter,
-                's' => MemberRole::Learner,
+                ADDED_VOTER | ADDED_AWAITING_VOTE | ADDED_NEVER_STARTED => MemberRole::Voter,
+                ADDED_LEARNER => MemberRole::Learner,
                 _ => MemberRole::Joined,
             },
             zone: word[1..].trim_end_matches(['!', '?', '#', '~']).to_owned(),
@@ -50,11 +76,11 @@ fn parse_roster(words: &str) -> Roster {
         };
         let peer = PeerState {
             member,
-            has_vote: matches!(kind, 'v' | 'V'),
-            is_responsive: silent_for.is_none() && kind != 'p',
+            has_vote: matches!(kind, JOINED_VOTER | ADDED_VOTER),
+            is_responsive: silent_for.is_none() && kind != ADDED_NEVER_STARTED,
             may_be_last_copy: false,
-            is_in_sync: kind != 'b' && stalled_for.is_none(),
-            stalled_for: stalled_for.filter(|_| kind != 'p'),
+            is_in_sync: kind != JOINED_LEARNER_BEHIND && stalled_for.is_none(),
+            stalled_for: stalled_for.filter(|_| kind != ADDED_NEVER_STARTED),
             state_duration: silent_for.unwrap_or_default(),
         };
         (id, peer)
@@ -119,7 +145,7 @@ fn next_action_promotes_replaces_or_removes_members() {
         ("v v# v! l", None),
         ("v v v! l~", None),
         ("v v v l#", None),
-        // Dead learners.
+        // A dead learner is removed only if it joined through `--join`.
         ("v v v l!", remove(3)),
         ("v v v s!", None),
         ("v v v p", None),
@@ -131,7 +157,7 @@ fn next_action_promotes_replaces_or_removes_members() {
         ("v v v l? l=3", remove(3)),
         ("v v v l?=2", remove(3)),
         ("v v v s?=2", None),
-        // Zones.
+        // Learners are taken from the zones with the fewest voters.
         ("va vb vb! la lb lc", replace(2, 5)),
         ("va la lb", promote(&[1, 2])),
         ("va la la lb lb lc", promote(&[1, 3, 4, 5])),
@@ -167,6 +193,7 @@ fn a_last_copy_stays_until_a_node_with_its_name_has_joined() {
         assert_eq!(roster.plan_leave(2), Err(Refusal::Unhealthy));
     }
 
+    // A learner with the same name shows that an operator has replaced the member.
     let mut roster = parse_roster("v v v? l");
     roster.peers.get_mut(&2).unwrap().may_be_last_copy = true;
     roster.peers.get_mut(&3).unwrap().member.name = "n2".to_owned();
@@ -257,6 +284,7 @@ fn stalled_voter_does_not_count_towards_the_quorum() {
         );
     }
 
+    // A client may remove the stalled voter, but not a healthy one.
     let unused_id = 9;
     let remove = |id| parse_roster("v v v~").check(&Change::Remove { id }, unused_id);
     assert_eq!((remove(1), remove(2)), (Err(Refusal::Unhealthy), Ok(())));
@@ -279,6 +307,7 @@ fn apply(roster: &mut Roster, action: &AutopilotAction) {
 }
 
 fn any_roster() -> impl Strategy<Value = Roster> {
+    // A repeated character makes its kind or failure more likely.
     let word = (
         "[vvvvVlllbwsp]",
         "[abc]?",
@@ -310,33 +339,39 @@ proptest! {
             apply(&mut roster, &action);
 
             let voter_ids = |roster: &Roster| roster.voters().map(|(id, _)| id).collect::<BTreeSet<u64>>();
-            let old = voter_ids(&before);
-            let new = voter_ids(&roster);
-            for id in old.difference(&new) {
+            let old_voters = voter_ids(&before);
+            let new_voters = voter_ids(&roster);
+
+            // Only a failed voter loses its vote, and a stalled one only to a replacement.
+            for id in old_voters.difference(&new_voters) {
                 prop_assert!(!before.peers[id].is_working(), "{id} works: {action:?}");
-                prop_assert!(!before.peers[id].is_responsive || new.len() == old.len(), "{id} answers: {action:?}");
+                prop_assert!(!before.peers[id].is_responsive || new_voters.len() == old_voters.len(), "{id} answers: {action:?}");
                 prop_assert!(before.is_due_for_removal(*id), "{id} is not due: {action:?}");
             }
-            for id in new.difference(&old) {
+            // Only a learner that is ready, and may become a voter, gains a vote.
+            for id in new_voters.difference(&old_voters) {
                 let peer = &before.peers[id];
                 prop_assert!(peer.is_responsive && peer.is_in_sync, "{id} is not ready: {action:?}");
                 prop_assert!(peer.member.role != MemberRole::Learner, "{id} was to stay a learner");
             }
 
+            // An automatic promotion leaves an odd number of voters, within the maximum.
             if let AutopilotAction::Promote { ids } = &action {
                 let is_automatic = ids.iter().any(|id| before.peers[id].member.role == MemberRole::Joined);
-                prop_assert!(!is_automatic || new.len() % 2 == 1 && new.len() <= before.policy.max_voters);
+                prop_assert!(!is_automatic || new_voters.len() % 2 == 1 && new_voters.len() <= before.policy.max_voters);
                 continue;
             }
 
             // The number of voters never falls below the minimum, and the number that may fail
             // never decreases.
-            prop_assert!(new.len() >= old.len() || new.len() >= before.policy.min_voters, "{action:?}");
+            prop_assert!(new_voters.len() >= old_voters.len() || new_voters.len() >= before.policy.min_voters, "{action:?}");
             prop_assert!(roster.failure_tolerance() >= before.failure_tolerance(), "{action:?}");
+
+            // No voter changes while the quorum is in doubt, and otherwise at most one is replaced.
             let is_in_doubt = before.failure_tolerance() < 0
                 || before.voters().any(|(id, peer)| !peer.is_working() && !before.is_due_for_removal(id));
-            prop_assert!(!is_in_doubt || new == old, "the quorum was in doubt: {action:?}");
-            prop_assert!(old.difference(&new).count() <= 1 && new.difference(&old).count() <= 1);
+            prop_assert!(!is_in_doubt || new_voters == old_voters, "the quorum was in doubt: {action:?}");
+            prop_assert!(old_voters.difference(&new_voters).count() <= 1 && new_voters.difference(&old_voters).count() <= 1);
         }
         prop_assert!(false, "no end of changes: {roster:?}");
     }
