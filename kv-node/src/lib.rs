@@ -96,6 +96,7 @@ pub use startup::{
     running::{PeerPort, RunError, Running},
 };
 
+use kv_process::private::keep_all as make_new_files_private;
 use startup::running;
 
 /// Internals for the simulation and this crate's integration tests. They change without notice.
@@ -158,8 +159,7 @@ pub async fn run(
     args: cli::Args,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
-    // Files created from now on are accessible only to this user.
-    kv_process::private::keep_all();
+    make_new_files_private();
     let settings = args.into_settings()?;
     let env = settings.env();
     let data_dir = settings.data_dir.clone();

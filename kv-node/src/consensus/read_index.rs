@@ -11,8 +11,7 @@
 //! store. The write was acknowledged before the read began, so its entry is at or before 57.
 //!
 //! A term ack is a follower's statement that it has voted in no later term. It replaces the
-//! response to a heartbeat, for requests that arrived before it was created. `test_only_bug!` marks
-//! a deliberate bug that tests can enable to prove that they detect it.
+//! response to a heartbeat, for requests that arrived before it was created.
 
 use std::{
     sync::{
@@ -86,7 +85,7 @@ pub(crate) struct ReadIndex {
     applied: watch::Receiver<Option<u64>>,
     /// Whether a barrier has succeeded since the node was started.
     has_caught_up: Arc<AtomicBool>,
-    /// Cancelled once this node knows that it will receive no more entries.
+    /// Cancelled once this node learns that it was removed from the cluster.
     removed: CancellationToken,
     /// How long the last confirmation took, in milliseconds.
     round_time_ms: Arc<AtomicU64>,
@@ -143,8 +142,9 @@ impl ReadIndex {
         } else {
             self.wait_for_confirmation(self.enqueue()?, deadline).await
         };
-        if index.is_err() || started_at.elapsed() > SLOW_AFTER {
-            metrics::record_late_read_index(index.is_err());
+        let has_failed = index.is_err();
+        if has_failed || started_at.elapsed() > SLOW_AFTER {
+            metrics::record_late_read_index(has_failed);
         }
 
         let index = index?;
@@ -188,8 +188,8 @@ impl ReadIndex {
         &self.commit_interest
     }
 
-    /// Begins a round that nobody waits for. An isolated node serves no reads, and would otherwise
-    /// not learn that its leader answers again.
+    /// Starts a round without waiting for its result. An isolated node serves no reads, and would
+    /// otherwise not learn that its leader answers again.
     pub(crate) fn trigger_round(&self) {
         // If the queue is full, there will be a round anyway.
         let _ = self.enqueue();
@@ -208,10 +208,10 @@ impl ReadIndex {
             .max(3 * self.last_round_duration())
     }
 
-    /// Waits for the result of a read's round. If there is no leader at
-    /// `Leadership::retry_deadline`, the read fails then, as a write does. Waiting for the round
-    /// before its own would otherwise double that time, and clients would give up before they learn
-    /// the reason.
+    /// Waits for the result of a read's round. Without a leader, the read fails at
+    /// `Leadership::retry_deadline`, as a write does. Otherwise it could take twice as long,
+    /// because the previous round must fail first, and clients would time out before they learn the
+    /// reason.
     async fn wait_for_confirmation(
         &self,
         mut index: oneshot::Receiver<Result<u64, ReadBarrierError>>,
@@ -248,9 +248,9 @@ impl ReadIndex {
         self.has_caught_up.load(Ordering::Relaxed)
     }
 
-    /// Repeats a barrier until it takes no longer than an election timeout, or at least succeeds
-    /// within `timeout` and is no faster than the previous one. Returns `false` if Raft has
-    /// stopped.
+    /// Repeats barriers until this node is close to the leader: a barrier succeeds within an
+    /// election timeout, or successful barriers stop getting faster. `timeout` applies to each one.
+    /// Returns `false` if Raft has stopped.
     pub(crate) async fn catch_up(&self, timeout: Duration) -> bool {
         let target_duration = peer_timeouts(&self.leadership).effective_election_timeout();
         let mut previous_duration = Duration::MAX;
@@ -258,15 +258,15 @@ impl ReadIndex {
             let started_at = Instant::now();
             let deadline = started_at + timeout.max(peer_timeouts(&self.leadership).read_index());
             match self.barrier(deadline).await {
-                // The barrier was slow, so repeat it: applying the entries that were written during
-                // it may take nearly as long again.
-                Ok(())
-                    if target_duration < started_at.elapsed()
-                        && started_at.elapsed() < previous_duration =>
-                {
-                    previous_duration = started_at.elapsed()
+                Ok(()) => {
+                    let duration = started_at.elapsed();
+                    if duration <= target_duration || duration >= previous_duration {
+                        return true;
+                    }
+                    // The barrier was slow, so repeat it: applying the entries that were written
+                    // during it may take nearly as long again.
+                    previous_duration = duration;
                 }
-                Ok(()) => return true,
                 Err(ReadBarrierError::Stopped) => return false,
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
@@ -325,8 +325,8 @@ impl ReadIndex {
         self.removed.cancel();
     }
 
-    /// Returns, for a follower, the index that a read arriving now must wait for. Unless its
-    /// `term_ack` is enough, shares the rounds of this node's own reads.
+    /// Returns the read index for a follower's request. If `term_ack` does not confirm the
+    /// leadership, the request joins the next round of heartbeats, like a local read.
     ///
     /// # Errors
     /// [`ReadBarrierError::NoLeader`] when this node does not lead or cannot reach a quorum.
@@ -452,13 +452,14 @@ impl ReadIndexWorker {
             Leader::Remote(id, member) => {
                 let client = self.network.forwarding_client(id, &member);
                 let mut client = client.map_err(|_| ReadBarrierError::NoLeader)?;
-                let mut request = request_for_leader(ReadIndexRequest {}, self.network.history());
+                let term_history = self.network.history();
+                let mut request = request_for_leader(ReadIndexRequest {}, term_history);
                 if let Some(term_ack) = self.term_acks.current() {
                     term_ack.attach(&mut request);
                 }
 
                 // Track the call, so that this node notices a leader that does not answer.
-                let pending = self.leadership.serving().start_call();
+                let tracked_call = self.leadership.serving().start_call();
                 let grace = Duration::ZERO;
                 let result = tokio::select! {
                     result = client.read_index(request) => result,
@@ -466,7 +467,7 @@ impl ReadIndexWorker {
                 };
 
                 let response = result.map_err(|_| ReadBarrierError::NoLeader)?;
-                pending.record_response();
+                tracked_call.record_response();
                 Ok(response.into_inner().index)
             }
             Leader::Unknown => Err(ReadBarrierError::NoLeader),

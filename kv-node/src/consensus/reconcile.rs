@@ -71,11 +71,8 @@ pub(crate) async fn reconcile(
         .map(|id| id.index);
     // A store without a log means that the log was lost, except in a cluster that is created from a
     // backup: its store is filled before the log has an entry.
-    if applied.is_some()
-        && wal.last().is_none()
-        && wal.vote().is_none()
-        && identity.restored.is_none()
-    {
+    let is_log_empty = wal.last().is_none() && wal.vote().is_none();
+    if applied.is_some() && is_log_empty && identity.restored.is_none() {
         return Err(StorageError::LogLost);
     }
 
@@ -105,8 +102,8 @@ pub(crate) async fn reconcile(
     truncate_conflicting_entries(wal, store).await
 }
 
-/// Replaces the store with the first snapshot that reaches the start of the log; false if no peer
-/// has one.
+/// Replaces the store with a snapshot from the first peer whose state includes `purged`, the index
+/// of the last entry that is purged from the local log. Returns `false` if no peer provides one.
 pub(crate) async fn install_snapshot_from_any_peer(
     store: &Store,
     network: &Network,
@@ -150,11 +147,10 @@ async fn fetch_and_install(
     purged: Option<u64>,
 ) -> Result<(), FetchError> {
     let mut client = network.connect(id, member)?;
-    let mut request = request_with_summary(
-        FetchSnapshotRequest {},
-        network.history().summary().as_ref(),
-    );
-    // A packed snapshot carries blocks instead of single records.
+    let term_history = network.history();
+    let mut request =
+        request_with_summary(FetchSnapshotRequest {}, term_history.summary().as_ref());
+    // A packed snapshot carries the store's compressed blocks instead of single records.
     let enabled = tonic::metadata::MetadataValue::from_static("1");
     request
         .metadata_mut()
@@ -173,7 +169,7 @@ async fn fetch_and_install(
     let prepared = Box::pin(receive::receive(store, header, frames)).await?;
     let store = store.clone();
     spawn_blocking(move || store.install(prepared)).await??;
-    network.history().set_snapshot_source(peer_log);
+    term_history.set_snapshot_source(peer_log);
 
     tracing::info!(
         peer = member.name,

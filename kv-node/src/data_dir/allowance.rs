@@ -4,11 +4,12 @@
 //! Release 0.1.2 did not count memory, so its stores can be far above the quota by that measure.
 //! Such a store gets an allowance, with which its memory counts as half of the quota. From then on
 //! growth counts in full, and the allowance falls whenever the store reaches a new minimum size.
-//! The leader decides, the others copy it (`node::maintenance::allowance`), and all keep it in
-//! their identity: the replicated state has no place for it that 0.1.2 could read.
+//! The leader sets the allowance, and the other members copy it (`node::maintenance::allowance`).
+//! Each stores it in `identity.json`, because 0.1.2 could not read it in the replicated state.
 
-/// The bytes that the state's memory counts towards the quota. A node that receives a snapshot
-/// holds two states, which then take four fifths of the quota. The rest is for caches and requests.
+/// The bytes that the state's memory counts towards the quota: 2.5 times its size. A node that
+/// receives a snapshot holds two states, which then take at most four fifths of the quota. The rest
+/// is for caches and requests.
 pub(crate) fn memory_charge_bytes(memory_bytes: u64) -> u64 {
     memory_bytes * 5 / 2
 }
@@ -43,16 +44,16 @@ impl Allowance {
     /// The part of `charge_bytes`, a result of `memory_charge_bytes`, that counts towards the
     /// quota.
     pub(crate) fn counted_bytes(self, charge_bytes: u64, quota_bytes: u64) -> u64 {
-        charge_bytes - self.needed_bytes(charge_bytes, quota_bytes)
+        charge_bytes - self.exempt_bytes(charge_bytes, quota_bytes)
     }
 
-    /// The allowance that a leader sets if its store is current and has this charge.
+    /// Reduces the allowance to the part of it that `charge_bytes` still uses.
     pub(crate) fn shrink_to_fit(self, charge_bytes: u64, quota_bytes: u64) -> Allowance {
-        Allowance::Fixed(self.needed_bytes(charge_bytes, quota_bytes))
+        Allowance::Fixed(self.exempt_bytes(charge_bytes, quota_bytes))
     }
 
     /// The part of a charge that is exempt: what exceeds half of the quota, up to this allowance.
-    fn needed_bytes(self, charge_bytes: u64, quota_bytes: u64) -> u64 {
+    fn exempt_bytes(self, charge_bytes: u64, quota_bytes: u64) -> u64 {
         let above_half = charge_bytes.saturating_sub(quota_bytes / 2);
         above_half.min(self.bytes().unwrap_or(u64::MAX))
     }
@@ -62,14 +63,17 @@ impl Allowance {
 mod tests {
     use super::*;
 
-    /// What a quota of 100 counts of each charge. After each, the allowance is shrunk to fit, and
-    /// passes through its stored form as at a restart.
+    const QUOTA_BYTES: u64 = 100;
+
+    /// The bytes of each successive charge that count towards the quota. After each charge, the
+    /// allowance is shrunk to fit, and converted to its stored form and back, as at a restart.
     fn counted_after_each<const N: usize>(charges: [u64; N]) -> [u64; N] {
         let mut allowance = Allowance::Unlimited;
         charges.map(|charge_bytes| {
-            let counted = allowance.counted_bytes(charge_bytes, 100);
-            allowance = Allowance::from_bytes(allowance.shrink_to_fit(charge_bytes, 100).bytes());
-            assert_eq!(allowance.counted_bytes(charge_bytes, 100), counted);
+            let counted = allowance.counted_bytes(charge_bytes, QUOTA_BYTES);
+            allowance =
+                Allowance::from_bytes(allowance.shrink_to_fit(charge_bytes, QUOTA_BYTES).bytes());
+            assert_eq!(allowance.counted_bytes(charge_bytes, QUOTA_BYTES), counted);
             counted
         })
     }

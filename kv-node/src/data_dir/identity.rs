@@ -16,7 +16,7 @@ use std::{
 };
 
 use kv_backup::{RESTORE_FILE, internals::PendingRestore};
-use kv_process::private;
+use kv_process::private::shut as deny_other_users;
 use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use super::{last_start::LastStart, log_dir};
 use crate::format::types::{Ballot, LogSummary, Member};
 
 /// The version of the data directory's layout that this release writes, and the newest it reads.
-const FORMAT: u32 = 1;
+const NEWEST_FORMAT: u32 = 1;
 /// Prefixes of the names that are expected in a data directory: our own files, and what file
 /// systems create.
 const EXPECTED_PREFIXES: [&str; 8] = [
@@ -55,8 +55,8 @@ pub struct Identity {
     /// empty one.
     #[serde(default)]
     pub log_created: bool,
-    /// The random number with which this node claimed a member ID that was reserved for it, see
-    /// [`Member::claim`]; otherwise 0.
+    /// If a client added this member before its node started (`member add`): the random number with
+    /// which the node claimed the member's ID, see [`Member::claim`]. Otherwise 0.
     #[serde(default)]
     pub claim: u64,
     /// The hash of the backup from which its cluster was created, if any.
@@ -141,7 +141,7 @@ impl Identity {
     /// The identity of a new node.
     pub(crate) fn new(node_id: u64) -> Identity {
         Identity {
-            format: FORMAT,
+            format: NEWEST_FORMAT,
             node_id,
             log_created: false,
             claim: 0,
@@ -167,7 +167,7 @@ impl Identity {
         }
     }
 
-    /// Replaces the member list, and remembers who has left it.
+    /// Replaces the member list, and adds the members that are no longer in it to `former_members`.
     pub(crate) fn set_members(&mut self, members: BTreeMap<u64, Member>) {
         self.former_members.extend(self.members.keys());
         self.former_members.retain(|id| !members.contains_key(id));
@@ -177,7 +177,7 @@ impl Identity {
         self.members = members;
     }
 
-    /// Agrees to a ballot. The caller has checked that its author is not above `floor`.
+    /// Agrees to a ballot. The caller has checked that its author's ID is at most `floor`.
     pub(crate) fn accept_ballot(&mut self, ballot: Ballot) {
         self.floor = Some(ballot.author);
         self.ballot = Some(ballot);
@@ -195,8 +195,8 @@ pub enum DirError {
     /// The directory belongs to etcd.
     #[error(
         "{0} is an etcd data directory. Stop etcd, create a new directory from it, and start the node with that: \
-         quorate snapshot restore {word} --data-dir NEW-DIR (all members of a cluster must restore the same copy)",
-        word = kv_process::shell::word(.0)
+         quorate snapshot restore {quoted_path} --data-dir NEW-DIR (all members of a cluster must restore the same copy)",
+        quoted_path = kv_process::shell::word(.0)
     )]
     Etcd(PathBuf),
     /// `snapshot restore` or `recover` has not finished filling the directory.
@@ -212,13 +212,13 @@ pub enum DirError {
         "{0} contains the data of a single node: start that without --shared-data-dir, or move identity.*, wal and \
          store to {0}/node-1 first"
     )]
-    NotShared(PathBuf),
+    HasUnsharedData(PathBuf),
     /// The directory cannot be shared, because a backup was restored into it.
     #[error(
         "{0} contains a restored backup: restore it into {0}/node-1 instead, and start that member once without \
          --shared-data-dir"
     )]
-    RestoredNotShared(PathBuf),
+    HasRestoredBackup(PathBuf),
     /// A file operation failed.
     #[error(
         "data directory {path} cannot be used: {} (--data-dir)",
@@ -232,9 +232,9 @@ pub enum DirError {
     },
     /// Written by a later release.
     #[error(
-        "data directory {path} has format {found}, this release reads up to {FORMAT}: run a newer release on it"
+        "data directory {path} has format {found}, this release reads up to {NEWEST_FORMAT}: run a newer release on it"
     )]
-    Newer {
+    NewerFormat {
         /// The identity file.
         path: PathBuf,
         /// The format version in the file.
@@ -256,7 +256,7 @@ pub enum DirError {
         "{path} contains the log of member {owner:x}, but not its identity.json: restore that from a backup, or remove the member, \
          move its data directory aside, and let it join again. If it is the last member, save its data: `quorate salvage DATA_DIR --to FILE`"
     )]
-    Unidentified {
+    LogWithoutIdentity {
         /// The data directory.
         path: PathBuf,
         /// The ID in the log.
@@ -348,7 +348,7 @@ impl DataDir {
         }
     }
 
-    /// Keeps the lock of a log outside the directory for as long as its own.
+    /// Holds the lock of a log outside the directory (`--wal-dir`) until the directory is unlocked.
     pub(crate) fn keep_log_lock(&mut self, lock: Option<File>) {
         if let Backing::Disk { locks, .. } = &mut self.0 {
             locks.extend(lock);
@@ -412,13 +412,13 @@ impl DataDir {
     /// contain no log at all.
     ///
     /// # Errors
-    /// If there is another.
+    /// If it contains the log of another member.
     pub(crate) fn check_log_owner(&self, member: Option<u64>) -> Result<(), DirError> {
         if let Backing::Disk { path, .. } = &self.0
             && let Some(owner) = files::log_owner(path).filter(|owner| Some(*owner) != member)
         {
             let path = path.clone();
-            return Err(DirError::Unidentified { path, owner });
+            return Err(DirError::LogWithoutIdentity { path, owner });
         }
         Ok(())
     }
@@ -506,8 +506,7 @@ fn remove_log_files(log: &Path) -> io::Result<()> {
 /// readable.
 fn make_private(path: &Path) {
     let path_shown = path.display();
-    // `shut` removes other users' access to the selected entries.
-    let was_accessible = private::shut(path, |name| {
+    let was_accessible = deny_other_users(path, |name| {
         EXPECTED_PREFIXES
             .iter()
             .any(|prefix| name.starts_with(prefix))

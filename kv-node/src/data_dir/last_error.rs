@@ -61,7 +61,7 @@ impl LastError {
         }
     }
 
-    /// The latest error of a file in the data directory since the last call.
+    /// The latest incident in the data directory since the last call.
     pub(crate) fn take_file_error(&self) -> Option<String> {
         incidents::take_latest(self.path.parent()?)
     }

@@ -44,9 +44,9 @@ pub(crate) struct ClusterContext {
 pub(crate) const DEFAULT_LISTEN_PEER: &str = "http://localhost:2380";
 
 impl AdvertisedUrls {
-    /// The client URLs after a restart, whose flags alone would lead to `from_flags`. Derived URLs
-    /// are derived again, because only this node can tell clients where it is. Given ones stay,
-    /// unless the node has moved to other ports.
+    /// Chooses the client URLs after a restart: the stored ones (`self`), or those that follow from
+    /// the current flags. Derived URLs are derived again, because only this node can tell clients
+    /// where it is. URLs that the operator gave are kept, unless the node has moved to other ports.
     pub(crate) fn resolve_client_urls(self, from_flags: AdvertisedUrls) -> AdvertisedUrls {
         let keeps_stored = from_flags.is_derived
             && !self.is_derived
@@ -58,7 +58,8 @@ impl AdvertisedUrls {
         }
     }
 
-    /// The peer URLs after a restart, whose flags alone would lead to `from_flags`.
+    /// Chooses the peer URLs after a restart: the stored ones (`self`), or those that follow from
+    /// the current flags.
     pub(crate) fn resolve_peer_urls(
         self,
         from_flags: AdvertisedUrls,
@@ -81,9 +82,9 @@ impl AdvertisedUrls {
         } else {
             // The operator has moved the node, unless it only listens on more addresses than
             // before.
-            let is_wider = from_flags.listen.iter().all(|url| is_wildcard(url))
+            let listens_on_more_addresses = from_flags.listen.iter().all(|url| is_wildcard(url))
                 && schemes_and_ports(&self.urls) == schemes_and_ports(&from_flags.listen);
-            is_wider && context.has_peers && !context.is_dynamic
+            listens_on_more_addresses && context.has_peers && !context.is_dynamic
         };
 
         if keeps_stored {
@@ -94,8 +95,8 @@ impl AdvertisedUrls {
     }
 
     /// Reconstructs the peer URLs of the last start from `urls`, those in the member list, because
-    /// data directories of earlier releases have no `LastStart`. They count as given, unless they
-    /// look derived or cannot lead to this node any more.
+    /// data directories of earlier releases have no `LastStart`. They count as given by the
+    /// operator, unless they look derived or cannot lead to this node any more.
     pub(crate) fn infer_from_member_urls(
         urls: Vec<String>,
         from_flags: &AdvertisedUrls,
@@ -153,19 +154,19 @@ mod tests {
             has_peers: true,
             ..alone
         };
-        let dynamic = ClusterContext {
+        let dns_cluster = ClusterContext {
             is_dynamic: true,
             ..static_cluster
         };
-        let updated = ClusterContext {
+        let after_member_update = ClusterContext {
             is_updated: true,
-            ..dynamic
+            ..dns_cluster
         };
 
         for (before, from_flags, context, expected) in [
             ("a:1", "b:1", static_cluster, "b:1"),
             ("a:1", "0.0.0.0:1>box:1", alone, "a:1"),
-            ("a:1", "0.0.0.0:1>box:1", dynamic, "a:1"),
+            ("a:1", "0.0.0.0:1>box:1", dns_cluster, "a:1"),
             ("a:1", "10.0.0.1:2>10.0.0.1:2", static_cluster, "a:1"),
             (
                 "0.0.0.0:1>old:1",
@@ -173,8 +174,13 @@ mod tests {
                 static_cluster,
                 "old:1",
             ),
-            ("0.0.0.0:1>old:1", "0.0.0.0:1>new:1", dynamic, "new:1"),
-            ("0.0.0.0:1>old:1", "0.0.0.0:2>new:2", updated, "old:1"),
+            ("0.0.0.0:1>old:1", "0.0.0.0:1>new:1", dns_cluster, "new:1"),
+            (
+                "0.0.0.0:1>old:1",
+                "0.0.0.0:2>new:2",
+                after_member_update,
+                "old:1",
+            ),
             ("a:1>a:1", "b:2>b:2", static_cluster, "b:2"),
             ("a:1>a:1", "0.0.0.0:1>box:1", static_cluster, "a:1"),
             ("localhost:1>localhost:1", "0.0.0.0:1>box:1", alone, "box:1"),
@@ -224,7 +230,7 @@ mod tests {
             has_peers: true,
             ..ClusterContext::default()
         };
-        let dynamic = ClusterContext {
+        let dns_cluster = ClusterContext {
             is_dynamic: true,
             ..static_cluster
         };
@@ -234,7 +240,7 @@ mod tests {
             ("a:7", "0.0.0.0:1>box:1", static_cluster, "a:7"),
             ("a:1", "10.0.0.1:1>10.0.0.1:1", static_cluster, "a:1"),
             ("a:1", "a:2>a:2", static_cluster, "a:2"),
-            ("old:1", "0.0.0.0:1>new:1", dynamic, "new:1"),
+            ("old:1", "0.0.0.0:1>new:1", dns_cluster, "new:1"),
         ] {
             let before = AdvertisedUrls::infer_from_member_urls(
                 parse_flags(stored).urls,

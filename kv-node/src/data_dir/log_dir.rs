@@ -35,31 +35,31 @@ const OWNER_FILE: &str = "data-dir";
 pub enum LogDirError {
     /// The log is not where `--wal-dir` says.
     #[error(
-        "--wal-dir: the log of this node is in {is}, not in {wanted}. Start without the flag, or move the first directory so that it becomes the second"
+        "--wal-dir: the log of this node is in {actual}, not in {expected}. Start without the flag, or move the first directory so that it becomes the second"
     )]
-    Elsewhere {
+    WrongLocation {
         /// Where the log is.
-        is: PathBuf,
-        /// Where the flag wants it.
-        wanted: PathBuf,
+        actual: PathBuf,
+        /// Where the flag says it is.
+        expected: PathBuf,
     },
     /// The log may have been copied, and only one copy is current.
     #[error(
         "--wal-dir: there are two logs, in {0} and in {1}. This node has used the first: move one of them aside"
     )]
-    Two(PathBuf, PathBuf),
+    TwoLogs(PathBuf, PathBuf),
     /// There is a log, but the data directory has never had one.
     #[error(
         "--wal-dir: {0} contains a log, but the data directory is new. If the data directory has a disk of its own, mount \
          that. If this is to be a new member, or a restored one, move {0} aside"
     )]
-    Foreign(PathBuf),
+    UnexpectedLog(PathBuf),
     /// Another data directory, which has used the log last, still leads to it.
     #[error(
         "this data directory is a copy of {0}, and both lead to the same log. To run the copy, replace its link wal by a copy of the \
          log. If it replaces the original permanently, delete the link wal there"
     )]
-    Shared(PathBuf),
+    OwnedByOtherDir(PathBuf),
     /// The link leads nowhere.
     #[error(
         "the log of this node is missing from {0}, and with it the votes and entries that it acknowledged. Mount its disk, or \
@@ -90,24 +90,24 @@ fn io_error_at(path: &Path) -> impl Fn(io::Error) -> LogDirError {
 }
 
 /// Makes `wal` in a locked data directory lead to the log below `wal_dir`, or checks that it leads
-/// somewhere. `has_log` says whether the node has created its log. Returns the lock on the log, or
-/// `None` if the log is inside the data directory and needs none.
+/// somewhere. Returns the lock on the log, or `None` if the log is inside the data directory and
+/// needs none.
 ///
 /// # Errors
 /// See [`LogDirError`].
 pub(crate) fn set_up(
     data_dir: &Path,
     wal_dir: Option<&Path>,
-    has_log: bool,
+    has_created_log: bool,
 ) -> Result<Option<File>, LogDirError> {
     let link_path = data_dir.join(LOG_DIR);
     if let Some(wal_dir) = wal_dir {
         let wal_dir = path::absolute(wal_dir).map_err(io_error_at(wal_dir))?;
         let target_dir = wal_dir.join(SUBDIRECTORY);
         // A directory inside `wal` is on the log's disk already.
-        let is_inside = wal_dir.ancestors().any(|dir| is_same_path(dir, &link_path));
-        if !is_inside && !is_same_path(&link_path, &target_dir) {
-            let lock = redirect(&link_path, &target_dir, has_log)?;
+        let is_inside_link = wal_dir.ancestors().any(|dir| is_same_path(dir, &link_path));
+        if !is_inside_link && !is_same_path(&link_path, &target_dir) {
+            let lock = link_to_wal_dir(&link_path, &target_dir, has_created_log)?;
             record_owner(data_dir)?;
             return Ok(Some(lock));
         }
@@ -126,8 +126,8 @@ pub(crate) fn set_up(
     }
 }
 
-/// Records that a locked log belongs to this data directory. A trial with a copy of the directory
-/// must not write to the log of the original.
+/// Records that a locked log belongs to this data directory. A node that is started on a copy of
+/// the directory must not write to the log of the original.
 fn record_owner(data_dir: &Path) -> Result<(), LogDirError> {
     let canonical_dir = data_dir.canonicalize().map_err(io_error_at(data_dir))?;
     let file = canonical_dir.join(LOG_DIR).join(OWNER_FILE);
@@ -135,7 +135,7 @@ fn record_owner(data_dir: &Path) -> Result<(), LogDirError> {
         Ok(owner) if is_same_dir(&owner, &canonical_dir) => Ok(()),
         // The recorded owner is another directory, whose link still leads to this log.
         Ok(owner) if is_same_dir(&owner.join(LOG_DIR), &canonical_dir.join(LOG_DIR)) => {
-            Err(LogDirError::Shared(owner))
+            Err(LogDirError::OwnedByOtherDir(owner))
         }
         _ => private::replace(&file, canonical_dir.as_os_str().as_encoded_bytes())
             .map_err(io_error_at(&file)),
@@ -181,22 +181,28 @@ fn lock_dir(dir: &Path) -> Result<File, LogDirError> {
 }
 
 /// Replaces `link_path` by a link to `target_dir`, if that abandons no log and adopts none by
-/// mistake. That a log belongs to this member is checked when it is opened.
-fn redirect(link_path: &Path, target_dir: &Path, has_log: bool) -> Result<File, LogDirError> {
+/// mistake, and returns the lock on the target. The log's member ID is checked when it is opened.
+fn link_to_wal_dir(
+    link_path: &Path,
+    target_dir: &Path,
+    has_created_log: bool,
+) -> Result<File, LogDirError> {
     let current_dir = fs::read_link(link_path).unwrap_or_else(|_| link_path.to_owned());
-    match (contains_log(link_path)?, contains_log(target_dir)?, has_log) {
-        (true, true, _) => return Err(LogDirError::Two(current_dir, target_dir.to_owned())),
+    let is_log_at_link = contains_log(link_path)?;
+    let is_log_at_target = contains_log(target_dir)?;
+    match (is_log_at_link, is_log_at_target, has_created_log) {
+        (true, true, _) => return Err(LogDirError::TwoLogs(current_dir, target_dir.to_owned())),
         (true, false, _) => {
             let target_dir = target_dir.to_owned();
-            return Err(LogDirError::Elsewhere {
-                is: current_dir,
-                wanted: target_dir,
+            return Err(LogDirError::WrongLocation {
+                actual: current_dir,
+                expected: target_dir,
             });
         }
         (false, true, false) => {
             // If another node is running on that log, `InUse` is the more helpful error.
             lock_dir(target_dir)?;
-            return Err(LogDirError::Foreign(target_dir.to_owned()));
+            return Err(LogDirError::UnexpectedLog(target_dir.to_owned()));
         }
         (false, false, true) => return Err(LogDirError::Missing(target_dir.to_owned())),
         // The operator has moved the log to the target, or the node has no log yet.
@@ -209,8 +215,9 @@ fn redirect(link_path: &Path, target_dir: &Path, has_log: bool) -> Result<File, 
     Ok(lock)
 }
 
+/// Whether two paths are equal once they are resolved. Unlike with [`is_same_dir`], neither has to
+/// exist.
 fn is_same_path(first: &Path, second: &Path) -> bool {
-    // Neither path has to exist yet.
     let resolved = |path: &Path| path.canonicalize().or_else(|_| path::absolute(path)).ok();
     resolved(first).is_some_and(|first| Some(first) == resolved(second))
 }
@@ -234,6 +241,7 @@ pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     let missing_count = dir.ancestors().take_while(|dir| !exists(dir)).count();
     private::create_dir(dir)?;
 
+    // Sync the parent of each directory that was just created.
     let mut parents = dir.ancestors().skip(1).take(missing_count);
     parents.try_for_each(|parent| match File::open(parent) {
         // A user may be allowed to create a directory, but not to read its parent.

@@ -8,8 +8,10 @@ use kv_wal::internals::incidents;
 
 use super::log_dir;
 
+const ROOT_UID: u32 = 0;
+
 /// Prefixes of the names that a node creates in its data directory, or in a shared one. Other files
-/// of root stay root's.
+/// keep their owner.
 const CREATED_PREFIXES: [&str; 8] = [
     "identity.",
     "revisions.",
@@ -43,18 +45,18 @@ fn try_restore_ownership(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<
     // The lock file is never replaced, so it shows who ran the node first. Nothing is changed
     // unless that was the owner of the directory, and not root: a container may always run as root
     // on a user's directory.
-    let usual_user = fs::symlink_metadata(data_dir.join("LOCK"))?.uid();
-    if usual_user == 0 || usual_user != fs::metadata(data_dir)?.uid() {
+    let usual_uid = fs::symlink_metadata(data_dir.join("LOCK"))?.uid();
+    if usual_uid == ROOT_UID || usual_uid != fs::metadata(data_dir)?.uid() {
         return Ok(());
     }
 
-    // Handing over changes the owner of root's files to the owner of their directory.
     private::hand_over_entries(data_dir, |name| {
         CREATED_PREFIXES
             .iter()
             .any(|prefix| name.starts_with(prefix))
     })?;
     if let Some(dir) = wal_dir {
+        // Likewise give root's files in the log's directory to the owner of that directory.
         private::hand_over(&dir.join(log_dir::SUBDIRECTORY))?;
     }
     Ok(())

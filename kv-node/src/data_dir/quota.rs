@@ -2,8 +2,8 @@
 //! entries that wait for the disk.
 //!
 //! The quota counts keys and values at their full size, so that what fits does not depend on how
-//! well it compresses. Where their space on disk or their memory (`allowance`) comes to more, it
-//! counts that instead. Leases without keys are exempt, because they have their own limit.
+//! well it compresses. If the store's space on disk or the charge for its memory is larger, the
+//! quota counts that instead. Leases without keys are exempt, because they have their own limit.
 //!
 //! The leader decides whether a write is refused, and transfers the leadership if only its own disk
 //! is nearly full. A follower with a full disk pauses until there is space.
@@ -76,7 +76,7 @@ pub(crate) struct SpaceMonitor {
     free_bytes: Arc<AtomicU64>,
     /// The store uses as much disk space as the quota allows. With small values, this is more than
     /// the size of all keys and values.
-    is_quota_reached: Arc<AtomicBool>,
+    is_disk_usage_at_quota: Arc<AtomicBool>,
     /// A decaying maximum of the number of leases without keys. The size on disk still includes
     /// revoked leases until the store's next commit.
     recent_keyless_leases: Arc<AtomicU64>,
@@ -97,7 +97,7 @@ impl SpaceMonitor {
         SpaceMonitor {
             is_disk_low: Arc::default(),
             free_bytes: Arc::new(u64::MAX.into()),
-            is_quota_reached: Arc::default(),
+            is_disk_usage_at_quota: Arc::default(),
             recent_keyless_leases: Arc::default(),
             are_prefix_quotas_suspended: Arc::default(),
             allowance: Arc::default(),
@@ -111,8 +111,8 @@ impl SpaceMonitor {
     /// Whether writes that grow the store must be rejected.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.is_disk_low.load(Ordering::Relaxed)
-            || self.is_quota_reached.load(Ordering::Relaxed)
-            || self.state_bytes() >= self.quota_bytes
+            || self.is_disk_usage_at_quota.load(Ordering::Relaxed)
+            || self.counted_state_bytes() >= self.quota_bytes
     }
 
     /// Waits until the alarm NOSPACE is raised, if the quota is used up: as in etcd, a client whose
@@ -160,7 +160,7 @@ impl SpaceMonitor {
         self.free_bytes.load(Ordering::Relaxed)
     }
 
-    /// The disk space that the log has or could take.
+    /// The disk space that the log uses, plus the free space.
     pub(crate) fn log_capacity_bytes(&self) -> u64 {
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         free_bytes.saturating_add(self.wal.stats().disk_bytes)
@@ -186,7 +186,7 @@ impl SpaceMonitor {
     /// What the quota counts: the size of all keys and values with their history, their space on
     /// disk, or the charge for their memory, whichever is most.
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.counted_disk_bytes().max(self.state_bytes())
+        self.counted_disk_bytes().max(self.counted_state_bytes())
     }
 
     /// The bytes in use on disk, except those of leases without keys.
@@ -206,7 +206,7 @@ impl SpaceMonitor {
     }
 
     /// Like [`SpaceMonitor::used_bytes`], but ignores the space on disk.
-    fn state_bytes(&self) -> u64 {
+    fn counted_state_bytes(&self) -> u64 {
         let allowance = self.allowance();
         self.store.with_state(|state| {
             let memory_charge = allowance.counted_bytes(
@@ -250,18 +250,20 @@ impl SpaceMonitor {
     }
 
     fn is_store_waiting_for_space(&self) -> bool {
-        matches!(self.store.trouble(), Some(StoreFault::NoSpace { .. }))
+        let write_fault = self.store.trouble();
+        matches!(write_fault, Some(StoreFault::NoSpace { .. }))
     }
 
     /// Whether a full disk keeps even deletions and compactions from being logged or applied, or
     /// soon will.
-    fn is_blocked(&self) -> bool {
-        // Without entries, `apply_may_block` says whether the store's write queue is half full.
+    fn is_stalled_by_full_disk(&self) -> bool {
+        // Without entries, `apply_may_block` depends only on the store's write queue.
+        let is_write_queue_half_full = || self.store.apply_may_block(&[]);
         self.wal.stats().stalled_for.is_some()
-            || (self.is_store_waiting_for_space() && self.store.apply_may_block(&[]))
+            || (self.is_store_waiting_for_space() && is_write_queue_half_full())
     }
 
-    /// Takes the reserve when the disk gets tight, and releases it when there is ample space again.
+    /// Allocates the reserve when free space gets tight, and releases it when it is ample again.
     /// On a full disk, it is only released if `needs_space` is set.
     async fn adjust_reserve(&self, needs_space: bool) {
         let Some(dir) = self.reserve_dir.get().cloned() else {
@@ -272,17 +274,17 @@ impl SpaceMonitor {
         let Ok(free) = free_bytes(&dir) else { return };
         let reserved_bytes = reserve::allocated_bytes(&dir);
         let level = FreeSpace::from_bytes(free.saturating_add(reserved_bytes), FREE_BYTES_MIN);
-        let Some(step) = ReserveAction::decide(level, reserved_bytes, needs_space) else {
+        let Some(action) = ReserveAction::decide(level, reserved_bytes, needs_space) else {
             return;
         };
 
-        match spawn_blocking(move || step.run(&dir)).await {
-            Ok(Ok(())) if step == ReserveAction::Release => {
+        match spawn_blocking(move || action.run(&dir)).await {
+            Ok(Ok(())) if action == ReserveAction::Release => {
                 tracing::info!("released the reserved disk space")
             }
             // Some file systems cannot allocate space.
             Ok(Err(error)) => {
-                tracing::debug!(%error, ?step, "cannot change the reserved disk space")
+                tracing::debug!(%error, step = ?action, "cannot change the reserved disk space")
             }
             _ => {}
         }
@@ -317,8 +319,8 @@ impl SpaceMonitor {
             // After a compaction, the store needs some free disk space before it can reclaim the
             // space of the compacted values.
             let previously_compacted = std::mem::replace(&mut compacted, self.store.compacted());
-            self.adjust_reserve(compacted > previously_compacted || self.is_blocked())
-                .await;
+            let needs_space = compacted > previously_compacted || self.is_stalled_by_full_disk();
+            self.adjust_reserve(needs_space).await;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -326,7 +328,7 @@ impl SpaceMonitor {
     /// Compares the size of the store with the quota now, instead of at the next periodic check.
     pub(crate) fn measure_store(&self) {
         let used_bytes = self.counted_disk_bytes();
-        self.is_quota_reached
+        self.is_disk_usage_at_quota
             .store(used_bytes >= self.quota_bytes, Ordering::Relaxed);
     }
 
@@ -408,6 +410,9 @@ mod tests {
             is_near
         });
         assert_eq!(warnings, [false, true, true, true, false, false]);
-        assert!(!is_near_quota(1 << 50, i64::MAX as u64, false));
+
+        // The largest quota does not overflow.
+        let was_near = false;
+        assert!(!is_near_quota(1 << 50, i64::MAX as u64, was_near));
     }
 }

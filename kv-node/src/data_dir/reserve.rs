@@ -1,9 +1,9 @@
 //! Disk space that a node sets aside, because freeing space takes some: the store copies what is
 //! live before it deletes a file.
 //!
-//! A leader stops accepting writes early enough, but another program can take the last byte. The
-//! reserve is a file without contents. The file exists only on a disk with little free space,
-//! counts as free, and is released as late as possible, since that program may take it too.
+//! A leader stops accepting writes early enough, but another program can still fill the disk. The
+//! reserve is a preallocated file, which exists only on a disk with little free space and counts as
+//! free. It is released as late as possible, since that program may use the released space too.
 
 use std::{fs, io, path::Path};
 
@@ -15,8 +15,10 @@ use rustix::fs::{FallocateFlags, fallocate};
 const FILE: &str = "store.reserve";
 /// The size of the reserve: the margin that the store's engine leaves free, plus one of its files.
 const RESERVE_BYTES: u64 = 64 << 20;
-/// The reserve is taken if less than this is free, and given back at twice as much.
-const TIGHT_BYTES: u64 = 2 << 30;
+/// The reserve is allocated if less than this is free.
+const ALLOCATE_BELOW_BYTES: u64 = 2 << 30;
+/// The reserve is released if at least this much is free.
+const RELEASE_FROM_BYTES: u64 = 2 * ALLOCATE_BELOW_BYTES;
 
 /// The level of free space on a disk, counting the reserve as free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,9 +42,9 @@ impl FreeSpace {
             FreeSpace::Full
         } else if free_bytes < low_bytes {
             FreeSpace::Low
-        } else if free_bytes < TIGHT_BYTES {
+        } else if free_bytes < ALLOCATE_BELOW_BYTES {
             FreeSpace::Tight
-        } else if free_bytes < 2 * TIGHT_BYTES {
+        } else if free_bytes < RELEASE_FROM_BYTES {
             FreeSpace::Enough
         } else {
             FreeSpace::Ample
@@ -53,21 +55,21 @@ impl FreeSpace {
 /// A change of the reserve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReserveAction {
-    Take,
+    Allocate,
     Release,
 }
 
 impl ReserveAction {
-    /// The action to take, or `None` to leave the reserve as it is. `is_needed` says that the node
-    /// is freeing space, or cannot continue without any.
+    /// The action to take, or `None` to leave the reserve as it is. `needs_space` says that the
+    /// node is freeing space, or cannot continue without any.
     pub(super) fn decide(
         free_space: FreeSpace,
         reserved_bytes: u64,
-        is_needed: bool,
+        needs_space: bool,
     ) -> Option<ReserveAction> {
         match free_space {
-            FreeSpace::Full if reserved_bytes > 0 && is_needed => Some(ReserveAction::Release),
-            FreeSpace::Tight if reserved_bytes < RESERVE_BYTES => Some(ReserveAction::Take),
+            FreeSpace::Full if reserved_bytes > 0 && needs_space => Some(ReserveAction::Release),
+            FreeSpace::Tight if reserved_bytes < RESERVE_BYTES => Some(ReserveAction::Allocate),
             FreeSpace::Ample if reserved_bytes > 0 => Some(ReserveAction::Release),
             _ => None,
         }
@@ -76,7 +78,7 @@ impl ReserveAction {
     pub(super) fn run(self, data_dir: &Path) -> io::Result<()> {
         let path = &data_dir.join(FILE);
         match self {
-            ReserveAction::Take => {
+            ReserveAction::Allocate => {
                 let file = record_if_failed(path, "create", private::create(path))?;
                 if let Err(error) = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES) {
                     fs::remove_file(path)?;
@@ -106,7 +108,8 @@ mod tests {
     #[test]
     fn the_reserve_is_held_from_when_space_gets_tight_until_it_is_needed() {
         let dir = tempfile::tempdir().unwrap();
-        for (free_mib, is_needed, held_mib) in [
+        // The disk fills up and empties again. Each row starts with the reserve of the row before.
+        for (free_mib, needs_space, reserved_mib) in [
             (3000, false, 0),
             (2000, false, 64),
             (150, true, 64),
@@ -117,16 +120,17 @@ mod tests {
             (3000, false, 64),
             (5000, false, 0),
         ] {
-            let free_space = FreeSpace::from_bytes(free_mib << 20, 192 << 20);
-            if let Some(step) =
-                ReserveAction::decide(free_space, allocated_bytes(dir.path()), is_needed)
+            let low_bytes = 192 << 20;
+            let free_space = FreeSpace::from_bytes(free_mib << 20, low_bytes);
+            if let Some(action) =
+                ReserveAction::decide(free_space, allocated_bytes(dir.path()), needs_space)
             {
-                step.run(dir.path()).unwrap();
+                action.run(dir.path()).unwrap();
             }
             assert_eq!(
                 allocated_bytes(dir.path()) >> 20,
-                held_mib,
-                "{free_mib} {is_needed}"
+                reserved_mib,
+                "{free_mib} {needs_space}"
             );
         }
     }

@@ -4,9 +4,9 @@
 //! A recreated replica has a new name, so any replica can continue as any member. Subdirectories of
 //! members are taken first, so that no member stays down while there is a machine for it.
 //!
-//! A restarted replica keeps its name, and returns to the member with that name. As another member,
-//! it would have the name and the address of one that is down, which is how a node looks that has
-//! lost its data.
+//! A restarted replica keeps its name, and returns to the member with that name. If it continued as
+//! another member, it would appear with the name and address of a member that is down, and the
+//! cluster would take it for that member after a loss of its data.
 //!
 //! A member that was removed while it was down does not know that, and only a leader can tell it.
 //! Its subdirectory comes after those of the other members, because they may be needed to elect
@@ -32,13 +32,13 @@ use super::identity::{DataDir, DirError, Identity};
 const PREFIX: &str = "node-";
 
 /// A subdirectory that no other node uses, and that this one has locked.
-struct FreeDir {
+struct AvailableDir {
     path: PathBuf,
     dir: DataDir,
     identity: Option<Identity>,
 }
 
-impl FreeDir {
+impl AvailableDir {
     /// Whether it may hold writes that the cluster lacks, so that only an operator may delete it.
     fn may_be_last_copy(&self) -> bool {
         self.identity
@@ -47,14 +47,14 @@ impl FreeDir {
     }
 
     /// The identity, unless the member knows that it was removed.
-    fn member(&self) -> Option<&Identity> {
+    fn active_identity(&self) -> Option<&Identity> {
         self.identity.as_ref().filter(|identity| !identity.removed)
     }
 }
 
 /// Locks a subdirectory for the node with this name and these peer URLs, or creates one. If no
-/// member's is free, those of removed members are emptied, unless they may hold the last copy of
-/// some writes.
+/// subdirectory of a current member is available, those of removed members are emptied, unless they
+/// may hold the last copy of some writes.
 ///
 /// # Errors
 /// See [`DirError`].
@@ -80,33 +80,39 @@ pub(crate) fn acquire_subdir(
 
     // In a subdirectory, the node would start empty and ignore the existing data.
     if DataDir::has_identity(shared_dir) {
-        return Err(DirError::NotShared(shared_dir.to_owned()));
+        return Err(DirError::HasUnsharedData(shared_dir.to_owned()));
     }
     DataDir::check_restore_finished(shared_dir)?;
     if shared_dir.join(RESTORE_FILE).exists() {
-        return Err(DirError::RestoredNotShared(shared_dir.to_owned()));
+        return Err(DirError::HasRestoredBackup(shared_dir.to_owned()));
     }
 
     let numbers = subdir_numbers(shared_dir).map_err(io_error)?;
-    let mut free_dirs = lock_free_dirs(shared_dir, &numbers)?;
-    if let Some(index) = choose_member(&free_dirs, name, peer_urls) {
-        let FreeDir { path, dir, .. } = free_dirs.swap_remove(index);
+    let mut available_dirs = lock_available_dirs(shared_dir, &numbers)?;
+    if let Some(index) = choose_member(&available_dirs, name, peer_urls) {
+        let AvailableDir { path, dir, .. } = available_dirs.swap_remove(index);
         return Ok((path, dir));
     }
 
-    for kept in free_dirs.iter().filter(|subdir| subdir.may_be_last_copy()) {
+    for subdir in available_dirs
+        .iter()
+        .filter(|subdir| subdir.may_be_last_copy())
+    {
         tracing::warn!(
-            path = %kept.path.display(),
+            path = %subdir.path.display(),
             "the directory of a removed member may have the only copy of some writes, and is kept until you delete it"
         );
     }
-    free_dirs.retain(|subdir| !subdir.may_be_last_copy());
+    available_dirs.retain(|subdir| !subdir.may_be_last_copy());
 
-    for removed in free_dirs.iter().filter(|subdir| subdir.identity.is_some()) {
+    for removed in available_dirs
+        .iter()
+        .filter(|subdir| subdir.identity.is_some())
+    {
         tracing::info!(path = %removed.path.display(), "emptying the directory of a member that was removed");
         removed.dir.clear()?;
     }
-    if let Some(FreeDir { path, dir, .. }) = free_dirs.into_iter().next() {
+    if let Some(AvailableDir { path, dir, .. }) = available_dirs.into_iter().next() {
         return Ok((path, dir));
     }
 
@@ -119,8 +125,11 @@ pub(crate) fn acquire_subdir(
 }
 
 /// Locks all subdirectories that are neither in use nor damaged.
-fn lock_free_dirs(shared_dir: &Path, numbers: &BTreeSet<u32>) -> Result<Vec<FreeDir>, DirError> {
-    let mut free_dirs: Vec<FreeDir> = Vec::new();
+fn lock_available_dirs(
+    shared_dir: &Path,
+    numbers: &BTreeSet<u32>,
+) -> Result<Vec<AvailableDir>, DirError> {
+    let mut available_dirs: Vec<AvailableDir> = Vec::new();
     for number in numbers {
         let path = shared_dir.join(format!("{PREFIX}{number}"));
         let opened = match DataDir::open(&path) {
@@ -128,7 +137,11 @@ fn lock_free_dirs(shared_dir: &Path, numbers: &BTreeSet<u32>) -> Result<Vec<Free
             // A directory that cannot be opened may hold a member's data, so the node must not
             // start empty beside it. It is skipped only if another member's directory is already
             // locked.
-            Err(error) if free_dirs.iter().all(|subdir| subdir.member().is_none()) => {
+            Err(error)
+                if available_dirs
+                    .iter()
+                    .all(|subdir| subdir.active_identity().is_none()) =>
+            {
                 return Err(error);
             }
             opened => opened,
@@ -137,25 +150,29 @@ fn lock_free_dirs(shared_dir: &Path, numbers: &BTreeSet<u32>) -> Result<Vec<Free
         let loaded = opened.and_then(|dir| {
             let identity = dir.load()?;
             dir.check_log_owner(identity.as_ref().map(|identity| identity.node_id))?;
-            Ok(FreeDir {
+            Ok(AvailableDir {
                 path,
                 dir,
                 identity,
             })
         });
         match loaded {
-            Ok(free_dir) => free_dirs.push(free_dir),
+            Ok(available_dir) => available_dirs.push(available_dir),
             Err(error) => tracing::warn!(%error, "skipping a data directory"),
         }
     }
-    Ok(free_dirs)
+    Ok(available_dirs)
 }
 
-/// The index of the member as which a node continues. Among equally suitable ones, it is the first.
-fn choose_member(free_dirs: &[FreeDir], name: &str, peer_urls: &[String]) -> Option<usize> {
+/// The index of the subdirectory whose member this node takes over; the first one in case of a tie.
+fn choose_member(
+    available_dirs: &[AvailableDir],
+    name: &str,
+    peer_urls: &[String],
+) -> Option<usize> {
     let members = || {
-        let indexed = free_dirs.iter().enumerate();
-        indexed.filter_map(|(index, subdir)| Some((index, subdir.member()?)))
+        let indexed = available_dirs.iter().enumerate();
+        indexed.filter_map(|(index, subdir)| Some((index, subdir.active_identity()?)))
     };
 
     let best = members().min_by_key(|&(_, identity)| {
@@ -182,8 +199,8 @@ fn is_recovered_from(successor: &Identity, member: &Identity) -> bool {
 }
 
 /// Whether `observer` was in a cluster with `member`, and no longer lists it. An observer that does
-/// not list itself is still catching up. One that was killed while `member` joined looks the same,
-/// so this never justifies emptying a directory.
+/// not list itself is still catching up, and does not count. The result can be wrong if `observer`
+/// was killed while `member` joined, so it never justifies emptying a directory.
 fn has_seen_removal(observer: &Identity, member: &Identity) -> bool {
     member.members.contains_key(&observer.node_id)
         && observer.members.contains_key(&observer.node_id)
@@ -228,8 +245,8 @@ mod tests {
         identity
     }
 
-    /// The IDs as which nodes with these names and hosts continue, if they start in this order on a
-    /// volume with these members.
+    /// Starts `nodes`, given as name and host, in order on a volume with the directories of
+    /// `members`. Returns the member ID that each node takes over.
     fn chosen_ids(members: &[Identity], nodes: &[(&str, &str)]) -> Vec<u64> {
         let shared_dir = tempfile::tempdir().unwrap();
         for (index, identity) in members.iter().enumerate() {
@@ -311,12 +328,16 @@ mod tests {
         assert_eq!(chosen_ids(&members, &[("replica2", "host2")]), [2]);
     }
 
-    fn dir_name(acquired: &(PathBuf, DataDir)) -> &str {
-        acquired.0.file_name().unwrap().to_str().unwrap()
+    fn dir_name((path, _): &(PathBuf, DataDir)) -> &str {
+        path.file_name().unwrap().to_str().unwrap()
     }
 
-    fn save_identity(acquired: &(PathBuf, DataDir), identity: &Identity) {
-        acquired.1.save(identity).unwrap();
+    fn save_identity((_, dir): &(PathBuf, DataDir), identity: &Identity) {
+        dir.save(identity).unwrap();
+    }
+
+    fn load_identity((_, dir): &(PathBuf, DataDir)) -> Option<Identity> {
+        dir.load().unwrap()
     }
 
     #[test]
@@ -342,11 +363,11 @@ mod tests {
             "node-3",
             "a member's directory comes before an unused one"
         );
-        assert_eq!(resumed.1.load().unwrap().unwrap().node_id, 3);
+        assert_eq!(load_identity(&resumed).unwrap().node_id, 3);
 
         let reused = acquire_next();
         assert_eq!(dir_name(&reused), "node-1");
-        assert_eq!(reused.1.load().unwrap(), None, "emptied");
+        assert_eq!(load_identity(&reused), None, "emptied");
         assert_eq!(dir_name(&acquire_next()), "node-4");
 
         fs::write(shared_dir.path().join("node-4/identity.json"), "{").unwrap();
@@ -364,11 +385,7 @@ mod tests {
         let mut identity = Identity::new(1);
         identity.removed = true;
         identity.may_be_last_copy = true;
-        acquire(shared_dir.path())
-            .unwrap()
-            .1
-            .save(&identity)
-            .unwrap();
+        save_identity(&acquire(shared_dir.path()).unwrap(), &identity);
 
         assert_eq!(dir_name(&acquire(shared_dir.path()).unwrap()), "node-2");
         assert_eq!(
@@ -389,7 +406,7 @@ mod tests {
 
         assert!(matches!(
             acquire(shared_dir.path()),
-            Err(DirError::NotShared(_))
+            Err(DirError::HasUnsharedData(_))
         ));
     }
 
@@ -399,7 +416,7 @@ mod tests {
         fs::write(shared_dir.path().join(RESTORE_FILE), "").unwrap();
         assert!(matches!(
             acquire(shared_dir.path()),
-            Err(DirError::RestoredNotShared(_))
+            Err(DirError::HasRestoredBackup(_))
         ));
     }
 

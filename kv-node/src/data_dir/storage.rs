@@ -23,7 +23,7 @@ use crate::format::{self, FormatError, protocol::Formats};
 pub(crate) type OpenLog = Arc<
     dyn Fn(&Path, kv_wal::Options) -> Result<(Wal, kv_wal::Recovery), StorageError> + Send + Sync,
 >;
-/// Opens the store of a cluster in a directory.
+/// Opens the store in a directory. The second argument is the cluster ID.
 pub(crate) type OpenStore = Arc<dyn Fn(&Path, u64) -> Result<Store, StorageError> + Send + Sync>;
 
 /// The advice in errors about damage.
@@ -37,7 +37,7 @@ pub(crate) const CACHES_BYTES: u64 = 64 << 20;
 const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// How long the watermark, which records how far the log is durable, may lag behind. Writing it
-/// after each batch would cost every lone write a system call on each member.
+/// after each batch would add a system call on each member to every unbatched write.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The sizes of a node's caches in bytes.
@@ -53,7 +53,8 @@ pub(crate) struct CacheSizes {
 }
 
 impl CacheSizes {
-    /// Divides a memory budget among the caches.
+    /// Divides a memory budget among the caches: an eighth each for the log and the engine's pages,
+    /// and the rest for values.
     pub(crate) fn from_budget(bytes: u64) -> CacheSizes {
         let eighth = bytes / 8;
         CacheSizes {
@@ -109,7 +110,8 @@ pub enum StorageError {
          another backup (`quorate snapshot restore`)"
     )]
     StoreLost,
-    /// The store does not know all its keys, for this reason, and nothing can supply them.
+    /// The store has lost some of its keys, and neither the log nor a peer can supply them. The
+    /// text describes the damage.
     #[error(
         "the store of this node is damaged ({0}), and neither its log nor another member can replace it. It has been left unchanged. \
          {SALVAGE_HINT}. Move the data directory aside, and restore that or another backup (`quorate snapshot restore`)"
@@ -131,7 +133,8 @@ pub(crate) fn open_log_in_dir(
     open_log_on_disk(RealDisk::new(dir).map_err(StorageError::LogDisk)?, options)
 }
 
-/// Opens a log that notices the loss of its end.
+/// Opens a log that records its newest segment and its durable end, so that it detects a loss of
+/// its last entries at the next start.
 ///
 /// # Errors
 /// See [`kv_wal::OpenError`].
@@ -223,11 +226,13 @@ pub(crate) fn can_rebuild_from_log(wal: &Wal, store: &Store, identity: &Identity
         return false;
     }
 
+    // Every entry from index 0 on must be readable.
     let Some(last) = wal.last() else { return false };
     let mut next_index = 0;
     while next_index <= last.index {
+        let bytes_max = SEGMENT_BYTES as usize;
         let entries = wal
-            .read(next_index..last.index + 1, SEGMENT_BYTES as usize)
+            .read(next_index..last.index + 1, bytes_max)
             .unwrap_or_default();
         if entries
             .first()

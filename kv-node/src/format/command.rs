@@ -17,13 +17,13 @@ macro_rules! impl_plain_record {
         impl Record for $record {
             fn to_frame(&self) -> Result<Bytes, FormatError> {
                 let version = 1;
-                frame::seal(version, self)
+                frame::encode(version, self)
             }
 
             fn from_body(version: u8, body: &[u8]) -> Result<Self, FormatError> {
                 match version {
-                    1 => frame::read(body),
-                    _ => Err(FormatError::Version(version)),
+                    1 => frame::deserialize(body),
+                    _ => Err(FormatError::UnknownVersion(version)),
                 }
             }
         }
@@ -39,13 +39,13 @@ pub(super) const WITH_QUOTAS_VERSION: u8 = 5;
 
 impl Record for Command {
     fn to_frame(&self) -> Result<Bytes, FormatError> {
-        frame::seal(PLAIN_VERSION, self)
+        frame::encode(PLAIN_VERSION, self)
     }
 
     fn from_body(version: u8, body: &[u8]) -> Result<Self, FormatError> {
         match version {
-            PLAIN_VERSION | WITH_QUOTAS_VERSION => frame::read(body),
-            _ => Err(FormatError::Version(version)),
+            PLAIN_VERSION | WITH_QUOTAS_VERSION => frame::deserialize(body),
+            _ => Err(FormatError::UnknownVersion(version)),
         }
     }
 }

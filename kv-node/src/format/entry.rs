@@ -79,8 +79,8 @@ pub(crate) fn term_start(entry: &kv_wal::Entry) -> Option<TermStart> {
     Some(TermStart { id, lineage })
 }
 
-/// Encodes the last committed entry for [`kv_wal::Wal::save_committed`]. Earlier releases do not
-/// read that mark.
+/// Encodes the commit mark: the position of the last committed entry, which the log stores with
+/// [`kv_wal::Wal::save_committed`]. Earlier releases do not read it.
 pub(crate) fn to_commit_mark(committed: Position) -> Bytes {
     pair_to_bytes(committed.term, committed.index).into()
 }

@@ -25,7 +25,7 @@ pub enum FormatError {
     #[error(
         "a newer release wrote this, in version {0} of its format: upgrade this node, and run only consecutive releases together"
     )]
-    Version(u8),
+    UnknownVersion(u8),
     /// The checksum is wrong: the frame was damaged after it had been written.
     #[error("frame is damaged: checksum {found:08x}, expected {expected:08x}")]
     Checksum {
@@ -44,7 +44,7 @@ pub enum FormatError {
     Body(#[source] bincode::Error),
     /// The fields contradict each other.
     #[error("frame is inconsistent: {0}")]
-    Value(String),
+    InvalidValue(String),
 }
 
 impl From<FormatError> for std::io::Error {
@@ -53,7 +53,7 @@ impl From<FormatError> for std::io::Error {
     }
 }
 
-fn options() -> impl Options {
+fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new()
         .with_limit(MAX_FRAME_BYTES as u64)
         .reject_trailing_bytes()
@@ -71,27 +71,30 @@ fn checksum(version: u8, body: &[u8]) -> u32 {
 ///
 /// # Errors
 /// If it is larger than [`MAX_FRAME_BYTES`].
-pub(super) fn seal<T: Serialize + ?Sized>(version: u8, body: &T) -> Result<Bytes, FormatError> {
-    seal_with_suffix(version, body, &[])
+pub(super) fn encode<T: Serialize + ?Sized>(version: u8, body: &T) -> Result<Bytes, FormatError> {
+    encode_with_suffix(version, body, &[])
 }
 
-/// Like [`seal`], for a body whose `last_fields` are already encoded.
-pub(super) fn seal_with_suffix<T: Serialize + ?Sized>(
+/// Like [`encode`], for a body whose `last_fields` are already encoded.
+pub(super) fn encode_with_suffix<T: Serialize + ?Sized>(
     version: u8,
     first_fields: &T,
     last_fields: &[u8],
 ) -> Result<Bytes, FormatError> {
     let too_large = |_| FormatError::TooLarge;
-    let size =
-        options().serialized_size(first_fields).map_err(too_large)? as usize + last_fields.len();
+    let size = bincode_options()
+        .serialized_size(first_fields)
+        .map_err(too_large)? as usize
+        + last_fields.len();
     if size > MAX_FRAME_BYTES {
         return Err(FormatError::TooLarge);
     }
 
     let mut frame = Vec::with_capacity(HEADER_BYTES + size);
+    // The checksum is filled in once the body is written.
     frame.extend([version, 0, 0, 0, 0]);
     // The size has been checked above. With a limit, bincode would compute it a second time.
-    let unlimited = options().with_no_limit();
+    let unlimited = bincode_options().with_no_limit();
     unlimited
         .serialize_into(&mut frame, first_fields)
         .map_err(too_large)?;
@@ -106,13 +109,14 @@ pub(super) fn seal_with_suffix<T: Serialize + ?Sized>(
 ///
 /// # Errors
 /// If the frame is too short or damaged.
-pub(super) fn open(frame: &[u8]) -> Result<(u8, &[u8]), FormatError> {
-    let Some((&[version, c0, c1, c2, c3], body)) = frame.split_first_chunk::<HEADER_BYTES>() else {
+pub(super) fn verify_and_split(frame: &[u8]) -> Result<(u8, &[u8]), FormatError> {
+    let Some((&[version, stated_checksum @ ..], body)) = frame.split_first_chunk::<HEADER_BYTES>()
+    else {
         return Err(FormatError::TooShort(frame.len()));
     };
 
     let found = checksum(version, body);
-    let expected = u32::from_le_bytes([c0, c1, c2, c3]);
+    let expected = u32::from_le_bytes(stated_checksum);
     if found != expected {
         return Err(FormatError::Checksum { found, expected });
     }
@@ -124,12 +128,14 @@ pub(super) fn open(frame: &[u8]) -> Result<(u8, &[u8]), FormatError> {
 /// # Errors
 /// If it cannot be decoded as this type.
 #[expect(clippy::disallowed_methods, reason = "the length is checked first")]
-pub(super) fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, FormatError> {
+pub(super) fn deserialize<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, FormatError> {
     // bincode ignores its limit when it reads from a slice.
     if body.len() > MAX_FRAME_BYTES {
         return Err(FormatError::TooLarge);
     }
-    options().deserialize(body).map_err(FormatError::Body)
+    bincode_options()
+        .deserialize(body)
+        .map_err(FormatError::Body)
 }
 
 /// The frame with a corrected checksum.
@@ -152,37 +158,40 @@ mod tests {
     #[test]
     fn oversized_body_is_rejected() {
         let body = vec![0; MAX_FRAME_BYTES + 1];
-        assert!(matches!(read::<u64>(&body), Err(FormatError::TooLarge)));
+        assert!(matches!(
+            deserialize::<u64>(&body),
+            Err(FormatError::TooLarge)
+        ));
     }
 
     proptest! {
         #[test]
         fn frame_round_trips(version: u8, value: Value) {
-            let frame = seal(version, &value).unwrap();
-            let (decoded_version, body) = open(&frame).unwrap();
+            let frame = encode(version, &value).unwrap();
+            let (decoded_version, body) = verify_and_split(&frame).unwrap();
             prop_assert_eq!(decoded_version, version);
-            prop_assert_eq!(read::<Value>(body).unwrap(), value);
+            prop_assert_eq!(deserialize::<Value>(body).unwrap(), value);
             prop_assert_eq!(with_fixed_checksum(&frame), &frame[..]);
         }
 
         #[test]
         fn refuses_any_flipped_bit(version: u8, value: Value, bit: prop::sample::Index) {
-            let mut frame = seal(version, &value).unwrap().to_vec();
+            let mut frame = encode(version, &value).unwrap().to_vec();
             let bit = bit.index(frame.len() * 8);
             frame[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(open(&frame).is_err());
+            prop_assert!(verify_and_split(&frame).is_err());
         }
 
         #[test]
         fn never_panics_on_garbage(bytes: Vec<u8>) {
-            let _ = open(&bytes);
-            let _ = read::<Value>(&bytes);
+            let _ = verify_and_split(&bytes);
+            let _ = deserialize::<Value>(&bytes);
         }
 
         #[test]
         fn trailing_bytes_are_rejected(value: u64, extra_bytes in 1usize..9) {
-            let body: Vec<u8> = [options().serialize(&value).unwrap(), vec![0; extra_bytes]].concat();
-            prop_assert!(matches!(read::<u64>(&body), Err(FormatError::Body(_))));
+            let body: Vec<u8> = [bincode_options().serialize(&value).unwrap(), vec![0; extra_bytes]].concat();
+            prop_assert!(matches!(deserialize::<u64>(&body), Err(FormatError::Body(_))));
         }
     }
 }

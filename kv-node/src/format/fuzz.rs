@@ -32,6 +32,8 @@ impl Values for MemoryValues {
 pub(crate) fn check_apply(command: &Command) {
     let mut state = State::new();
     let mut values = MemoryValues::default();
+    let no_lease = 0;
+    let lease_id = 7;
     let put = |key: &'static str, lease| {
         Command::Put(Put {
             key: key.into(),
@@ -41,15 +43,15 @@ pub(crate) fn check_apply(command: &Command) {
         })
     };
     let grant = LeaseGrant {
-        id: 7,
+        id: lease_id,
         ttl_s: 60,
         now_ms: 1,
     };
 
     for command in [
         &Command::LeaseGrant(grant),
-        &put("a", 0),
-        &put("b", 7),
+        &put("a", no_lease),
+        &put("b", lease_id),
         command,
         command,
     ] {

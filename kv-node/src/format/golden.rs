@@ -1,8 +1,8 @@
 //! Compares the encoding of every record with the bytes in `golden/`: whatever was ever written
 //! must remain readable, and its encoding must not change.
 //!
-//! `every!(Enum { variants } samples)` names samples after their variants, and fails if a variant
-//! has none. Samples named "later" have a field that only a later release knows.
+//! `every_variant!(Enum { variants } samples)` names samples after their variants, and fails if a
+//! variant has none. Samples named "later" have a field that only a later release knows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Record, decode, decode_command, encode, encode_command,
     entry::{from_wal, to_wal},
-    samples::{self, NamedSamples, every},
+    samples::{self, NamedSamples, every_variant},
 };
 use crate::{
     cluster::{
@@ -169,7 +169,7 @@ fn command_results_match_golden_file() {
 /// Metadata, in the encoding of the store.
 fn metadata_samples() -> NamedSamples<MetadataEntry> {
     let name = || "alice".to_owned();
-    let auth = every!(AuthMetadata { Settings, User, Role } [
+    let auth = every_variant!(AuthMetadata { Settings, User, Role } [
         AuthMetadata::Settings(Settings { revision: 5, secret: Some(Secret([7; 32])), valid_from: 3 }),
         AuthMetadata::User {
             name: name(),
@@ -190,6 +190,7 @@ fn metadata_samples() -> NamedSamples<MetadataEntry> {
     let alarm = Alarm {
         member_id: 3,
         kind: AlarmKind::Corrupt,
+        // Raised automatically, not by a client.
         by_itself: true,
     };
     let metadata = [
@@ -198,7 +199,7 @@ fn metadata_samples() -> NamedSamples<MetadataEntry> {
         MetadataEntry::Alarm(alarm),
         MetadataEntry::Source(samples::SOURCE),
     ];
-    every!(MetadataEntry { Clock, Lease, Auth, Alarm, Source } metadata.into_iter().chain(samples::without_names(auth).into_iter().map(MetadataEntry::Auth)))
+    every_variant!(MetadataEntry { Clock, Lease, Auth, Alarm, Source } metadata.into_iter().chain(samples::without_names(auth).into_iter().map(MetadataEntry::Auth)))
 }
 
 #[test]
@@ -303,6 +304,7 @@ fn identity_and_control_json_matches_golden_file() {
         urls: vec![format!("http://a:{port}")],
         listen: vec![format!("http://0.0.0.0:{port}")],
         is_derived: port == 2379,
+        // URLs in a flag that is ignored, because it dates from before a restore.
         stale: vec![format!("http://b:{port}")],
     };
     identity.last_start = Some(LastStart {
@@ -356,7 +358,7 @@ fn identity_and_control_json_matches_golden_file() {
 
     // The golden files name samples after their type, so they need its released name.
     type MemberAnswer = MemberResponse;
-    let responses = every!(MemberAnswer { Done, Leader, OtherCluster, Refused, Removed } [
+    let responses = every_variant!(MemberAnswer { Done, Leader, OtherCluster, Refused, Removed } [
         MemberResponse::Done,
         MemberResponse::Leader(Some(member)),
         MemberResponse::OtherCluster(8),
@@ -374,7 +376,7 @@ fn identity_and_control_json_matches_golden_file() {
 fn membership_change_json_matches_golden_file() {
     let mut golden = GoldenFile::new("change.txt", include_str!("golden/change.txt"));
     let peer_urls = || vec!["http://a:2380".to_owned()];
-    let changes = every!(Change { Add, Remove, Update, Promote, Leave } [
+    let changes = every_variant!(Change { Add, Remove, Update, Promote, Leave } [
         Change::Add { peer_urls: peer_urls(), is_learner: true },
         Change::Remove { id: 3 },
         Change::Update { id: 3, peer_urls: peer_urls() },
@@ -389,7 +391,7 @@ fn membership_change_json_matches_golden_file() {
         golden.check_json(&name, &request);
     }
 
-    let refusals = every!(Refusal {
+    let refusals = every_variant!(Refusal {
         PeerUrlsExist, BadUrls, IdExists, NotFound, NotLearner, LearnerNotReady, TooManyLearners, NotEnoughStarted,
         Unhealthy, TooFewVoters,
     } [
@@ -425,7 +427,7 @@ fn membership_change_json_matches_golden_file() {
         .map(|(_, refusal)| ChangeResponse::Refused(refusal));
     // The name of this type in the golden files.
     type ChangeAnswer = ChangeResponse;
-    for (name, response) in every!(ChangeAnswer { Done, Refused, NotLeader, Unknown } responses.into_iter().chain(refused))
+    for (name, response) in every_variant!(ChangeAnswer { Done, Refused, NotLeader, Unknown } responses.into_iter().chain(refused))
     {
         golden.check_json(&name, &response);
     }
@@ -436,6 +438,7 @@ fn membership_change_json_matches_golden_file() {
 fn cluster_configs_and_large_copies_match_golden_file() {
     let mut golden = GoldenFile::new("charter.txt", include_str!("golden/charter.txt"));
     // A lineage is one continuous sequence of revisions, from which a restore forks a new one.
+    // `Lineage::new` takes an ID and the revision at which the lineage begins.
     let parent = Lineage::new(3, 1);
     let fork_revision = 80;
     let is_forced = true;
@@ -447,7 +450,9 @@ fn cluster_configs_and_large_copies_match_golden_file() {
         is_encrypted: true,
         has_stopped_encrypting: false,
         has_followed: true,
+        // The revision that a standby had before it began to copy a full backup.
         fallback: Some(80),
+        // The standby has begun a forced promotion.
         is_forcing: true,
         ..ClusterConfig::default()
     };
@@ -552,6 +557,7 @@ fn large_revision_sample() -> LargeRevision {
     let source = Source {
         cluster_id: 1,
         backup_revision: 0,
+        // No promotion is in progress.
         cutover: 0,
     };
 

@@ -1,9 +1,8 @@
 //! The frames of the commands in the log. Reading them does not copy the values of puts.
 //!
-//! A frame is a body with a version and a checksum, which `frame::seal` adds. `Command::by` wraps a
-//! command with its caller in `Command::As`, `sent` also adds its origin (time and client address),
-//! and `bare` removes both. `Copy` is a standby's replicated change; `Amend` changes the cluster's
-//! configuration.
+//! A frame is a body with a version and a checksum. `Command::by` wraps a command with its caller
+//! in `Command::As`, `sent` also adds its origin (time and client address), and `bare` removes
+//! both. `Copy` is a standby's replicated change; `Amend` changes the cluster's configuration.
 
 use bytes::Bytes;
 use kv_core::{
@@ -19,7 +18,7 @@ use super::{
     types::ClusterConfig,
 };
 
-/// The number of [`Command::As`], with which its encoding begins.
+/// The variant index of [`Command::As`], with which bincode begins its encoding.
 const COMMAND_AS_TAG: u8 = 5;
 /// The version of the frame of a [`LogCommand::Copy`].
 const COPY_VERSION: u8 = 2;
@@ -29,7 +28,7 @@ const AMENDMENT_VERSION: u8 = 4;
 /// The frame version of [`LogCommand::RevokeLeases`]. Version 5 is [`WITH_QUOTAS_VERSION`].
 const REVOCATION_VERSION: u8 = 6;
 
-/// The number of [`Caller::User`], as which an origin is encoded.
+/// The variant index of [`Caller::User`]. An origin is encoded as such a caller.
 const CALLER_USER_TAG: u8 = 2;
 
 /// The first variants of [`Command`], in the same order, so that it decodes the same bytes without
@@ -118,7 +117,7 @@ impl TxnView<'_> {
 /// # Errors
 /// See [`FormatError`].
 pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatError> {
-    let (version, body) = frame::open(frame)?;
+    let (version, body) = frame::verify_and_split(frame)?;
     if version != WITH_QUOTAS_VERSION {
         return decode_body(frame, version, body);
     }
@@ -136,9 +135,10 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
 /// # Errors
 /// If the frame is damaged, or contains something else.
 pub(crate) fn mark_with_quotas(frame: &[u8]) -> Result<Bytes, FormatError> {
-    match frame::open(frame)? {
-        (PLAIN_VERSION, body) => frame::seal_with_suffix(WITH_QUOTAS_VERSION, &(), body),
-        (version, _) => Err(FormatError::Version(version)),
+    match frame::verify_and_split(frame)? {
+        // The body stays the same, and `()` adds nothing before it.
+        (PLAIN_VERSION, body) => frame::encode_with_suffix(WITH_QUOTAS_VERSION, &(), body),
+        (version, _) => Err(FormatError::UnknownVersion(version)),
     }
 }
 
@@ -152,7 +152,7 @@ fn decode_body<'a>(
         // with the address as the name and the time as the revision.
         (PLAIN_VERSION, [COMMAND_AS_TAG, fields @ ..]) => {
             if let Ok((caller, COMMAND_AS_TAG, CALLER_USER_TAG, address, unix_ms, write)) =
-                frame::read::<(Caller, u8, u8, &str, u64, WriteView<'_>)>(fields)
+                frame::deserialize::<(Caller, u8, u8, &str, u64, WriteView<'_>)>(fields)
             {
                 let origin = Origin { unix_ms, address };
                 let command = write.into_command(frame).by(caller);
@@ -160,20 +160,20 @@ fn decode_body<'a>(
             }
         }
         (PLAIN_VERSION, _) => {
-            if let Ok(write) = frame::read::<WriteView<'_>>(body) {
+            if let Ok(write) = frame::deserialize::<WriteView<'_>>(body) {
                 return Ok(LogCommand::Plain(write.into_command(frame)));
             }
         }
         (COPY_VERSION, _) => {
-            let (authors, command) = frame::read(body)?;
+            let (authors, command) = frame::deserialize(body)?;
             return Ok(LogCommand::Copy { command, authors });
         }
         (LARGE_COPY_VERSION, _) => {
-            let (authors, revision) = frame::read(body)?;
+            let (authors, revision) = frame::deserialize(body)?;
             return Ok(LogCommand::CopyLarge { revision, authors });
         }
         (AMENDMENT_VERSION, _) => {
-            let (expected, cluster_config, command): (_, Bytes, _) = frame::read(body)?;
+            let (expected, cluster_config, command): (_, Bytes, _) = frame::deserialize(body)?;
             // Only checks that the configuration can be decoded.
             ClusterConfig::decode(&cluster_config)?;
             return Ok(LogCommand::Amend(Amendment {
@@ -183,7 +183,7 @@ fn decode_body<'a>(
             }));
         }
         (REVOCATION_VERSION, _) => {
-            let (keys_until, command) = frame::read(body)?;
+            let (keys_until, command) = frame::deserialize(body)?;
             return Ok(LogCommand::RevokeLeases {
                 command,
                 keys_until,
@@ -197,7 +197,8 @@ fn decode_body<'a>(
     Command::from_body(version, body).map(LogCommand::Plain)
 }
 
-/// Reads a command as it was encoded, with its origin inside.
+/// Reads a command with its origin still inside. [`decode_command`] returns the origin of a write
+/// separately instead.
 ///
 /// # Errors
 /// See [`FormatError`].
@@ -216,8 +217,9 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
     match log_command {
         LogCommand::Plain(command) => command.to_frame(),
         LogCommand::Write { command, origin } => {
+            // The same bytes as two nested `Command::As`, see `decode_body`.
             let (caller, write) = command.split();
-            frame::seal(
+            frame::encode(
                 PLAIN_VERSION,
                 &(
                     COMMAND_AS_TAG,
@@ -232,24 +234,25 @@ pub(crate) fn encode_command(log_command: &LogCommand<'_>) -> Result<Bytes, Form
         }
         LogCommand::WithQuotas { command, origin } => {
             let command = command.clone();
-            mark_with_quotas(&encode_command(&match *origin {
+            let unmarked = match *origin {
                 Some(origin) => LogCommand::Write { command, origin },
                 None => LogCommand::Plain(command),
-            })?)
+            };
+            mark_with_quotas(&encode_command(&unmarked)?)
         }
         LogCommand::RevokeLeases {
             command,
             keys_until,
-        } => frame::seal(REVOCATION_VERSION, &(keys_until, command)),
-        LogCommand::Copy { command, authors } => frame::seal(COPY_VERSION, &(authors, command)),
+        } => frame::encode(REVOCATION_VERSION, &(keys_until, command)),
+        LogCommand::Copy { command, authors } => frame::encode(COPY_VERSION, &(authors, command)),
         LogCommand::CopyLarge { revision, authors } => {
-            frame::seal(LARGE_COPY_VERSION, &(authors, revision))
+            frame::encode(LARGE_COPY_VERSION, &(authors, revision))
         }
         LogCommand::Amend(Amendment {
             expected,
             cluster_config,
             command,
-        }) => frame::seal(AMENDMENT_VERSION, &(expected, cluster_config, command)),
+        }) => frame::encode(AMENDMENT_VERSION, &(expected, cluster_config, command)),
     }
 }
 
@@ -258,13 +261,15 @@ mod tests {
     use super::*;
     use crate::format::{encode, samples};
 
+    const UNIX_MS: u64 = 1 << 40;
+
     #[test]
     fn commands_round_trip() {
         for (name, command) in samples::commands() {
             let frame = encode(&command).unwrap();
             assert_eq!(decode_whole_command(&frame).unwrap(), command, "{name}");
 
-            let with_origin = command.sent(Caller::Anonymous, 1 << 40, "10.0.0.1".into());
+            let with_origin = command.sent(Caller::Anonymous, UNIX_MS, "10.0.0.1".into());
             assert_eq!(
                 decode_whole_command(&encode(&with_origin).unwrap()).unwrap(),
                 with_origin,
@@ -284,7 +289,7 @@ mod tests {
                 let with_origin = command
                     .bare()
                     .clone()
-                    .sent(caller, 1 << 40, "10.0.0.1".into());
+                    .sent(caller, UNIX_MS, "10.0.0.1".into());
                 let frame = encode(&with_origin).unwrap();
                 let decoded = decode_command(&frame).unwrap();
 
@@ -307,7 +312,7 @@ mod tests {
         let command = Command::Standby(kv_core::StandbyChange::Cutover { id: 7 });
         let author = |revision, author| kv_core::Authorship {
             revision,
-            unix_ms: 1 << 40,
+            unix_ms: UNIX_MS,
             author,
         };
         let user = "ada".into();
@@ -347,7 +352,8 @@ mod tests {
                 Op::DeleteRange(DeleteRange::default()),
             ],
         });
-        let command = command.sent(Caller::Anonymous, 1, "10.0.0.1".into());
+        let unix_ms = 1;
+        let command = command.sent(Caller::Anonymous, unix_ms, "10.0.0.1".into());
 
         let frame = encode(&command).unwrap();
         let decoded = decode_command(&frame).unwrap().command().unwrap().clone();

@@ -24,8 +24,8 @@ pub(super) struct MemberV1 {
     peer_urls: Vec<String>,
     client_urls: Vec<String>,
     role: MemberRole,
-    /// For a member that a client has added: the random ID of the data directory whose node took
-    /// its place. Otherwise 0.
+    /// For a member that a client has added: the random ID of the data directory whose node first
+    /// started as that member. Otherwise 0.
     claim: u64,
 }
 
@@ -91,7 +91,7 @@ impl WireForm<Member> for MemberV2 {
 
     fn into_value(self) -> Result<Member, FormatError> {
         serde_json::from_str(&self.0)
-            .map_err(|error| FormatError::Value(format!("member {}: {error}", self.0)))
+            .map_err(|error| FormatError::InvalidValue(format!("member {}: {error}", self.0)))
     }
 }
 
@@ -119,7 +119,8 @@ impl<M: WireForm<Member>> WireForm<Members> for MembersForm<M> {
             .into_iter()
             .map(|(id, form)| Ok((id, form.into_value()?)));
         let members = members.collect::<Result<BTreeMap<u64, Member>, FormatError>>()?;
-        Members::new(self.voters, members).map_err(|error| FormatError::Value(error.to_string()))
+        Members::new(self.voters, members)
+            .map_err(|error| FormatError::InvalidValue(error.to_string()))
     }
 }
 
@@ -153,22 +154,26 @@ mod tests {
     use super::*;
     use crate::format::{decode, encode, frame, samples};
 
+    fn version_of(frame: &[u8]) -> u8 {
+        frame[0]
+    }
+
     /// A member with a field of a later release is written in version 2. Without that field, it is
     /// written in version 1 again.
     #[test]
     fn the_oldest_version_that_can_represent_a_value_is_written() {
-        let later = samples::membership_with_unknown_field();
-        let frame = encode(&later).unwrap();
-        assert_eq!(frame[0], 2);
+        let with_unknown_field = samples::membership_with_unknown_field();
+        let frame = encode(&with_unknown_field).unwrap();
+        assert_eq!(version_of(&frame), 2);
         let decoded: Members = decode(&frame).unwrap();
-        assert_eq!(decoded, later);
+        assert_eq!(decoded, with_unknown_field);
 
         let members = decoded.nodes().map(|(id, member)| {
-            let later = BTreeMap::new();
+            let no_unknown_fields = BTreeMap::new();
             (
                 *id,
                 Member {
-                    later,
+                    later: no_unknown_fields,
                     ..member.clone()
                 },
             )
@@ -176,13 +181,13 @@ mod tests {
         let members: BTreeMap<u64, Member> = members.collect();
         let stripped = Members::new(decoded.get_joint_config().clone(), members).unwrap();
         assert_eq!(stripped, samples::membership());
-        assert_eq!(encode(&stripped).unwrap()[0], 1);
+        assert_eq!(version_of(&encode(&stripped).unwrap()), 1);
     }
 
     #[test]
     fn unknown_version_is_rejected_with_its_number() {
         let version = 3;
-        let newer = frame::seal(version, "whatever").unwrap();
+        let newer = frame::encode(version, "whatever").unwrap();
         let error = decode::<Members>(&newer).unwrap_err().to_string();
         assert!(
             error.contains("a newer release wrote this, in version 3"),

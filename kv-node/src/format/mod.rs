@@ -42,7 +42,7 @@ use serde::{Serialize, de::DeserializeOwned};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::with_fixed_checksum;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
-// `decode_whole_command` leaves the origin (when and from where it was sent) inside the command.
+// The origin of a command says when and from where it was sent.
 // `mark_with_quotas` turns an encoded command into one to which prefix quotas apply.
 pub(crate) use log_command::{
     decode_command, decode_whole_command, encode_command, mark_with_quotas,
@@ -79,7 +79,7 @@ pub(crate) fn encode<T: Record>(value: &T) -> Result<Bytes, FormatError> {
 /// # Errors
 /// See `FormatError`.
 pub fn decode<T: Record>(frame: &[u8]) -> Result<T, FormatError> {
-    let (version, body) = frame::open(frame)?;
+    let (version, body) = frame::verify_and_split(frame)?;
     T::from_body(version, body)
 }
 
@@ -132,15 +132,15 @@ macro_rules! versions {
         impl $crate::format::Record for $record {
             fn to_frame(&self) -> Result<bytes::Bytes, $crate::format::FormatError> {
                 $(if let Some(form) = <$form as $crate::format::WireForm<$record>>::from_value(self) {
-                    return $crate::format::frame::seal($version, &form);
+                    return $crate::format::frame::encode($version, &form);
                 })+
                 unreachable!("the newest version can represent every value")
             }
 
             fn from_body(version: u8, body: &[u8]) -> Result<Self, $crate::format::FormatError> {
                 match version {
-                    $($version => $crate::format::frame::read::<$form>(body)?.into_value(),)+
-                    _ => Err($crate::format::FormatError::Version(version)),
+                    $($version => $crate::format::frame::deserialize::<$form>(body)?.into_value(),)+
+                    _ => Err($crate::format::FormatError::UnknownVersion(version)),
                 }
             }
         }

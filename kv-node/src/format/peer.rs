@@ -19,6 +19,7 @@ use super::{
 };
 use crate::format::types::{Member, TypeConfig, Vote};
 
+/// `M` is the form of a member, and `C` holds the bytes of a command.
 #[derive(Serialize, Deserialize)]
 struct AppendRequestForm<M, C = Bytes> {
     vote: VoteV1,
@@ -57,13 +58,13 @@ versions!(AppendEntriesRequest<TypeConfig> { 1 => AppendRequestForm<MemberV1>, 2
 pub(crate) fn decode_append(
     frame: &Bytes,
 ) -> Result<AppendEntriesRequest<TypeConfig>, FormatError> {
-    let (version, body) = frame::open(frame)?;
+    let (version, body) = frame::verify_and_split(frame)?;
     // Only a membership with newer fields needs a later version, so that is decoded with copying.
     if version != 1 {
         return AppendEntriesRequest::from_body(version, body);
     }
 
-    let view: AppendRequestForm<MemberV1, &[u8]> = frame::read(body)?;
+    let view: AppendRequestForm<MemberV1, &[u8]> = frame::deserialize(body)?;
     let form = AppendRequestForm {
         vote: view.vote,
         prev_log_id: view.prev_log_id,
@@ -151,11 +152,13 @@ impl WireForm<VoteRequest<TypeConfig>> for VoteRequestV1 {
     }
 }
 
-/// The vote of the leader that has handed over to a candidate. A request does not name it, but it
-/// can only be that of the previous term. Its node ID is a placeholder, 0, which
+/// The vote of the leader that has transferred its leadership to a candidate. A request does not
+/// name that leader, but its term can only be the previous one. The node ID is a placeholder, which
 /// `elections::with_transfer_source` replaces.
 pub(crate) fn previous_leader_vote(candidate: &Vote) -> Vote {
-    Vote::new_committed(candidate.leader_id.term.saturating_sub(1), 0)
+    let previous_term = candidate.leader_id.term.saturating_sub(1);
+    let placeholder_id = 0;
+    Vote::new_committed(previous_term, placeholder_id)
 }
 
 versions!(VoteRequest<TypeConfig> { 1 => VoteRequestV1 });

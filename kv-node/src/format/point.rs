@@ -2,7 +2,7 @@
 //!
 //! The applied point is the last applied log ID, with the membership and the cluster configuration
 //! at that entry. A `WireForm` is one version of a value's encoding, and `versions!` numbers them.
-//! `frame` adds the version and a checksum (seal), or verifies and removes them (open).
+//! A frame is an encoded value with its version and a checksum.
 
 use bytes::Bytes;
 use kv_store::SnapshotHeader;
@@ -103,7 +103,7 @@ impl PointEncoder {
 
         let last_applied: Option<LogIdV1> =
             WireForm::from_value(&point.last_applied).expect("each log ID has this form");
-        frame::seal_with_suffix(template.version, &last_applied, &template.other_fields)
+        frame::encode_with_suffix(template.version, &last_applied, &template.other_fields)
     }
 }
 
@@ -114,7 +114,7 @@ impl PointTemplate {
             ..point.clone()
         };
         let encoded = point.to_frame()?;
-        let (version, [0, other_fields @ ..]) = frame::open(&encoded)? else {
+        let (version, [0, other_fields @ ..]) = frame::verify_and_split(&encoded)? else {
             unreachable!("each version begins with `last_applied`, and `None` is a zero")
         };
 

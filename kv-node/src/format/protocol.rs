@@ -19,8 +19,8 @@ pub(crate) enum Feature {
     RenewalsInMemory,
     /// Stores compress values and save their index.
     StoreFormat4,
-    /// Undo, revert and import. Release 0.1.1 applies their transactions correctly, but checks a
-    /// lease again for each key that gets it, and stalls meanwhile.
+    /// Undo, revert and import. Release 0.1.1 applies their large transactions correctly, but
+    /// stalls on them, because it checks a lease again for each key that is attached to it.
     Rewrites,
     /// Copies with their authors, fencing and promotion.
     Standby,
@@ -107,7 +107,7 @@ impl Formats {
             return Ok(*formats);
         }
 
-        let [major, minor, patch] = FORMAT_CHANGES[0].0;
+        let ([major, minor, patch], _) = FORMAT_CHANGES[0];
         Err(format!(
             "expected a release from {major}.{minor}.{patch} to {current_release}"
         ))
@@ -148,7 +148,9 @@ mod tests {
     #[test]
     fn every_format_change_raises_the_protocol_version() {
         for pair in FORMAT_CHANGES.windows(2) {
-            assert!(pair[0].0 < pair[1].0 && pair[0].1.protocol < pair[1].1.protocol);
+            let (older_release, older) = pair[0];
+            let (newer_release, newer) = pair[1];
+            assert!(older_release < newer_release && older.protocol < newer.protocol);
         }
     }
 }

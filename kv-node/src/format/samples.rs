@@ -34,7 +34,7 @@ pub(crate) type NamedSamples<T> = Vec<(String, T)>;
 
 /// Names the samples of an enum by their variants, and makes sure that no variant is missing: an
 /// unlisted variant does not compile, and one without a sample panics.
-macro_rules! every {
+macro_rules! every_variant {
     ($enum_type:ident { $($variant:ident),+ $(,)? } $samples:expr) => {{
         let variant = |sample: &$enum_type| match sample {
             $($enum_type::$variant { .. } => stringify!($variant),)+
@@ -53,7 +53,7 @@ macro_rules! every {
     }};
 }
 #[cfg(test)]
-pub(crate) use every;
+pub(crate) use every_variant;
 
 pub(crate) fn without_names<T>(named: NamedSamples<T>) -> Vec<T> {
     named.into_iter().map(|(_, value)| value).collect()
@@ -81,7 +81,7 @@ pub(crate) fn commands() -> NamedSamples<Command> {
     let txn = Txn {
         compare: compares(),
         success: without_names(
-            every!(Op { Range, Put, DeleteRange, Txn } ranges().into_iter().map(Op::Range).chain([
+            every_variant!(Op { Range, Put, DeleteRange, Txn } ranges().into_iter().map(Op::Range).chain([
                 Op::Put(put.clone()),
                 Op::DeleteRange(delete.clone()),
                 Op::Txn(Txn { failure: vec![Op::Put(put.clone())], ..Txn::default() }),
@@ -90,7 +90,8 @@ pub(crate) fn commands() -> NamedSamples<Command> {
         failure: vec![Op::DeleteRange(delete.clone())],
     };
 
-    let alarms = every!(AlarmKind { NoSpace, Corrupt } [AlarmKind::NoSpace, AlarmKind::Corrupt]);
+    let alarms =
+        every_variant!(AlarmKind { NoSpace, Corrupt } [AlarmKind::NoSpace, AlarmKind::Corrupt]);
     let alarm_commands = without_names(alarms).into_iter().map(|kind| {
         Command::Alarm(AlarmChange {
             alarm: Alarm {
@@ -103,7 +104,7 @@ pub(crate) fn commands() -> NamedSamples<Command> {
         })
     });
 
-    let callers = every!(Caller { Node, Anonymous, User } [Caller::Node, Caller::Anonymous, Caller::User {
+    let callers = every_variant!(Caller { Node, Anonymous, User } [Caller::Node, Caller::Anonymous, Caller::User {
         name: "alice".into(),
         revision: 3,
     }]);
@@ -142,7 +143,7 @@ pub(crate) fn commands() -> NamedSamples<Command> {
         .chain(alarm_commands)
         .chain(auth_commands().into_iter().map(Command::Auth))
         .chain(standby_changes().into_iter().map(Command::Standby));
-    every!(Command {
+    every_variant!(Command {
         Put, DeleteRange, Txn, Compact, Auth, As, LeaseGrant, LeaseRevoke, LeaseRenew, LeaseExpire, Alarm,
         Standby,
     } commands)
@@ -152,6 +153,7 @@ pub(crate) fn commands() -> NamedSamples<Command> {
 pub(crate) const SOURCE: Source = Source {
     cluster_id: 5,
     backup_revision: 9,
+    // The ID of the attempt to promote the standby that is in progress.
     cutover: 7,
 };
 
@@ -169,7 +171,7 @@ fn standby_changes() -> Vec<StandbyChange> {
     };
 
     without_names(
-        every!(StandbyChange { Begin, Copy, Cutover, Abandon, Promote } [
+        every_variant!(StandbyChange { Begin, Copy, Cutover, Abandon, Promote } [
             StandbyChange::Begin(SOURCE),
             StandbyChange::Copy(copied),
             StandbyChange::Cutover { id: 6 },
@@ -181,10 +183,10 @@ fn standby_changes() -> Vec<StandbyChange> {
 
 /// Comparisons that cover every operator and every target.
 fn compares() -> Vec<Compare> {
-    let results = every!(CompareResult { Equal, Greater, Less, NotEqual } [
+    let results = every_variant!(CompareResult { Equal, Greater, Less, NotEqual } [
         CompareResult::Equal, CompareResult::Greater, CompareResult::Less, CompareResult::NotEqual,
     ]);
-    let targets = every!(CompareTarget { Version, Create, Mod, Value, Lease } [
+    let targets = every_variant!(CompareTarget { Version, Create, Mod, Value, Lease } [
         CompareTarget::Version(1),
         CompareTarget::Create(2),
         CompareTarget::Mod(3),
@@ -206,8 +208,8 @@ fn compares() -> Vec<Compare> {
 
 /// Ranges that cover every sort order and every sort target.
 fn ranges() -> Vec<Range> {
-    let orders = every!(SortOrder { None, Ascend, Descend } [SortOrder::None, SortOrder::Ascend, SortOrder::Descend]);
-    let targets = every!(SortTarget { Key, Version, Create, Mod, Value } [
+    let orders = every_variant!(SortOrder { None, Ascend, Descend } [SortOrder::None, SortOrder::Ascend, SortOrder::Descend]);
+    let targets = every_variant!(SortTarget { Key, Version, Create, Mod, Value } [
         SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value,
     ]);
 
@@ -290,14 +292,14 @@ fn auth_commands() -> Vec<AuthCommand> {
         new: PasswordHash("$argon2id$".to_owned()),
     };
 
-    without_names(every!(AuthCommand {
+    without_names(every_variant!(AuthCommand {
         Enable, Disable, UserAdd, UserDelete, UserChangePassword, UserGrantRole, UserRevokeRole, RoleAdd, RoleDelete,
         RoleGrant, RoleRevoke, UserRehash,
     } commands.into_iter().chain(grants).chain([rehash])))
 }
 
 pub(crate) fn permissions() -> Vec<Permission> {
-    let kinds = every!(PermissionKind { Read, Write, ReadWrite } [
+    let kinds = every_variant!(PermissionKind { Read, Write, ReadWrite } [
         PermissionKind::Read, PermissionKind::Write, PermissionKind::ReadWrite,
     ]);
     without_names(kinds)
@@ -325,7 +327,7 @@ fn key_value() -> KeyValue {
 
 /// The responses of a leader to a forwarded command.
 pub(crate) fn attempts() -> NamedSamples<Attempt> {
-    let responses = every!(Response {
+    let responses = every_variant!(Response {
         Put, DeleteRange, Range, Txn, Compact, Auth, LeaseGrant, LeaseRevoke, LeaseRenew, Alarm, LeaseExpire,
         Standby,
     } [
@@ -350,11 +352,11 @@ pub(crate) fn attempts() -> NamedSamples<Attempt> {
     let mut successes = without_names(responses);
     // Samples of one variant are numbered in order. `Response::Standby` is newer than the
     // rejections, and comes after them so that they keep their numbers in the golden files.
-    let newer = successes.pop().map(Ok);
+    let standby_success = successes.pop().map(Ok);
     let successes = successes.into_iter().map(Ok);
     let rejections = errors().into_iter().map(Err);
 
-    let failures = every!(ProposeError {
+    let failures = every_variant!(ProposeError {
         NoLeader, TooManyRequests, NoSpace, Stopped, NotUnderstood, TimedOut, LeaderLost, ConnectionLost, TooLarge,
         WrongAnswer,
     } [
@@ -372,7 +374,7 @@ pub(crate) fn attempts() -> NamedSamples<Attempt> {
 
     let attempts = successes
         .chain(rejections)
-        .chain(newer)
+        .chain(standby_success)
         .map(|result| {
             Attempt::Done(Outcome {
                 revision: 9,
@@ -381,11 +383,11 @@ pub(crate) fn attempts() -> NamedSamples<Attempt> {
         })
         .chain([Attempt::NotLeader])
         .chain(without_names(failures).into_iter().map(Attempt::Failed));
-    every!(Attempt { Done, NotLeader, Failed } attempts)
+    every_variant!(Attempt { Done, NotLeader, Failed } attempts)
 }
 
 fn errors() -> Vec<Error> {
-    let auth = every!(AuthError {
+    let auth = every_variant!(AuthError {
         RootUserMissing, RootRoleMissing, InvalidManagement, UserEmpty, UserExists, UserNotFound, RoleEmpty, RoleExists,
         RoleNotFound, RoleNotGranted, PermissionNotGiven, PermissionNotGranted, PermissionDenied, OldRevision,
         NotEnabled, Failed, InvalidToken,
@@ -409,7 +411,7 @@ fn errors() -> Vec<Error> {
         AuthError::InvalidToken,
     ]);
 
-    let standby = every!(StandbyError { NotPromoted, NotStandby, NotEmpty, Invalid, OtherRevision, OtherCutover } [
+    let standby = every_variant!(StandbyError { NotPromoted, NotStandby, NotEmpty, Invalid, OtherRevision, OtherCutover } [
         StandbyError::NotPromoted,
         StandbyError::NotStandby,
         StandbyError::NotEmpty,
@@ -437,7 +439,7 @@ fn errors() -> Vec<Error> {
         Error::NestedTooDeep,
     ];
 
-    without_names(every!(Error {
+    without_names(every_variant!(Error {
         EmptyKey, KeyNotFound, ValueProvided, LeaseProvided, TooManyOps, DuplicateKey, InvalidSortOption, Compacted,
         FutureRevision, LeaseNotFound, Auth, LeaseExists, LeaseTtlTooLarge, NoSpace, Corrupt, TooManyAlarms,
         NestedTooDeep, Standby,
@@ -447,11 +449,22 @@ fn errors() -> Vec<Error> {
         .chain(without_names(standby).into_iter().map(Error::Standby))))
 }
 
-pub(crate) const LOG_ID: fn() -> LogId = || LogId::new_term_index(3, 17);
+fn log_id() -> LogId {
+    LogId::new_term_index(3, 17)
+}
 
-/// A requested vote, and one that a quorum granted.
+/// A vote that a candidate requests.
+fn candidate_vote() -> Vote {
+    Vote::new(4, 300)
+}
+
+/// A vote that a quorum has granted.
+fn leader_vote() -> Vote {
+    Vote::new_committed(3, 2)
+}
+
 pub(crate) fn votes() -> [Vote; 2] {
-    [Vote::new(4, 300), Vote::new_committed(3, 2)]
+    [candidate_vote(), leader_vote()]
 }
 
 pub(crate) fn member() -> Member {
@@ -460,7 +473,7 @@ pub(crate) fn member() -> Member {
         peer_urls: vec!["http://a:2380".to_owned()],
         client_urls: vec!["http://a:2379".to_owned()],
         role: MemberRole::Voter,
-        // The random ID of the data directory whose node has taken this member.
+        // The random ID of the data directory whose node first started as this member.
         claim: 7,
         ..Member::default()
     }
@@ -469,7 +482,7 @@ pub(crate) fn member() -> Member {
 /// A membership that is written in version 1: a joint configuration with a learner, and members of
 /// every role, with and without a zone.
 pub(crate) fn membership() -> Membership<u64, Member> {
-    let roles = every!(MemberRole { Joined, Voter, Learner } [MemberRole::Joined, MemberRole::Voter, MemberRole::Learner]);
+    let roles = every_variant!(MemberRole { Joined, Voter, Learner } [MemberRole::Joined, MemberRole::Voter, MemberRole::Learner]);
 
     let mut nodes = BTreeMap::<u64, Member>::new();
     for (id, role) in (1..).zip(without_names(roles)) {
@@ -513,7 +526,7 @@ pub(crate) fn membership_with_unknown_field() -> Membership<u64, Member> {
 pub(crate) fn point(membership: Membership<u64, Member>) -> RaftPoint {
     RaftPoint {
         cluster_config: bytes::Bytes::new(),
-        last_applied: Some(LOG_ID()),
+        last_applied: Some(log_id()),
         membership: StoredMembership::new(Some(LogId::new_term_index(2, 5)), membership),
     }
 }
@@ -536,12 +549,12 @@ pub(crate) fn header() -> SnapshotHeader {
 pub(crate) fn snapshot_preamble(
     membership: Membership<u64, Member>,
 ) -> (Vote, SnapshotMeta, SnapshotHeader) {
-    (votes()[1], point(membership).snapshot_meta(), header())
+    (leader_vote(), point(membership).snapshot_meta(), header())
 }
 
-/// Entries of every kind, which follow the entry `LOG_ID` in the log.
+/// Entries of every kind, which follow the entry [`log_id`] in the log.
 pub(crate) fn entries(membership: Membership<u64, Member>) -> Vec<Entry> {
-    let payloads = every!(Payload { Blank, Normal, Membership } [
+    let payloads = every_variant!(Payload { Blank, Normal, Membership } [
         Payload::Blank,
         Payload::Normal(Proposal::new(&Command::Compact(Compact { revision: 2 })).expect("it is small")),
         Payload::Membership(membership),
@@ -557,16 +570,16 @@ pub(crate) fn entries(membership: Membership<u64, Member>) -> Vec<Entry> {
 
 /// A heartbeat, and requests with entries: the last one with a field of a later release.
 pub(crate) fn append_requests() -> [AppendEntriesRequest<TypeConfig>; 3] {
-    let [_, vote] = votes();
+    let vote = leader_vote();
     let heartbeat = AppendEntriesRequest {
         vote,
         prev_log_id: None,
         entries: Vec::new(),
-        leader_commit: Some(LOG_ID()),
+        leader_commit: Some(log_id()),
     };
     let request = |membership| AppendEntriesRequest {
         vote,
-        prev_log_id: Some(LOG_ID()),
+        prev_log_id: Some(log_id()),
         entries: entries(membership),
         leader_commit: None,
     };
@@ -581,9 +594,9 @@ pub(crate) fn append_requests() -> [AppendEntriesRequest<TypeConfig>; 3] {
 /// Responses to AppendEntries requests.
 pub(crate) fn append_responses() -> Vec<AppendResult<TypeConfig>> {
     type Refused = AppendError<TypeConfig>;
-    let refused = every!(Refused { Conflict, HigherVote } [Refused::Conflict { log_id: LOG_ID(), hint: None }, Refused::HigherVote(votes()[0])]);
+    let refused = every_variant!(Refused { Conflict, HigherVote } [Refused::Conflict { log_id: log_id(), hint: None }, Refused::HigherVote(candidate_vote())]);
     let refused = without_names(refused).into_iter().map(Err);
-    [Ok(None), Ok(Some(LOG_ID()))]
+    [Ok(None), Ok(Some(log_id()))]
         .into_iter()
         .chain(refused)
         .collect()
@@ -591,33 +604,32 @@ pub(crate) fn append_responses() -> Vec<AppendResult<TypeConfig>> {
 
 /// Requests for votes.
 pub(crate) fn vote_requests() -> [VoteRequest<TypeConfig>; 2] {
-    let [vote, _] = votes();
-    let mut transfer = VoteRequest::new(vote, Some(LOG_ID()));
+    let vote = candidate_vote();
+    let mut transfer = VoteRequest::new(vote, Some(log_id()));
     transfer.leadership_transfer_from = Some(super::peer::previous_leader_vote(&vote));
     [VoteRequest::new(vote, None), transfer]
 }
 
 /// Responses to vote requests.
 pub(crate) fn vote_responses() -> [VoteResponse<TypeConfig>; 2] {
-    let [vote, leader] = votes();
-    let granted = VoteResponse::new(vote, Some(LOG_ID()), true);
-    let rejected = VoteResponse::new(leader, None, false);
+    let granted = VoteResponse::new(candidate_vote(), Some(log_id()), true);
+    let rejected = VoteResponse::new(leader_vote(), None, false);
     [granted, rejected]
 }
 
 /// A request to transfer leadership.
 pub(crate) fn transfer_request() -> TransferLeaderRequest<TypeConfig> {
     let new_leader = 2;
-    TransferLeaderRequest::new(votes()[1], new_leader, Some(LOG_ID()))
+    TransferLeaderRequest::new(leader_vote(), new_leader, Some(log_id()))
 }
 
 /// Responses to a leader transfer request.
 pub(crate) fn transfer_responses() -> Vec<TransferLeaderResponse<TypeConfig>> {
     type Refused = TransferLeaderError<TypeConfig>;
     let [actual, expected] = votes();
-    let refused = every!(Refused { VoteChanged, LogNotFlushed } [
+    let refused = every_variant!(Refused { VoteChanged, LogNotFlushed } [
         Refused::VoteChanged { expected, actual },
-        Refused::LogNotFlushed { expected: Some(LOG_ID()), actual: None },
+        Refused::LogNotFlushed { expected: Some(log_id()), actual: None },
     ]);
     let refused = without_names(refused).into_iter().map(Err);
     [Ok(())].into_iter().chain(refused).collect()
@@ -625,5 +637,5 @@ pub(crate) fn transfer_responses() -> Vec<TransferLeaderResponse<TypeConfig>> {
 
 /// The response to a snapshot.
 pub(crate) fn snapshot_response() -> SnapshotResponse<TypeConfig> {
-    SnapshotResponse::new(votes()[1])
+    SnapshotResponse::new(leader_vote())
 }

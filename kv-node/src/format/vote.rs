@@ -47,7 +47,7 @@ impl WireForm<Vote> for VoteV1 {
     fn into_value(self) -> Result<Vote, FormatError> {
         let candidate = self
             .candidate
-            .ok_or_else(|| FormatError::Value("a vote without a candidate".to_owned()))?;
+            .ok_or_else(|| FormatError::InvalidValue("a vote without a candidate".to_owned()))?;
         Ok(Vote {
             committed: self.granted,
             ..Vote::new(self.term, candidate)

@@ -59,7 +59,7 @@ const REPAIR_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Applying a batch for longer than this is slow, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 
-/// A term without a leader.
+/// Stands for the term if there is none, or if it is unknown.
 const NO_TERM: u64 = 0;
 
 /// A snapshot in openraft's representation.
@@ -78,7 +78,8 @@ struct DecodedBatch<'a> {
     entries: Vec<LogEntry<'a>>,
     /// The term of the last command with a timestamp.
     timestamp_term: Option<u64>,
-    /// The results of amendments that the store does not see, by their index.
+    /// The log index and result of each command that was decided while decoding and is not passed
+    /// to the store, such as a rejected amendment.
     early_results: Vec<(u64, Result<kv_core::Response, kv_core::Error>)>,
     has_amendment: bool,
 }
@@ -95,13 +96,13 @@ pub(crate) struct RaftStorage {
 pub(crate) struct StateMachine {
     wal: Wal,
     store: Store,
-    /// Delivers events to watches. `replaced` tells it that the store has skipped events.
+    /// Delivers events to watches.
     hub: Hub,
     /// The last applied entry, with the membership and the cluster configuration at that entry.
     point: RaftPoint,
-    encoder: PointEncoder,
-    applied: Arc<watch::Sender<Option<u64>>>,
-    source: watch::Sender<Option<Source>>,
+    point_encoder: PointEncoder,
+    applied_index: Arc<watch::Sender<Option<u64>>>,
+    replication_source: watch::Sender<Option<Source>>,
     cluster_config: watch::Sender<AppliedClusterConfig>,
     clock: ClusterClock,
     lease_metrics: LeaseMetrics,
@@ -109,21 +110,21 @@ pub(crate) struct StateMachine {
     transfers: SnapshotTransfers,
     term_history: TermHistory,
     instruments: Instruments,
-    /// Ends the wait for a repair, which would keep the store open.
+    /// Cancelled at shutdown. It ends any wait for a repair, which would keep the store open.
     stop: CancellationToken,
 }
 
 impl StateMachine {
     /// Creates a state machine that applies a log to a store. `hub` receives the written records,
-    /// `applied` the index of the last applied entry as soon as its data can be read, and `clock`
-    /// the timestamps in commands. `transfers` tracks the snapshots that are being sent.
+    /// `applied_index` the index of the last applied entry as soon as its data can be read, and
+    /// `clock` the timestamps in commands. `transfers` tracks the snapshots that are being sent.
     ///
     /// # Errors
     /// See [`RaftPoint::from_store`].
     pub(crate) fn new(
         storage: RaftStorage,
         hub: Hub,
-        applied: Arc<watch::Sender<Option<u64>>>,
+        applied_index: Arc<watch::Sender<Option<u64>>>,
         clock: ClusterClock,
         transfers: SnapshotTransfers,
         instruments: Instruments,
@@ -135,7 +136,7 @@ impl StateMachine {
             history,
         } = storage;
         let point = RaftPoint::from_store(&store)?;
-        applied.send_replace(point.last_applied.map(|id| id.index));
+        applied_index.send_replace(point.last_applied.map(|id| id.index));
 
         let machine = StateMachine {
             wal,
@@ -145,9 +146,9 @@ impl StateMachine {
                 point.cluster_config.clone(),
             )?),
             point,
-            encoder: PointEncoder::default(),
-            applied,
-            source: watch::Sender::new(None),
+            point_encoder: PointEncoder::default(),
+            applied_index,
+            replication_source: watch::Sender::new(None),
             clock,
             lease_metrics: LeaseMetrics::new(),
             operation_metrics: OperationCounters::global(),
@@ -165,7 +166,7 @@ impl StateMachine {
 
     /// Subscribes to the cluster's replication source.
     pub(crate) fn source(&self) -> watch::Receiver<Option<Source>> {
-        self.source.subscribe()
+        self.replication_source.subscribe()
     }
 
     /// Subscribes to the cluster configuration.
@@ -173,8 +174,8 @@ impl StateMachine {
         self.cluster_config.subscribe()
     }
 
-    /// Called before the store changes, so that whoever has read changes finds the cluster
-    /// configuration under which they were made.
+    /// Publishes the cluster configuration. It is called before the store changes, so that a reader
+    /// of new revisions also sees the configuration under which they were written.
     fn set_cluster_config(&self, bytes: &bytes::Bytes) -> Result<(), format::FormatError> {
         if self.cluster_config.borrow().bytes != *bytes {
             self.cluster_config
@@ -204,15 +205,16 @@ impl StateMachine {
         let was_promoted = config.history.as_ref().is_some_and(|lineage| {
             lineage.promotions > 0 || lineage.ancestors.iter().any(|fork| fork.is_forced)
         });
+        let has_followed_source = config.has_followed;
         self.term_history
-            .set_was_standby(is_standby || config.has_followed || was_promoted);
+            .set_was_standby(is_standby || has_followed_source || was_promoted);
     }
 
     /// Tells subscribers if the replication source in the store has changed.
     fn publish_source(&self) {
         let source = self.store.with_state(|state| state.source().copied());
         self.publish_standby_status();
-        self.source
+        self.replication_source
             .send_if_modified(|current| std::mem::replace(current, source) != source);
     }
 
@@ -224,20 +226,26 @@ impl StateMachine {
         // Replication can replace all users, so watches must check their permissions again.
         self.hub.accounts().record_replaced();
 
-        let next = self.hub.published() + 1;
-        let has_skipped = match records.first() {
-            Some((first, _)) => first.main > next,
-            None => self.store.revision() >= next,
+        let next_revision = self.hub.published() + 1;
+        let has_skipped_revisions = match records.first() {
+            Some((first, _)) => first.main > next_revision,
+            None => self.store.revision() >= next_revision,
         };
 
-        if has_skipped
-            || self.store.compacted() > next
+        if has_skipped_revisions
+            || self.store.compacted() > next_revision
             || matches!(self.store.with_state(role), Role::Seeding { .. })
         {
-            self.hub.replaced(self.store.revision())
+            self.resync_watches_from_store()
         } else {
             self.hub.publish(records)
         }
+    }
+
+    /// Makes watches read their next events from the store, which has reached its revision without
+    /// publishing all events.
+    fn resync_watches_from_store(&self) {
+        self.hub.replaced(self.store.revision());
     }
 
     /// Continues the clock from the one in the store. It does not matter which leader set that
@@ -273,9 +281,9 @@ impl StateMachine {
         let mut has_amendment = false;
 
         for (entry, _) in batch {
-            let next = self.point.last_applied.map_or(0, |id| id.index + 1);
+            let next_index = self.point.last_applied.map_or(0, |id| id.index + 1);
             assert_eq!(
-                entry.log_id.index, next,
+                entry.log_id.index, next_index,
                 "entries are applied in order, and none is skipped"
             );
 
@@ -328,8 +336,8 @@ impl StateMachine {
             early_results,
             has_amendment,
         } = self.decode_batch(&batch)?;
-        let last = self.point.last_applied.map_or(0, |id| id.index);
-        self.instruments.record_stage(Stage::Committed, last);
+        let last_index = self.point.last_applied.map_or(0, |id| id.index);
+        self.instruments.record_stage(Stage::Committed, last_index);
         if has_amendment {
             self.set_cluster_config(&self.point.cluster_config)?;
         }
@@ -365,14 +373,14 @@ impl StateMachine {
         } else {
             self.hub.publish(&records)
         }
-        self.applied
+        self.applied_index
             .send_replace(self.point.last_applied.map(|id| id.index));
 
         if self.instruments.is_enabled() {
-            self.instruments.record_stage(Stage::Applied, last);
+            self.instruments.record_stage(Stage::Applied, last_index);
             self.instruments
                 .stages()
-                .record_revision(self.store.revision(), last);
+                .record_revision(self.store.revision(), last_index);
             let keys = records.iter().map(|(_, record)| record.key().as_ref());
             self.instruments.busy_keys().record_writes(keys);
         }
@@ -386,7 +394,7 @@ impl StateMachine {
     }
 
     async fn store_batch(&mut self, entries: &[LogEntry<'_>]) -> io::Result<kv_store::Applied> {
-        let encoded_point = self.encoder.encode(&self.point)?;
+        let encoded_point = self.point_encoder.encode(&self.point)?;
         let started_at = Instant::now();
 
         loop {
@@ -427,12 +435,14 @@ impl StateMachine {
 }
 
 /// Removes the first entries from `unread`, which must not be empty, and returns them with their
-/// payloads. `LogStore::entries_stream` leaves those out.
+/// commands read from the log. To save memory, the log store omits the commands from the entries
+/// that it gives openraft to apply.
 fn read_batch(
     wal: &Wal,
     unread: &mut Vec<EntryResponder<TypeConfig>>,
 ) -> io::Result<Vec<EntryResponder<TypeConfig>>> {
-    let first = unread[0].0.log_id.index;
+    let (first_entry, _) = &unread[0];
+    let first = first_entry.log_id.index;
     let stored = wal.read(first..first + unread.len() as u64, BATCH_BYTES_MAX)?;
     if stored
         .first()
@@ -510,8 +520,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
             while !unread.is_empty() {
                 let mut batch = read_batch(&self.wal, &mut unread)?;
-                // The entry that begins a term comes first in its batch, so that the revision
-                // before it is that of the store.
+                // Split the batch before each blank entry, which begins a term. `decode_batch`
+                // records the store's revision for that term, so earlier entries must be applied.
                 while let Some(last_of_term) = batch.iter().skip(1).position(is_blank) {
                     let next_term = batch.split_off(last_of_term + 1);
                     self.apply_batch(std::mem::replace(&mut batch, next_term))
@@ -545,7 +555,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
         self.set_cluster_config(&RaftPoint::decode(&prepared.header().raft)?.cluster_config)?;
         block_in_place(|| self.store.install(*prepared)).map_err(io::Error::other)?;
-        self.hub.replaced(self.store.revision());
+        self.resync_watches_from_store();
 
         let point = RaftPoint::from_store(&self.store)?;
         test_only_bug!("membership-before-snapshot" => let point = with_stale_membership(&self.point, point));
@@ -557,7 +567,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
         self.restore_clock();
         self.publish_source();
-        self.applied
+        self.applied_index
             .send_replace(self.point.last_applied.map(|id| id.index));
         Ok(())
     }

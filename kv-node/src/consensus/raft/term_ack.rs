@@ -87,7 +87,7 @@ impl TermAck {
                     .copied(),
                 voters: state.membership_state.effective().get_joint_config(),
             };
-            // The follower may have given up.
+            // Sending fails only if the follower has cancelled its request.
             let _ = sender.send(self.read_index(leader));
         };
 
@@ -99,17 +99,17 @@ impl TermAck {
 
     /// Whether the leader and the acknowledging member are a majority of `voters`.
     fn forms_quorum(self, leader_id: u64, voters: &BTreeSet<u64>) -> bool {
-        let present = voters
+        let confirming = voters
             .iter()
             .filter(|id| [leader_id, self.member].contains(id));
-        2 * present.count() > voters.len()
+        2 * confirming.count() > voters.len()
     }
 
     /// The commit index, if the node leads in the acknowledged term, has committed an entry in it,
     /// and forms a quorum with the acknowledging member.
     fn read_index(self, leader: LeaderState<'_>) -> Option<u64> {
-        // Until an entry of its own term is committed, a leader does not know how far its
-        // predecessors got.
+        // Until an entry of its own term is committed, a leader does not know which entries its
+        // predecessors have committed.
         let committed = leader.committed?;
         let has_committed_in_term = **committed.committed_leader_id() == self.term;
         let is_confirmed = leader.leading_term == Some(self.term)
@@ -125,13 +125,16 @@ impl TermAck {
 mod tests {
     use super::*;
 
+    /// The term of [`leader`], acknowledged by its follower.
     const ACK: TermAck = TermAck { member: 2, term: 5 };
+
+    const COMMIT_INDEX: u64 = 57;
 
     fn leader(voters: &[BTreeSet<u64>]) -> LeaderState<'_> {
         LeaderState {
             id: 1,
             leading_term: Some(5),
-            committed: Some(LogId::new_term_index(5, 57)),
+            committed: Some(LogId::new_term_index(5, COMMIT_INDEX)),
             voters,
         }
     }
@@ -156,7 +159,7 @@ mod tests {
                 .map(|set| set.iter().copied().collect())
                 .collect();
             let index = ACK.read_index(leader(&voters));
-            assert_eq!(index, is_enough.then_some(57), "{sets:?}");
+            assert_eq!(index, is_enough.then_some(COMMIT_INDEX), "{sets:?}");
         }
 
         let leader_ack = TermAck { member: 1, ..ACK };
@@ -178,7 +181,7 @@ mod tests {
             assert_eq!(ACK.read_index(other), None);
         }
 
-        for committed in [None, Some(LogId::new_term_index(4, 57))] {
+        for committed in [None, Some(LogId::new_term_index(4, COMMIT_INDEX))] {
             let new_leader = LeaderState {
                 committed,
                 ..leader(&voters)

@@ -39,8 +39,8 @@ use crate::format::{
     types::{LogSummary, TermRecord, Vote},
 };
 
-/// The value of [`TermHistory::followed_term_id`] before this node has admitted a leader with an
-/// ID.
+/// The value of [`TermHistory::followed_term_id`] before this node has admitted a leader whose
+/// term has an ID.
 const NO_LEADER: u64 = 0;
 /// Maximum number of full summaries of other members that are kept. Beyond it, the oldest is
 /// dropped.
@@ -77,22 +77,26 @@ struct HistoryState {
     configured_lineage: Option<u64>,
     /// Whether the cluster has never been a standby.
     has_original_lineage: bool,
-    /// The last entry that Raft has applied or called committed. `log` can know of later ones from
-    /// before the start.
+    /// The last entry that Raft has applied or reported as committed since this node started.
+    /// `log.committed` can be higher, because it is recovered from disk.
     raft_committed: Option<u64>,
     vote: Option<Vote>,
-    /// The ID that this node has drawn for the term of its vote.
+    /// The random ID that this node has generated for its current term, if it leads that term.
     local_term_id: Option<u64>,
-    /// The log from which the next entries or the next snapshot come, if its member has described
-    /// it.
-    source_log: Option<LogSummary>,
+    /// The summary of the member that sends this node entries or a snapshot, if it has sent one.
+    sender_log: Option<LogSummary>,
     /// The full summaries of members that are far ahead, until a leader is admitted.
     peer_summaries: Vec<LogSummary>,
-    /// Whether the cluster has continued with another history, so that all leaders are refused.
+    /// Whether this node is on the losing side of a fork: the cluster has continued with another
+    /// history. It then refuses all leaders.
     is_outvoted: bool,
 }
 
 impl HistoryState {
+    fn is_log_open(&self) -> bool {
+        self.node_id.is_some()
+    }
+
     fn summary(&self) -> LogSummary {
         self.with_lineage(self.log.shortened())
     }
@@ -101,6 +105,7 @@ impl HistoryState {
         self.with_lineage(self.log.clone())
     }
 
+    /// The short summary, or the full one if the member whose log is `remote` needs it.
     fn summary_for(&self, remote: Option<&LogSummary>) -> LogSummary {
         let short = self.summary();
         if remote.is_some_and(|remote| short.is_too_short_for(remote)) {
@@ -118,15 +123,15 @@ impl HistoryState {
         }
     }
 
-    /// Adds the earlier terms that are known here to the summary of another member.
-    fn with_known_terms(&self, mut remote: LogSummary) -> LogSummary {
-        for known in self
+    /// Adds the terms that another member's summary omits, if a stored summary has them.
+    fn with_earlier_terms(&self, mut remote: LogSummary) -> LogSummary {
+        for stored in self
             .peer_summaries
             .iter()
-            .chain(&self.source_log)
+            .chain(&self.sender_log)
             .chain([&self.log])
         {
-            remote.prepend_earlier_terms(known);
+            remote.prepend_earlier_terms(stored);
         }
         remote
     }
@@ -147,16 +152,16 @@ impl HistoryState {
     }
 
     /// The ID of a term whose entries are being appended: this node's own if it is the candidate or
-    /// leader, and otherwise the one in `source_log`. `None` if it is unknown.
+    /// leader, and otherwise the one in `sender_log`. `None` if it is unknown.
     fn term_id(&self, term: u64) -> Option<u64> {
         if self.has_voted_for_itself(term) {
             return self.local_term_id;
         }
-        self.source_log.as_ref()?.record_for_term(term)?.id
+        self.sender_log.as_ref()?.record_for_term(term)?.id
     }
 
     /// Notes that the store has applied the log up to an entry. If the entry came with a snapshot
-    /// and is not in the summary, the summary is replaced with `source_log` up to that entry, or
+    /// and is not in the summary, the summary is replaced with `sender_log` up to that entry, or
     /// else with one that knows only that entry.
     fn advance_to(&mut self, applied: Position) {
         let Position { term, index } = applied;
@@ -165,7 +170,7 @@ impl HistoryState {
         // summary.
         if !self.log.contains_entry(term, index) && !self.log.may_have_forgotten(term, index) {
             let source = self
-                .source_log
+                .sender_log
                 .clone()
                 .filter(|source| source.contains_entry(term, index));
             let mut log = source.unwrap_or_else(|| LogSummary::from_last_entry(term, index));
@@ -184,35 +189,36 @@ impl TermHistory {
     /// The short summary of this node's log; `None` until the log is open.
     pub(crate) fn summary(&self) -> Option<LogSummary> {
         let state = self.0.state.lock();
-        state.node_id.map(|_| state.summary())
+        state.is_log_open().then(|| state.summary())
     }
 
     /// Like [`TermHistory::summary`], with all remembered terms. It is too large for a header.
     pub(crate) fn full_summary(&self) -> Option<LogSummary> {
         let state = self.0.state.lock();
-        state.node_id.map(|_| state.full_summary())
+        state.is_log_open().then(|| state.full_summary())
     }
 
-    /// The short summary, or the full one if a member with this log needs it.
+    /// The short summary, or the full one if the member whose log is `remote` needs it.
     pub(crate) fn summary_for(&self, remote: Option<&LogSummary>) -> Option<LogSummary> {
         let state = self.0.state.lock();
-        state.node_id.map(|_| state.summary_for(remote))
+        state.is_log_open().then(|| state.summary_for(remote))
     }
 
     /// Keeps the summary of another member if it has terms that this node needs, and that a leader
-    /// would omit.
+    /// would omit from its header.
     pub(crate) fn record_peer_summary(&self, remote: &LogSummary) {
         let mut state = self.0.state.lock();
-        if remote.omitted_from.is_some() || !remote.shortened().is_too_short_for(&state.log) {
+        let is_shortened = remote.omitted_from.is_some();
+        if is_shortened || !remote.shortened().is_too_short_for(&state.log) {
             return;
         }
 
-        let kept = &mut state.peer_summaries;
-        kept.retain(|known| known.terms != remote.terms);
-        if kept.len() >= PEER_SUMMARIES_MAX {
-            kept.remove(0);
+        let summaries = &mut state.peer_summaries;
+        summaries.retain(|stored| stored.terms != remote.terms);
+        if summaries.len() >= PEER_SUMMARIES_MAX {
+            summaries.remove(0);
         }
-        kept.push(remote.clone());
+        summaries.push(remote.clone());
     }
 
     /// The ID of this member; `None` until the log is open.
@@ -241,7 +247,7 @@ impl TermHistory {
         let mut log = state.full_summary();
         if log
             .last_term_and_index()
-            .is_none_or(|(last, _)| last < term)
+            .is_none_or(|(last_term, _)| last_term < term)
         {
             let first = log.last_term_and_index().map_or(0, |(_, index)| index + 1);
             log.push(TermRecord {
@@ -280,22 +286,22 @@ impl TermHistory {
     /// an earlier release.
     ///
     /// # Errors
-    /// If following that leader would mix two histories, or lose a committed entry, or if only
-    /// terms that it has omitted can tell.
+    /// If following that leader would mix two histories, or lose a committed entry, or if its
+    /// summary omits the terms that are needed to rule this out.
     pub(crate) fn admit_leader(
         &self,
         vote: &Vote,
         remote: Option<&LogSummary>,
     ) -> Result<(), ForkError> {
-        let id = remote.and_then(|remote| remote.terms.last()?.id);
-        if id == Some(self.followed_term_id()) {
+        let term_id = remote.and_then(|remote| remote.terms.last()?.id);
+        if term_id == Some(self.followed_term_id()) {
             // This leader has already been admitted.
             return Ok(());
         }
 
         let mut state = self.0.state.lock();
         let local = state.summary_for(remote);
-        let extended = remote.map(|remote| state.with_known_terms(remote.clone()));
+        let extended = remote.map(|remote| state.with_earlier_terms(remote.clone()));
         let remote = extended.as_ref();
         if state.is_outvoted || remote.is_some_and(|remote| local.conflicts_with(remote)) {
             return Err(self.report_conflict());
@@ -327,14 +333,15 @@ impl TermHistory {
         state.peer_summaries.clear();
         self.0
             .followed_term_id
-            .store(id.unwrap_or(NO_LEADER), Ordering::Relaxed);
-        state.source_log = remote.cloned();
+            .store(term_id.unwrap_or(NO_LEADER), Ordering::Relaxed);
+        state.sender_log = remote.cloned();
         if let Some(remote) = remote {
             state.log.lineage = remote.lineage.or(local.lineage);
             state.log.fill_missing_from(remote);
         }
 
-        if state.summary() != local.shortened() {
+        let has_summary_changed = state.summary() != local.shortened();
+        if has_summary_changed {
             self.0.needs_save.notify_one();
         }
         Ok(())
@@ -343,7 +350,7 @@ impl TermHistory {
     /// Notes the log of the member whose snapshot replaces the store before Raft starts.
     pub(crate) fn set_snapshot_source(&self, source: Option<LogSummary>) {
         let mut state = self.0.state.lock();
-        state.source_log = source.map(|source| state.with_known_terms(source));
+        state.sender_log = source.map(|source| state.with_earlier_terms(source));
     }
 
     /// Makes this node refuse all leaders, or admit them again.
@@ -408,7 +415,7 @@ impl TermHistory {
             if state
                 .log
                 .last_term_and_index()
-                .is_none_or(|(last, _)| last != term)
+                .is_none_or(|(last_term, _)| last_term != term)
             {
                 let id = state.term_id(term);
                 state.log.push(TermRecord {
@@ -434,17 +441,17 @@ impl TermHistory {
         }
     }
 
-    /// Notes that the entries after `kept` are about to be removed.
+    /// Notes that the entries after `last_kept` are about to be removed.
     ///
     /// # Errors
-    /// If one of them is committed. Only a leader of an earlier release can get this far with
-    /// another history.
-    pub(crate) fn record_truncation(&self, kept: Option<Position>) -> io::Result<()> {
-        let last = kept.map(|kept| kept.index);
+    /// If one of them is committed. This requires a leader with another history that runs an
+    /// earlier release, because `admit_leader` refuses those that send a summary.
+    pub(crate) fn record_truncation(&self, last_kept: Option<Position>) -> io::Result<()> {
+        let last_index = last_kept.map(|position| position.index);
         let mut state = self.0.state.lock();
         let committed = state
             .raft_committed
-            .filter(|committed| Some(*committed) > last);
+            .filter(|committed| Some(*committed) > last_index);
         test_only_bug!("terms-trusted" => let committed = None);
         if let Some(committed) = committed {
             return Err(fork_io_error(&format!(
@@ -452,13 +459,15 @@ impl TermHistory {
             )));
         }
 
-        state.log.truncate_after(last);
+        state.log.truncate_after(last_index);
         // A summary without terms would describe an empty log.
-        if let Some(kept) = kept
+        if let Some(last_kept) = last_kept
             && state.log.terms.is_empty()
         {
-            state.log.push(TermRecord::new(kept.term, kept.index));
-            state.log.last = kept.index;
+            state
+                .log
+                .push(TermRecord::new(last_kept.term, last_kept.index));
+            state.log.last = last_kept.index;
         }
         Ok(())
     }
@@ -474,11 +483,11 @@ impl TermHistory {
     ) -> io::Result<()> {
         let mut state = self.0.state.lock();
         let local = state.summary();
-        let is_behind = applied
+        let is_snapshot_stale = applied
             .is_some_and(|applied| applied.index >= snapshot.index || applied.term > snapshot.term);
-        if is_behind
+        if is_snapshot_stale
             || state
-                .source_log
+                .sender_log
                 .as_ref()
                 .is_some_and(|source| source.lacks_committed_entry_of(&local))
         {
@@ -541,6 +550,8 @@ mod tests {
 
     /// The term and the term's ID of each entry.
     const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
+    /// The commit index with which the summaries in these tests are created.
+    const COMMIT_INDEX: u64 = 0;
 
     /// Member 1, which has followed member 2 in term 1, and has applied all of [`LOG`] but the last
     /// entry.
@@ -548,7 +559,7 @@ mod tests {
         let history = TermHistory::default();
         *history.0.state.lock() = HistoryState {
             node_id: Some(1),
-            log: summary(&LOG, 0),
+            log: summary(&LOG, COMMIT_INDEX),
             vote: Some(Vote::new_committed(1, 2)),
             ..HistoryState::default()
         };
@@ -561,7 +572,7 @@ mod tests {
     fn leader(entries: usize) -> LogSummary {
         LogSummary {
             last: LogSummary::OPEN_ENDED,
-            ..summary(&[&LOG[..entries], &[(2, 8)]].concat(), 0)
+            ..summary(&[&LOG[..entries], &[(2, 8)]].concat(), COMMIT_INDEX)
         }
     }
 
@@ -587,12 +598,14 @@ mod tests {
         let forked = follower();
         intact.0.state.lock().log = summary_with_terms(3);
 
+        // The header alone is never enough. With the full summary, only the intact log agrees.
         for (history, expected) in [(&intact, Ok(())), (&forked, Err(ForkError))] {
             assert_eq!(history.admit_leader(&vote, Some(&header)), Err(ForkError));
             history.record_peer_summary(&leader);
             assert_eq!(history.admit_leader(&vote, Some(&header)), expected);
         }
 
+        // After the leader's snapshot, the member has all of the leader's terms.
         intact
             .record_snapshot(None, Position::new(199, 199))
             .unwrap();
@@ -633,6 +646,7 @@ mod tests {
         );
         assert!(history.record_truncation(Some(Position::new(1, 2))).is_ok());
 
+        // A snapshot is refused if its sender lacks the last applied entry.
         let applied = Some(Position::new(1, 2));
         history.set_snapshot_source(Some(leader(2)));
         assert!(
@@ -640,6 +654,8 @@ mod tests {
                 .record_snapshot(applied, Position::new(2, 9))
                 .is_err()
         );
+
+        // If the sender has that entry, the snapshot must still end after it.
         history.set_snapshot_source(Some(leader(3)));
         assert!(
             history

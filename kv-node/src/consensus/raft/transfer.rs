@@ -14,13 +14,11 @@ use crate::{
     format::{self, types::TypeConfig},
 };
 
-/// Transfers leadership from this node to a responsive voter: the one with the highest `rank`, and
-/// then the most complete log.
+/// Transfers leadership from this node to a responsive voter: the one to whose member ID `rank`
+/// gives the highest value, and among those the one with the most complete log.
 pub(crate) async fn transfer_to_best_voter(raft: &Raft, rank: impl Fn(u64) -> u8) {
-    let timeout = PeerTimeouts::from_election_timeout(Duration::from_millis(
-        raft.config().election_timeout_min,
-    ))
-    .leader_transfer();
+    let election_timeout = Duration::from_millis(raft.config().election_timeout_min);
+    let timeout = PeerTimeouts::from_election_timeout(election_timeout).leader_transfer();
     let Some(target) = best_voter(raft, rank, timeout) else {
         return;
     };
@@ -61,11 +59,13 @@ fn best_voter(raft: &Raft, rank: impl Fn(u64) -> u8, timeout: Duration) -> Optio
 /// openraft accepts any member as the target, and the leader steps down in any case. But a learner
 /// never takes over, and if there is no other voter, the cluster remains without a leader.
 pub(crate) async fn transfer_leader(raft: &Raft, target: u64, timeout: Duration) -> bool {
+    if !is_voter(raft, target) {
+        return false;
+    }
+
     // A leader that transferred to itself would refuse writes, and no election would follow.
     let is_local = target == *raft.node_id();
-    if !is_voter(raft, target)
-        || (!is_local && raft.trigger().transfer_leader(target).await.is_err())
-    {
+    if !is_local && raft.trigger().transfer_leader(target).await.is_err() {
         return false;
     }
 
@@ -92,9 +92,8 @@ pub(crate) async fn force_transfer(raft: &Raft, network: &Network, target: u64) 
     };
 
     // Try an ordinary transfer first, with a short timeout. It also makes this node step down.
-    if !is_voter(raft, target)
-        || transfer_leader(raft, target, timeouts.leader_transfer() / 10).await
-    {
+    let short_timeout = timeouts.leader_transfer() / 10;
+    if !is_voter(raft, target) || transfer_leader(raft, target, short_timeout).await {
         return;
     }
 
@@ -104,8 +103,8 @@ pub(crate) async fn force_transfer(raft: &Raft, network: &Network, target: u64) 
         network.forwarding_client(target, member),
         format::encode(&request),
     ) {
-        // If the request is lost, the voters elect a leader by themselves, because this node sends
-        // no more heartbeats.
+        // If the request is lost, the voters hold an ordinary election, because this node sends no
+        // more heartbeats.
         let _ =
             tokio::time::timeout(timeouts.call(), client.transfer_leader(Frame { payload })).await;
     }

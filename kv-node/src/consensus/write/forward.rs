@@ -7,7 +7,7 @@
 //! together, so a busy follower needs few calls.
 //!
 //! An `Attempt` is the result of proposing once: applied, failed, or refused by a node that does
-//! not lead. `test_only_bug!` marks a deliberate bug that tests can enable.
+//! not lead.
 
 use std::{cell::Cell, sync::Arc, time::Duration};
 
@@ -145,7 +145,7 @@ impl Forwarder {
 
         // Note that a request on this node now depends on learning of commits promptly.
         self.read_index.commit_interest().record_request();
-        // Fails unless this write is being traced, which is rare.
+        // `FORWARDED_AT` exists only for traced writes, so an error is expected.
         let _ = FORWARDED_AT.try_with(|at| at.set(Some(Instant::now())));
 
         let (responder, receiver) = oneshot::channel();
@@ -178,7 +178,7 @@ impl Forwarder {
         let caller = LeaderCaller {
             client,
             leader,
-            history: self.network.history().clone(),
+            term_history: self.network.history().clone(),
             leadership: self.leadership.clone(),
             read_index: self.read_index.clone(),
             timeout: self.call_timeout,
@@ -196,11 +196,13 @@ impl Forwarder {
 struct LeaderCaller {
     client: Client,
     leader: u64,
-    /// Identifies the leader that this node follows, so that no other one answers.
-    history: TermHistory,
+    /// Supplies the ID of the term that this node follows. Each call carries it, so that a leader
+    /// of another history refuses the call.
+    term_history: TermHistory,
     leadership: Leadership,
     read_index: ReadIndex,
     timeout: Duration,
+    /// How long a call still waits for its response after another leader has been elected.
     former_leader_grace: Duration,
 }
 
@@ -281,10 +283,10 @@ impl LeaderCaller {
             .map(|request| request.encoded.clone())
             .collect();
         // Unanswered calls tell this node that it is cut off from the leader.
-        let pending = self.leadership.serving().start_call();
+        let tracked_call = self.leadership.serving().start_call();
         let call = self.client.propose(request_for_leader(
             ProposeRequest { commands },
-            &self.history,
+            &self.term_history,
         ));
         let call_result = tokio::select! {
             response = tokio::time::timeout_at(deadline, call) => response.map_err(|_| ProposeError::TimedOut),
@@ -292,6 +294,8 @@ impl LeaderCaller {
         };
         drop(permit);
 
+        // The outer error means that this node has stopped waiting, the inner one that the call has
+        // failed.
         let call_result = call_result.map(|result| {
             result.map(|response| {
                 let response = response.get_ref();
@@ -302,16 +306,16 @@ impl LeaderCaller {
             })
         });
         match &call_result {
-            Ok(Ok((attempts, _))) if attempts.iter().any(is_from_leader) => {
-                pending.record_response()
+            Ok(Ok((attempts, _))) if attempts.iter().any(is_from_working_leader) => {
+                tracked_call.record_response()
             }
-            _ => drop(pending),
+            _ => drop(tracked_call),
         }
 
         let error = match call_result {
-            Ok(Ok((attempts, index))) => {
+            Ok(Ok((attempts, applied_index))) => {
                 return self
-                    .reply_when_applied(batch, attempts, index, deadline)
+                    .reply_when_applied(batch, attempts, applied_index, deadline)
                     .await;
             }
             Ok(Err(status)) if was_not_executed(&status) => {
@@ -378,7 +382,7 @@ fn was_not_executed(status: &Status) -> bool {
 
 /// Whether the other node has acted as a leader. One that has lost its quorum still responds, but
 /// cannot commit.
-fn is_from_leader(attempt: &Attempt) -> bool {
+fn is_from_working_leader(attempt: &Attempt) -> bool {
     !matches!(
         attempt,
         Attempt::NotLeader | Attempt::Failed(ProposeError::NoLeader)

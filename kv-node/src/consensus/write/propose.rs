@@ -59,15 +59,16 @@ pub(crate) struct Proposer {
     submitter: Submitter,
     leadership: Leadership,
     forwarder: Forwarder,
-    pending: Arc<Semaphore>,
-    /// Permits for pending proposals in this node's own Raft, in KiB.
-    pending_kib: Arc<Semaphore>,
+    /// One permit for each pending proposal.
+    pending_permits: Arc<Semaphore>,
+    /// One permit for each KiB of the pending proposals in this node's own Raft.
+    pending_kib_permits: Arc<Semaphore>,
     /// Calls from other nodes that are in progress.
     forwarded_calls: TaskTracker,
     write_stats: WriteStats,
     space: SpaceMonitor,
-    clock: ClusterClock,
-    unix_time: UnixClock,
+    cluster_clock: ClusterClock,
+    unix_clock: UnixClock,
     request_timeout: Duration,
 }
 
@@ -92,25 +93,25 @@ impl Proposer {
             write_stats: network.snapshot_transfers().write_stats(),
             forwarder: Forwarder::new(network, leadership.clone(), read_index, request_timeout),
             leadership,
-            pending: Arc::new(Semaphore::new(PENDING_MAX)),
-            pending_kib: Arc::new(Semaphore::new(PENDING_KIB_MAX)),
+            pending_permits: Arc::new(Semaphore::new(PENDING_MAX)),
+            pending_kib_permits: Arc::new(Semaphore::new(PENDING_KIB_MAX)),
             forwarded_calls: TaskTracker::new(),
             submitter: Submitter::start(raft),
             space,
-            clock: clocks.cluster,
-            unix_time: clocks.unix,
+            cluster_clock: clocks.cluster,
+            unix_clock: clocks.unix,
             request_timeout,
         }
     }
 
     /// The number of pending proposals on this node.
     pub(crate) fn pending_count(&self) -> usize {
-        PENDING_MAX - self.pending.available_permits()
+        PENDING_MAX - self.pending_permits.available_permits()
     }
 
     /// Attaches the caller, its address and the current time to a command.
     pub(crate) fn with_origin(&self, command: Command, caller: Caller, address: String) -> Command {
-        command.sent(caller, now_ms(&self.unix_time), address)
+        command.sent(caller, now_ms(&self.unix_clock), address)
     }
 
     /// Proposes a validated command and waits until it is applied, on this node as well, so that
@@ -127,7 +128,7 @@ impl Proposer {
             .await
     }
 
-    /// Like [`Proposer::propose`], for an amendment that all members understand.
+    /// Like [`Proposer::propose`], for an amendment. All members must support amendments.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -140,8 +141,9 @@ impl Proposer {
             .await
     }
 
-    /// Like [`Proposer::propose`], for an amendment or a bulk revocation of leases that all members
-    /// understand. The leader appends these as they are, because they do not grow the store.
+    /// Like [`Proposer::propose`], for an amendment or a bulk revocation of leases, which all
+    /// members must support. The leader appends these unchanged, because they do not grow the
+    /// store.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -151,10 +153,14 @@ impl Proposer {
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
         let encode = || format::encode_command(log_command).map(|encoded| Proposal { encoded });
-        self.propose_encoded(encode, None, deadline).await
+        let command_to_inspect = None;
+        self.propose_encoded(encode, command_to_inspect, deadline)
+            .await
     }
 
-    /// `command` is what the proposal contains, or `None` if the leader is to append it as it is.
+    /// Offers a proposal to the current leader, and retries while it is refused with `NotLeader`.
+    /// `command` is its decoded form, from which the leader decides on timestamps and quotas. With
+    /// `None`, the leader appends the proposal unchanged.
     async fn propose_encoded(
         &self,
         encode: impl FnOnce() -> Result<Proposal, format::FormatError>,
@@ -166,7 +172,7 @@ impl Proposer {
             return Err(ProposeError::NoLeader);
         }
         let _permit = self
-            .pending
+            .pending_permits
             .try_acquire()
             .map_err(|_| ProposeError::TooManyRequests)?;
 
@@ -204,8 +210,8 @@ impl Proposer {
         result.unwrap_or(Err(ProposeError::NoLeader))
     }
 
-    /// Proposes a small command with a timestamp, but only if this node leads in `term`, and waits
-    /// until it is applied.
+    /// Stamps a small command with the cluster clock, proposes it only if this node leads in
+    /// `term`, and waits until it is applied.
     ///
     /// # Errors
     /// See [`Proposer::propose`]; [`ProposeError::NoLeader`] if this node does not lead in that
@@ -216,18 +222,16 @@ impl Proposer {
         term: u64,
         deadline: Instant,
     ) -> Result<(), ProposeError> {
-        command.stamp(
-            self.clock
-                .issue_timestamp(term)
-                .ok_or(ProposeError::NoLeader)?,
-        );
+        let stamp = self.cluster_clock.issue_timestamp(term);
+        command.stamp(stamp.ok_or(ProposeError::NoLeader)?);
         let proposal = Proposal::new(&command).map_err(|_| ProposeError::TooLarge)?;
         self.submit_in_term(proposal, term, deadline)
             .await
             .map(drop)
     }
 
-    /// Proposes a command that all members can apply, but only if this node leads in `term`.
+    /// Proposes a log command unchanged, but only if this node leads in `term`. All members must
+    /// support the command.
     ///
     /// # Errors
     /// As [`Proposer::propose_in_term`].
@@ -237,7 +241,8 @@ impl Proposer {
         term: u64,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        if log_command.command().is_some_and(Command::grows) && self.space.is_exhausted() {
+        let grows_store = log_command.command().is_some_and(Command::grows);
+        if grows_store && self.space.is_exhausted() {
             return Err(ProposeError::NoSpace);
         }
 
@@ -287,7 +292,8 @@ impl Proposer {
         else {
             return Attempt::Failed(ProposeError::TooLarge);
         };
-        if command.is_some_and(Command::grows) && self.space.is_exhausted() {
+        let grows_store = command.is_some_and(Command::grows);
+        if grows_store && self.space.is_exhausted() {
             // As in etcd, the alarm NOSPACE should be raised by the time the client sees the error.
             self.space.wait_for_quota_alarm(deadline).await;
             return Attempt::Failed(ProposeError::NoSpace);
@@ -296,7 +302,7 @@ impl Proposer {
         // Bytes are limited as well, because a few large proposals fill the log's queue as much as
         // many small ones.
         let kib = u32::try_from(proposal.encoded.len() / 1024 + 1).unwrap_or(u32::MAX);
-        let Ok(_size_permit) = self.pending_kib.try_acquire_many(kib) else {
+        let Ok(_size_permit) = self.pending_kib_permits.try_acquire_many(kib) else {
             return Attempt::Failed(ProposeError::TooManyRequests);
         };
         if self.space.is_log_queue_full() {
@@ -321,7 +327,7 @@ impl Proposer {
     /// The proposal, with a time that agrees with this node's clock. `None` if that makes it too
     /// large.
     fn correct_timestamp(&self, proposal: Proposal, timestamp_ms: Option<u64>) -> Option<Proposal> {
-        let now_ms = now_ms(&self.unix_time);
+        let now_ms = now_ms(&self.unix_clock);
         if timestamp_ms
             .is_none_or(|timestamp_ms| timestamp_ms.abs_diff(now_ms) <= TIME_TOLERANCE_MS)
         {
@@ -336,6 +342,7 @@ impl Proposer {
     /// Marks a proposal if it changes a prefix quota, or must be checked against them. A cluster
     /// without quotas thus keeps writing entries that earlier releases can read.
     fn mark_with_quotas(&self, proposal: Proposal, command: Option<&Command>) -> Proposal {
+        // `bare` is the command without its caller and origin.
         let needs_mark = command.is_some_and(|command| match command.bare() {
             Command::Put(_) | Command::Txn(_) => self.space.enforces_prefix_quotas(),
             other => QuotaChange::from_command(other).is_some(),
@@ -351,14 +358,15 @@ impl Proposer {
     }
 
     /// Hands a proposal to Raft. A lease command first gets the time of the cluster clock, which is
-    /// only valid in the leader's current term. `NotLeader` stands for any failure before that,
-    /// because nothing has been appended.
+    /// only valid in the leader's current term. Any failure to stamp it is reported as
+    /// `NotLeader`, because nothing has been appended.
     async fn submit(
         &self,
         proposal: Proposal,
         command: Option<&Command>,
     ) -> Result<EntryOutcome, SubmitError> {
-        if !command.is_some_and(Command::is_stamped) {
+        let needs_cluster_time = command.is_some_and(Command::is_stamped);
+        if !needs_cluster_time {
             let proposal = self.mark_with_quotas(proposal, command);
             return self.submitter.submit(proposal).await;
         }
@@ -368,7 +376,7 @@ impl Proposer {
             .leading_term()
             .ok_or(SubmitError::NotLeader)?;
         let stamp = self
-            .clock
+            .cluster_clock
             .issue_timestamp(term)
             .ok_or(SubmitError::NotLeader)?;
 
@@ -399,7 +407,7 @@ impl Proposer {
 
         let deadline = Instant::now() + self.request_timeout;
         let attempts = commands.into_iter().map(|encoded| async move {
-            let Ok(_permit) = self.pending.try_acquire() else {
+            let Ok(_permit) = self.pending_permits.try_acquire() else {
                 return Attempt::Failed(ProposeError::TooManyRequests);
             };
 

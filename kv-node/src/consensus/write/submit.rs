@@ -22,10 +22,10 @@ use crate::{
 };
 
 /// Maximum number of proposals in one batch.
-const BATCH_MAX: usize = 512;
+const BATCH_PROPOSALS_MAX: usize = 512;
 /// Maximum number of batches in progress: one is being made durable while the next one is being
 /// submitted.
-const BATCHES_MAX: usize = 2;
+const CONCURRENT_BATCHES_MAX: usize = 2;
 /// Maximum time for which a batch blocks the next one. Without a quorum, no batch would ever
 /// finish, and the proposals behind it must be refused instead of waiting.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -109,23 +109,23 @@ impl Submitter {
 }
 
 async fn run_batcher(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
-    let window = Arc::new(Semaphore::new(BATCHES_MAX));
+    let permits = Arc::new(Semaphore::new(CONCURRENT_BATCHES_MAX));
     let mut batch = Vec::new();
     let mut overlap = OverlapDetector::default();
 
     loop {
-        let Ok(permit) = window.clone().acquire_owned().await else {
+        let Ok(permit) = permits.clone().acquire_owned().await else {
             return;
         };
-        if queue.recv_many(&mut batch, BATCH_MAX).await == 0 {
+        if queue.recv_many(&mut batch, BATCH_PROPOSALS_MAX).await == 0 {
             return;
         }
 
         // If requests have been concurrent lately, yield so that more can join this batch. It holds
         // one permit, so any other that is taken belongs to a batch in progress.
-        let is_busy = window.available_permits() < BATCHES_MAX - 1;
+        let is_busy = permits.available_permits() < CONCURRENT_BATCHES_MAX - 1;
         overlap.yield_if_overlapping(is_busy).await;
-        fill_batch(&mut queue, &mut batch, BATCH_MAX);
+        fill_batch(&mut queue, &mut batch, BATCH_PROPOSALS_MAX);
         overlap.record_batch(batch.len());
 
         // Proposals whose callers have stopped waiting are not submitted.
@@ -210,9 +210,9 @@ mod tests {
 
     #[tokio::test]
     async fn remaining_outcomes_are_unknown_when_raft_stops() {
-        let ended = futures::stream::unfold((), |()| std::future::ready(None));
+        let empty_results = futures::stream::unfold((), |()| std::future::ready(None));
         let (responders, results): (Vec<_>, Vec<_>) = (0..2).map(|_| oneshot::channel()).unzip();
-        deliver_results(ended, responders).await;
+        deliver_results(empty_results, responders).await;
         for result in results {
             assert!(matches!(result.await, Ok(Err(SubmitError::OutcomeUnknown))));
         }

@@ -1,9 +1,9 @@
 //! Keeps the identity in two files, so that either can be lost, damaged or replaced by an older
 //! one.
 //!
-//! `identity.json` is replaced first, and durably. The copy needs no sync: its seal shows whether
-//! it is complete, and the next start writes it again. Earlier releases change or remove only the
-//! first file.
+//! The primary file, `identity.json`, is replaced first, and durably. The copy needs no sync: its
+//! seal shows whether it is complete, and the next start writes it again. Earlier releases change
+//! or remove only the primary file.
 //!
 //! The identity records which member of which cluster owns the data directory. A seal is a checksum
 //! with a serial number. `incidents` collects file errors for the node's status.
@@ -20,7 +20,7 @@ use kv_wal::internals::incidents::{self, exists};
 use serde::{Deserialize, de::Error as _};
 
 use super::{
-    DirError, FORMAT, Identity,
+    DirError, Identity, NEWEST_FORMAT,
     sealed::{self, SealStatus},
 };
 use crate::data_dir::log_dir::LOG_DIR;
@@ -66,8 +66,8 @@ fn read(dir: &Path, name: &str) -> Result<Option<IdentityFile>, DirError> {
 
     // Check the format first: a later release may have changed everything else.
     let Format { format: found } = serde_json::from_slice(&text).map_err(damaged)?;
-    if found > FORMAT {
-        return Err(DirError::Newer { path, found });
+    if found > NEWEST_FORMAT {
+        return Err(DirError::NewerFormat { path, found });
     }
 
     let identity = serde_json::from_slice(&text).map_err(damaged)?;
@@ -98,11 +98,13 @@ pub(super) fn load(dir: &Path) -> Result<Option<Identity>, DirError> {
 
     let copy_matches_log = || log_owner(dir).is_none_or(|owner| owner == copy.identity.node_id);
     let should_use_copy = match &primary {
-        Ok(Some(primary)) => *primary != copy && is_outdated(primary, &copy, log_owner(dir)),
+        Ok(Some(primary)) => {
+            *primary != copy && is_primary_outdated(primary, &copy, log_owner(dir))
+        }
         Ok(None) => has_data(dir) && copy_matches_log(),
         // A file of a later release, or one that this user may not read, is not damaged, so its
         // error is returned.
-        Err(DirError::Newer { .. }) => false,
+        Err(DirError::NewerFormat { .. }) => false,
         Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
             false
         }
@@ -119,7 +121,11 @@ pub(super) fn load(dir: &Path) -> Result<Option<Identity>, DirError> {
 
 /// Whether the copy is to be preferred to a readable primary file that differs from it. If they
 /// name different members, the one that owns the log wins. Otherwise, the later one does.
-fn is_outdated(primary: &IdentityFile, copy: &IdentityFile, log_owner_id: Option<u64>) -> bool {
+fn is_primary_outdated(
+    primary: &IdentityFile,
+    copy: &IdentityFile,
+    log_owner_id: Option<u64>,
+) -> bool {
     if primary.identity.node_id != copy.identity.node_id && log_owner_id.is_some() {
         return log_owner_id == Some(copy.identity.node_id);
     }
@@ -132,9 +138,10 @@ fn is_outdated(primary: &IdentityFile, copy: &IdentityFile, log_owner_id: Option
     // file is the older one if only the copy has them set.
     let primary = &primary.identity;
     let copy = &copy.identity;
-    log_owner_id.is_some()
-        && ((copy.cluster_id.is_some() && primary.cluster_id.is_none())
-            || (copy.log_created && !primary.log_created && primary.cluster_id == copy.cluster_id))
+    let lacks_cluster_id = copy.cluster_id.is_some() && primary.cluster_id.is_none();
+    let lacks_log_created =
+        copy.log_created && !primary.log_created && primary.cluster_id == copy.cluster_id;
+    log_owner_id.is_some() && (lacks_cluster_id || lacks_log_created)
 }
 
 pub(super) fn save(dir: &Path, identity: &Identity) -> Result<(), DirError> {
@@ -177,7 +184,7 @@ pub(super) fn repair(dir: &Path, identity: &Identity) -> Result<(), DirError> {
 }
 
 /// Removes both identity files. The copy goes first, because it would otherwise be loaded in place
-/// of the main file. The sync also makes earlier removals durable.
+/// of the primary file. The sync also makes earlier removals durable.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
     for name in [COPY_FILE, PRIMARY_FILE] {
         match fs::remove_file(dir.join(name)) {
@@ -257,6 +264,7 @@ mod tests {
                 fs::remove_file(&path).unwrap();
             }
 
+            // The file is now missing, and a repair restores it.
             assert!(has_identity(dir));
             repair(dir, &load(dir).unwrap().unwrap()).unwrap();
             assert_eq!(
@@ -276,6 +284,7 @@ mod tests {
             ..member(42)
         };
 
+        // A later change is used. An older state, or the identity of another member, is not.
         for (written, expected) in [
             (removed.clone(), removed),
             (Identity::new(42), member(42)),
@@ -285,6 +294,7 @@ mod tests {
             assert_eq!(load(dir).unwrap(), Some(expected));
         }
 
+        // After an earlier release has emptied the directory, the remaining copy is ignored.
         fs::remove_dir_all(dir.join(LOG_DIR)).unwrap();
         fs::remove_file(dir.join(PRIMARY_FILE)).unwrap();
         assert!(!has_identity(dir) && load(dir).unwrap().is_none());
@@ -303,7 +313,7 @@ mod tests {
         let cleared = DataDir::open(root.path()).unwrap().clear();
         assert!(matches!(
             cleared,
-            Err(DirError::Unidentified { owner: 42, .. })
+            Err(DirError::LogWithoutIdentity { owner: 42, .. })
         ));
         assert_eq!(log_owner(root.path()), Some(42));
     }

@@ -1,5 +1,5 @@
-//! JSON with a checksum and a serial number. Both are in its first field, which earlier releases
-//! ignore, and leave out when they write the file. No I/O.
+//! JSON with a checksum and a serial number. Both are in its first field, `seal`, which earlier
+//! releases ignore, and leave out when they write the file. No I/O.
 
 const SEAL_PREFIX: &[u8] = b"{\n  \"seal\": \"";
 const SEAL_SUFFIX: &[u8] = b"\",";
@@ -29,6 +29,7 @@ pub(super) fn seal(object: &[u8], serial: u64) -> Vec<u8> {
     .concat()
 }
 
+/// The value of the seal: `SERIAL LENGTH CHECKSUM`, where the length is that of `fields`.
 fn format_seal(fields: &[u8], serial: u64) -> String {
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&serial.to_le_bytes()), fields);
     format!("{serial} {} {checksum:08x}", fields.len())
@@ -42,7 +43,9 @@ pub(super) fn verify(text: &[u8]) -> SealStatus {
     let mut numbers = seal
         .split(' ')
         .map_while(|number| number.parse::<u64>().ok());
-    match (numbers.next(), numbers.next()) {
+    let stated_serial = numbers.next();
+    let stated_length = numbers.next();
+    match (stated_serial, stated_length) {
         (Some(serial), _) if seal == format_seal(fields, serial) => SealStatus::Intact(serial),
         (_, Some(length)) if length != fields.len() as u64 => SealStatus::Absent,
         _ => SealStatus::Broken,

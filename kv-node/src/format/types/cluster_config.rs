@@ -44,11 +44,12 @@ pub(crate) struct ClusterConfig {
     /// `migrate`.
     #[serde(skip_serializing_if = "is_false")]
     pub has_followed: bool,
-    /// While a standby copies a full backup: the revision that it had before, whose state it keeps.
+    /// Set while a standby copies a full backup: its revision before the copy began. It keeps the
+    /// state at that revision meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fallback: Option<i64>,
-    /// Whether a standby has left its source's history for a forced promotion, and can only finish
-    /// that.
+    /// Whether a forced promotion has begun. The standby has then forked from its source's lineage,
+    /// and can only complete the promotion.
     #[serde(skip_serializing_if = "is_false")]
     pub is_forcing: bool,
     /// The ID of a lineage in which this standby and its source have different writes, because the
@@ -76,8 +77,8 @@ pub(crate) struct CopiedPosition {
     /// The source's [`Lineage::promotions`].
     pub promotions: u64,
     pub entry: LogEnd,
-    /// Whether the source was seen without the entry. It is stored because the source forgets old
-    /// terms.
+    /// Whether the source's log was found to lack the entry. It is stored because the source
+    /// forgets old terms, so the check cannot always be repeated.
     pub is_lost: bool,
 }
 
@@ -99,9 +100,8 @@ impl ClusterConfig {
     pub(crate) fn decode(bytes: &[u8]) -> Result<ClusterConfig, FormatError> {
         match bytes {
             [] => Ok(ClusterConfig::default()),
-            json => {
-                serde_json::from_slice(json).map_err(|error| FormatError::Value(error.to_string()))
-            }
+            json => serde_json::from_slice(json)
+                .map_err(|error| FormatError::InvalidValue(error.to_string())),
         }
     }
 }

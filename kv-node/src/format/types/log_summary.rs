@@ -33,7 +33,7 @@ pub(crate) struct TermRecord {
     pub term: u64,
     /// The index of its first entry. The oldest term of a summary may have begun earlier.
     pub first: u64,
-    /// Drawn by its leader. Leaders before release 0.1.4 have none.
+    /// A random ID that its leader has generated. Leaders before release 0.1.4 have none.
     pub id: Option<u64>,
     /// The revision of the store before its first entry, once that is applied.
     pub revision: Option<i64>,
@@ -103,8 +103,8 @@ pub(crate) struct LogSummary {
     pub omitted_from: Option<u64>,
 }
 
-/// The encoding of a [`LogSummary`]. Release 0.1.4 puts all of `terms` into headers, so the earlier
-/// ones have a field that it ignores.
+/// The encoding of a [`LogSummary`]. Release 0.1.4 copies all of `terms` into headers, so terms
+/// that would not fit are stored in `earlier_terms`, which it ignores.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct SummaryFields {
@@ -189,16 +189,16 @@ impl LogSummary {
     /// Like [`LogSummary::term_record_at`], but only if the result is reliable enough for a
     /// comparison.
     ///
-    /// If the store was [`TERMS_MAX`] terms behind the log at a start, release 0.1.4 dropped the
-    /// terms in between. Such summaries are stored and passed on with snapshots, so the end of a
-    /// term before a jump of that size is unknown.
+    /// If the store was [`TERMS_MAX`] terms behind the log at a start, release 0.1.4
+    /// dropped the terms in between. Such summaries are stored and passed on with snapshots, so the
+    /// end of a term before a gap of that size is unknown.
     fn reliable_record_at(&self, index: u64) -> Option<&TermRecord> {
         let record = self.term_record_at(index)?;
         test_only_bug!("unknown-terms-differ" => return Some(record));
-        let jump = self
+        let term_gap = self
             .record_after(index)
             .map_or(0, |next| next.term.saturating_sub(record.term));
-        (index == record.first || jump < TERMS_MAX as u64).then_some(record)
+        (index == record.first || term_gap < TERMS_MAX as u64).then_some(record)
     }
 
     /// The first term that begins after an index.
@@ -359,9 +359,10 @@ impl LogSummary {
             return !local.matches(remote);
         }
 
-        // The entry is unknown here, but its term cannot be later than that of the next known one.
+        // The entry is unknown here, but its term cannot be later than the next known term.
         match self.record_after(index) {
             Some(next) if remote.term >= next.term => !next.matches(remote),
+            // The other log's term is plausible, so only the origins of the logs can be compared.
             Some(_) => self.has_different_first_leader(other),
             // The log is empty, unless release 0.1.4 has truncated all the terms that it
             // remembered.
@@ -390,6 +391,7 @@ impl LogSummary {
 
     /// The last revision that two conflicting logs have in common, if one of them still knows it.
     pub(crate) fn last_common_revision(&self, other: &LogSummary) -> Option<i64> {
+        // `None` if either summary does not know the entry.
         let agree_at = |index| {
             let records = self
                 .reliable_record_at(index)
@@ -400,12 +402,12 @@ impl LogSummary {
         // Two logs begin to differ where one of them begins a term.
         let records = || self.terms.iter().chain(&other.terms);
         let differing = records().filter(|record| agree_at(record.first) == Some(false));
-        let fork = differing.map(|record| record.first).min()?;
+        let fork_index = differing.map(|record| record.first).min()?;
         // Unless the entry before is known to be equal, the logs may have forked earlier.
-        if agree_at(fork.checked_sub(1)?) != Some(true) {
+        if agree_at(fork_index.checked_sub(1)?) != Some(true) {
             return None;
         }
-        records().find_map(|record| record.revision.filter(|_| record.first == fork))
+        records().find_map(|record| record.revision.filter(|_| record.first == fork_index))
     }
 }
 
@@ -415,8 +417,8 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// The summary of a log, from the term and the term's ID of each entry. The revision before an
-    /// entry is 100 plus its index.
+    /// The summary of a log, from the term and the term's ID of each entry, where 0 means no ID.
+    /// `committed` is its commit index. The revision before an entry is 100 plus its index.
     pub(crate) fn summary(entries: &[(u64, u64)], committed: u64) -> LogSummary {
         let mut log = LogSummary {
             committed: Some(committed),
@@ -456,7 +458,7 @@ pub(crate) mod tests {
     #[test]
     fn a_forgotten_term_differs_only_if_the_first_leaders_do() {
         let entries: Vec<_> = (0..100).map(|term| (term, term)).collect();
-        for (case, has_original_lineage, first_leader, lineage, conflicts) in [
+        for (case, has_original_lineage, first_term_id, lineage, conflicts) in [
             ("same cluster", true, 1, Some(1), false),
             ("earlier release", true, 0, None, false),
             ("lineage drawn during an upgrade", true, 0, Some(2), false),
@@ -470,7 +472,7 @@ pub(crate) mod tests {
             };
             let returning = LogSummary {
                 lineage,
-                ..summary(&[(0, 0), (1, first_leader)], 1)
+                ..summary(&[(0, 0), (1, first_term_id)], 1)
             };
 
             assert_eq!(returning.conflicts_with(&current), conflicts, "{case}");
@@ -482,6 +484,7 @@ pub(crate) mod tests {
     #[test]
     fn terms_that_release_0_1_4_has_dropped_are_unknown() {
         let entries: Vec<_> = (0..160).map(|index| (index / 2, 7)).collect();
+        // A summary of the same log, in which terms 3 to 77 are missing.
         let with_gap: LogSummary = serde_json::from_str(
             r#"{"terms":[[2,5,0,0],[78,157,7,0],[79,158,7,0]],"last":159,"committed":159}"#,
         )
@@ -541,14 +544,15 @@ pub(crate) mod tests {
         assert_eq!(serde_json::from_str::<LogSummary>(json).unwrap(), log);
     }
 
-    /// Continues a log. Each step is the increase of the term; new terms get IDs of this side.
-    fn extend_log(mut log: Vec<(u64, u64)>, steps: &[u64], side: u64) -> Vec<(u64, u64)> {
+    /// Appends one entry for each step, which is the increase of the term. New terms get the ID
+    /// `new_term_id`.
+    fn extend_log(mut log: Vec<(u64, u64)>, steps: &[u64], new_term_id: u64) -> Vec<(u64, u64)> {
         for step in steps {
             let (term, id) = log[log.len() - 1];
             log.push(if *step == 0 {
                 (term, id)
             } else {
-                (term + step, side)
+                (term + step, new_term_id)
             });
         }
         log
@@ -560,19 +564,27 @@ pub(crate) mod tests {
             steps in prop::array::uniform3(prop::collection::vec(0..3u64, 0..8)),
             committed: [prop::sample::Index; 2],
         ) {
-            let shared = extend_log(vec![(0, 1)], &steps[0], 1);
-            let logs = [extend_log(shared.clone(), &steps[1], 2), extend_log(shared, &steps[2], 3)];
+            // Two logs continue a shared prefix, under leaders with different term IDs.
+            let [shared_steps, one_steps, other_steps] = &steps;
+            let shared = extend_log(vec![(0, 1)], shared_steps, 1);
+            let logs = [extend_log(shared.clone(), one_steps, 2), extend_log(shared, other_steps, 3)];
             let committed = [0, 1].map(|side| committed[side].index(logs[side].len()));
             let [one, other] = [0, 1].map(|side| summary(&logs[side], committed[side] as u64));
-            prop_assert_eq!(one.lacks_committed_entry_of(&other), !logs[0].starts_with(&logs[1][..=committed[1]]));
+            let [one_log, other_log] = &logs;
+            let [one_committed, other_committed] = committed;
+            let has_other_commits = one_log.starts_with(&other_log[..=other_committed]);
+            prop_assert_eq!(one.lacks_committed_entry_of(&other), !has_other_commits);
 
-            let common = logs[0].iter().zip(&logs[1]).take_while(|(one, other)| one == other).count();
-            let is_reused = logs[0].iter().any(|a| logs[1].iter().any(|b| a.0 == b.0 && a.1 != b.1));
-            let conflicts = is_reused || common <= committed[0].min(committed[1]);
+            // The logs conflict if a term has two IDs, or if both have committed past the fork.
+            let fork_index = one_log.iter().zip(other_log).take_while(|(one, other)| one == other).count();
+            let has_reused_term = one_log.iter().any(|(term, id)| {
+                other_log.iter().any(|(other_term, other_id)| term == other_term && id != other_id)
+            });
+            let conflicts = has_reused_term || fork_index <= one_committed.min(other_committed);
             prop_assert_eq!(one.conflicts_with(&other), conflicts);
             prop_assert_eq!(other.conflicts_with(&one), conflicts);
             if conflicts {
-                prop_assert_eq!(one.last_common_revision(&other), Some(100 + common as i64));
+                prop_assert_eq!(one.last_common_revision(&other), Some(100 + fork_index as i64));
             }
         }
     }

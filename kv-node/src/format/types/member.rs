@@ -2,9 +2,9 @@
 //!
 //! A member has up to three sets of peer URLs: those that clients see, those that its node
 //! advertises, and those at which it ran before a `member update`. The last two are empty unless a
-//! client has updated the member. The advertised ones tell a stale flag from a changed one. Calls
-//! go only from the caller to a member's address, so the former ones are used until the node has
-//! been found at the new ones (`cluster::membership::moves`).
+//! client has updated the member. The advertised URLs show whether the node's flag has changed
+//! since the update. Other nodes keep calling the former URLs until the node has been found at the
+//! new ones (`cluster::membership::moves`).
 //!
 //! A member is written in version 2 (JSON) only if it uses a field that version 1 lacks, so a
 //! cluster that uses no new field can still be downgraded.
@@ -134,8 +134,8 @@ impl Member {
     pub(crate) fn with_announcement(&self, announcement: Member) -> Member {
         let has_same_urls = BTreeSet::from_iter(announcement.advertised_urls())
             == BTreeSet::from_iter(self.advertised_urls());
-        let is_updated = self.is_moving() || !self.advertised_peer_urls.is_empty();
-        let url_source = if is_updated && has_same_urls {
+        let was_updated_by_client = self.is_moving() || !self.advertised_peer_urls.is_empty();
+        let url_source = if was_updated_by_client && has_same_urls {
             self.clone()
         } else {
             Member {
@@ -156,8 +156,8 @@ impl Member {
 /// How a member joined, and whether it may become a voter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRole {
-    /// The member founded the cluster or joined through `--join`, and becomes a voter if there is
-    /// room.
+    /// The member founded the cluster or joined through `--join`, and becomes a voter if the
+    /// cluster needs another one.
     #[default]
     Joined,
     /// A client added it as a voter, or promoted it: it has a vote, or gets one as soon as it has
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(updated.with_announcement(member_at("c")), member_at("c"));
         assert_eq!(updated.with_announcement(member_at("d")), member_at("d"));
 
-        // The node repeats what it knew when it started.
+        // An announcement from before the second update does not undo it.
         let updated_twice = updated.clone().with_updated_peer_urls(urls("d"));
         assert_eq!(updated_twice.with_announcement(updated), updated_twice);
     }

@@ -63,7 +63,7 @@ impl RaftPoint {
         self.cluster_config = amendment.cluster_config;
         match amendment.command {
             Some(command) => CommandDisposition::Apply(LogCommand::Plain(command)),
-            // Amendments have no response of their own, and this one carries no data.
+            // Amendments have no response of their own, so they use `Standby`, which has no data.
             None => CommandDisposition::Done(Ok(Response::Standby)),
         }
     }

@@ -16,7 +16,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt};
-use kv_process::panics::as_here;
+use kv_process::panics::as_here as inherit_panic_handling;
 use kv_proto::peer::{Frame, SnapshotProgressRequest};
 use kv_store::{SnapshotEncoding, SnapshotProgress, SnapshotView, StoreFault};
 use openraft::{
@@ -30,7 +30,7 @@ use tonic::{Code, Status};
 
 use super::{
     rate_limiter::RateLimiter,
-    transfers::{SnapshotTransfers, TransferGuard},
+    transfers::{SnapshotTransfers, TransferGuard, chunks_read_from},
 };
 use crate::{
     consensus::{
@@ -51,9 +51,9 @@ use crate::{
 /// Timeout for asking the receiver how much of a snapshot it has.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A transfer has failed if the receiver takes no chunk for one to two of these periods, for
-/// example because its disk hangs. Until the transfer ends, this node cannot free what is
-/// compacted. The time that the receiver gets to verify the snapshot after the last chunk does not
-/// count.
+/// example because its disk hangs. Until the transfer ends, this node cannot free the space of
+/// compacted revisions. The time that the receiver gets to verify the snapshot after the last chunk
+/// does not count.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Approximate size of a chunk. Small, so that no chunk delays other users of the network, disk and
 /// CPU for long.
@@ -61,7 +61,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// Chunks waiting between the store's reader and the network.
 const QUEUE_CHUNKS: usize = 4;
 
-/// What release 0.1.1 says to a packed snapshot.
+/// The error with which release 0.1.1 rejects a packed snapshot.
 const PACKED_UNSUPPORTED_MESSAGE: &str = "the snapshot has format 3, this version reads 2";
 /// A node that fetches a snapshot sets this header if it can read a packed one.
 pub(crate) const ACCEPT_PACKED_HEADER: &str = "quorate-packed-snapshot";
@@ -100,9 +100,8 @@ fn read_ahead(
     }
 
     let (sender, receiver) = mpsc::channel(QUEUE_CHUNKS);
-    // `as_here` handles a panic on the other thread like one on this thread.
-    tokio::task::spawn_blocking(as_here(move || {
-        // The receiver is gone if the transfer was cancelled.
+    tokio::task::spawn_blocking(inherit_panic_handling(move || {
+        // Sending fails if the transfer was cancelled, because the channel is then closed.
         read_chunks(&view, encoding, resume_from, |frame| {
             sender.blocking_send(frame).is_ok()
         });
@@ -138,11 +137,10 @@ async fn wait_for_stall(sent_chunks: &AtomicU64, transfer: &TransferGuard) {
     loop {
         tokio::time::sleep(STALL_CHECK_INTERVAL).await;
         let current = sent_chunks.load(Ordering::Relaxed);
-        if std::mem::replace(&mut previous, current) == current
-            && !transfer.verification.is_running()
-        {
+        if current == previous && !transfer.verification.is_running() {
             return;
         }
+        previous = current;
     }
 }
 
@@ -179,8 +177,8 @@ struct SendAttempt<'a> {
     vote: Vote,
     meta: SnapshotMeta,
     /// The terms of the sender's log, with which the receiver detects a diverged history.
-    log: LogSummary,
-    transfers: SnapshotTransfers,
+    log_summary: LogSummary,
+    all_transfers: SnapshotTransfers,
     transfer: &'a TransferGuard,
     /// Number of chunks that the connection has taken.
     sent_chunks: Arc<AtomicU64>,
@@ -190,9 +188,9 @@ impl SendAttempt<'_> {
     /// Resumes the transfer if possible, and otherwise sends the whole snapshot. Returns the
     /// response of the receiver.
     async fn run(&self, mut client: Client) -> Result<Frame, Status> {
-        let chunks_read_before = self.view.made();
-        // The receiver can have a part only if this view has been sent before, in either encoding.
-        if chunks_read_before > 0 {
+        // The receiver can have part of the snapshot only if an earlier attempt has read chunks
+        // from this view, in either encoding.
+        if chunks_read_from(&self.view) > 0 {
             for encoding in [SnapshotEncoding::Packed, SnapshotEncoding::Plain] {
                 if let Some(resume_from) = fetch_progress(&mut client, &self.view, encoding).await?
                 {
@@ -218,7 +216,7 @@ impl SendAttempt<'_> {
         let header = (self.vote, self.meta.clone(), self.view.header_in(encoding));
         let payload =
             format::encode(&header).map_err(|error| Status::internal(error.to_string()))?;
-        let head = futures::stream::once(std::future::ready(Frame { payload }));
+        let header_frame = futures::stream::once(std::future::ready(Frame { payload }));
 
         let sent_chunks = self.sent_chunks.clone();
         // If the store cannot be read, the stream ends early, and the receiver detects that the
@@ -227,7 +225,7 @@ impl SendAttempt<'_> {
             self.view.clone(),
             encoding,
             resume_from,
-            self.transfers.rate_limiter(),
+            self.all_transfers.rate_limiter(),
         )
         .scan((), move |(), chunk| {
             sent_chunks.fetch_add(1, Ordering::Relaxed);
@@ -239,12 +237,13 @@ impl SendAttempt<'_> {
         let verification = self.transfer.verification.clone();
         let bytes = self.view.header().bytes_estimate;
         // This empty stream only notes when the last chunk has been taken.
-        let end = futures::stream::poll_fn(move |_| {
+        let begin_verification = futures::stream::poll_fn(move |_| {
             verification.begin(bytes);
             Poll::Ready(None)
         });
 
-        let request = request_with_summary(head.chain(chunks).chain(end), Some(&self.log));
+        let frames = header_frame.chain(chunks).chain(begin_verification);
+        let request = request_with_summary(frames, Some(&self.log_summary));
         let response = client.install_snapshot(request).await?;
         Ok(response.into_inner())
     }
@@ -264,15 +263,15 @@ impl NetSnapshot<TypeConfig> for Connection {
             unreachable!("a received snapshot is installed, never sent on");
         };
         let client = self.client()?;
-        let log = self.summary_as_leader(vote.leader_id.term)?;
+        let log_summary = self.summary_as_leader(vote.leader_id.term)?;
 
         let mut transfer = self.snapshot_transfers().begin(view.clone());
         let attempt = SendAttempt {
             view,
             vote,
             meta: snapshot.meta,
-            log,
-            transfers: self.snapshot_transfers().clone(),
+            log_summary,
+            all_transfers: self.snapshot_transfers().clone(),
             transfer: &transfer,
             sent_chunks: Arc::default(),
         };
@@ -283,7 +282,7 @@ impl NetSnapshot<TypeConfig> for Connection {
             () = wait_for_stall(&attempt.sent_chunks, &transfer) => Err(Status::unavailable("the peer is not storing the snapshot")),
         };
 
-        // The transfer of a rejected snapshot is not resumed.
+        // `DataLoss` means that the receiver has rejected the snapshot, so it is not resumed.
         transfer.is_finished = match &response {
             Ok(_) => true,
             Err(status) => status.code() == Code::DataLoss,

@@ -4,8 +4,6 @@
 //! same view when it asks for a snapshot again. Resuming with a newer view would miss deletions
 //! that were compacted since. While a snapshot is being sent or can be resumed, the log is not
 //! purged, unless the disk is nearly full: the receiver needs the entries that follow the snapshot.
-//!
-//! Progress is measured with `SnapshotView::made`, the number of chunks read from a view so far.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -21,12 +19,17 @@ use super::{rate_limiter::RateLimiter, write_stats::WriteStats};
 /// need up to [`super::receive::FRAME_TIMEOUT`] of this time to notice the interruption.
 pub(crate) const RESUME_WINDOW: Duration = Duration::from_secs(60);
 /// How long transfers can delay purging the log without sending anything. The log grows meanwhile.
-/// For those that make progress, the only limit is the disk: after a purge, the receiver would need
-/// another snapshot, which takes as long.
+/// A transfer that makes progress delays it until the disk is nearly full, because after a purge
+/// the receiver would need another snapshot.
 const PURGE_WAIT_MAX: Duration = Duration::from_secs(600);
 /// The slowest receiver verifies a snapshot at this rate, in bytes per second. 28 GB take 22
 /// minutes.
-const VERIFIED_BYTES_PER_SECOND: u64 = 20 << 20;
+const VERIFY_BYTES_PER_SECOND_MIN: u64 = 20 << 20;
+
+/// Number of chunks that all transfers of a view have read so far. It measures their progress.
+pub(super) fn chunks_read_from(view: &SnapshotView) -> u64 {
+    view.made()
+}
 
 /// The transfers of one node.
 #[derive(Clone)]
@@ -36,7 +39,7 @@ pub(crate) struct SnapshotTransfers(Arc<watch::Sender<TransferState>>);
 struct TransferState {
     /// The views being sent.
     running: Vec<(Arc<SnapshotView>, VerificationWindow)>,
-    /// The client writes in favour of which transfers are throttled.
+    /// The latency of client writes. Transfers are throttled when it rises.
     write_stats: WriteStats,
     /// The view of the last interrupted transfer.
     interrupted: Option<InterruptedTransfer>,
@@ -51,15 +54,16 @@ struct InterruptedTransfer {
     expires_at: tokio::time::Instant,
 }
 
-/// The time after the last chunk, in which the receiver reads the whole snapshot again and reports
-/// nothing. It counts as progress, for as long as that can take. Clones share it.
+/// The period after the last chunk in which the receiver verifies the snapshot without reporting
+/// progress. The transfer does not count as stalled during it. Holds the end of the period, once it
+/// has begun. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct VerificationWindow(Arc<OnceLock<tokio::time::Instant>>);
 
 impl VerificationWindow {
     /// Notes that the last chunk of a snapshot of this size has been sent.
     pub(super) fn begin(&self, bytes: u64) {
-        let duration = Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND);
+        let duration = Duration::from_secs(bytes / VERIFY_BYTES_PER_SECOND_MIN);
         self.0
             .get_or_init(|| tokio::time::Instant::now() + duration);
     }
@@ -104,7 +108,8 @@ impl SnapshotTransfers {
         let mut chunks_read = self.chunks_read();
         loop {
             let purge_allowed = changes.wait_for(|state| {
-                state.is_disk_low || state.running.is_empty() && state.interrupted.is_none()
+                let is_idle = state.running.is_empty() && state.interrupted.is_none();
+                state.is_disk_low || is_idle
             });
             if tokio::time::timeout(PURGE_WAIT_MAX, purge_allowed)
                 .await
@@ -133,7 +138,7 @@ impl SnapshotTransfers {
             .borrow()
             .running
             .iter()
-            .map(|(view, _)| view.made())
+            .map(|(view, _)| chunks_read_from(view))
             .sum()
     }
 
@@ -157,7 +162,7 @@ impl SnapshotTransfers {
 
         TransferGuard {
             verification,
-            chunks_read_at_start: view.made(),
+            chunks_read_at_start: chunks_read_from(&view),
             view,
             is_finished: false,
             transfers: self.clone(),
@@ -165,14 +170,14 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Keeps no view any longer, because the node is stopping. Each keeps the files of the store
-    /// locked, and the same process may have to open them again.
+    /// Stops keeping views for resumption, because the node is stopping. A view keeps the files of
+    /// the store locked, and the same process may have to open them again.
     pub(crate) fn close(&self) {
         self.0.send_modify(|state| state.is_closed = true);
         self.drop_interrupted_if(|_| true);
     }
 
-    /// Drops the unfinished view if `predicate` returns `true` for it.
+    /// Drops the interrupted transfer if `predicate` returns `true` for it.
     fn drop_interrupted_if(&self, predicate: impl FnOnce(&InterruptedTransfer) -> bool) {
         let mut removed = None;
         self.0.send_modify(|state| {
@@ -202,7 +207,7 @@ impl Drop for TransferGuard {
         if self.is_finished {
             self.transfers
                 .drop_interrupted_if(|interrupted| Arc::ptr_eq(&interrupted.view, &self.view));
-        } else if self.view.made() > self.chunks_read_at_start {
+        } else if chunks_read_from(&self.view) > self.chunks_read_at_start {
             // Only a transfer that made progress extends the time for which the view is kept.
             // Otherwise, retries to a receiver that is gone would keep it forever.
             let expires_at = tokio::time::Instant::now() + RESUME_WINDOW;
@@ -244,7 +249,7 @@ mod tests {
     async fn the_log_is_kept_for_as_long_as_verifying_a_snapshot_can_take() {
         let store = Store::in_memory(Options::default()).unwrap();
         // Verifying 28 GB may take 22 minutes, which ends in the third `PURGE_WAIT_MAX`.
-        for (bytes, periods) in [(1 << 20, 1), (28_000_000_000, 3)] {
+        for (bytes, expected_periods) in [(1 << 20, 1), (28_000_000_000, 3)] {
             let transfers = SnapshotTransfers::default();
             let transfer = transfers.begin(Arc::new(store.snapshot().unwrap()));
             assert!(!transfers.is_verifying());
@@ -255,7 +260,7 @@ mod tests {
 
             assert_eq!(
                 started_at.elapsed().as_secs(),
-                PURGE_WAIT_MAX.as_secs() * periods
+                PURGE_WAIT_MAX.as_secs() * expected_periods
             );
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// Number of writes from which the baseline latency is computed.
 const BASELINE_WRITES: usize = 8192;
-/// A write is slow from this multiple of the usual 99th percentile.
+/// A write is slow if it exceeds the 99th percentile of the baseline by this factor.
 const SLOW_FACTOR: f32 = 1.8;
 /// After this long without a write, the node counts as idle and transfers are not throttled.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ pub(crate) struct WriteStats(Arc<Mutex<StatsState>>);
 struct StatsState {
     totals: WriteTotals,
     last_write_at: Option<Instant>,
-    /// The latencies of the last undisturbed writes, in seconds.
+    /// The latencies, in seconds, of the last writes outside of baseline pauses.
     baseline: VecDeque<f32>,
     slow_threshold_s: f32,
     baseline_paused_until: Option<Instant>,
@@ -89,8 +89,8 @@ impl WriteStats {
             return;
         }
 
-        let rank = baseline.len() * 99 / 100;
-        let (_, p99, _) = baseline.select_nth_unstable_by(rank, f32::total_cmp);
+        let p99_index = baseline.len() * 99 / 100;
+        let (_, p99, _) = baseline.select_nth_unstable_by(p99_index, f32::total_cmp);
         self.0.lock().slow_threshold_s = *p99 * SLOW_FACTOR;
     }
 }

@@ -36,8 +36,9 @@ impl TermHistory {
             node_id: Some(node_id),
             log: rebuild_summary(wal, &saved),
             vote: wal.vote().map(|vote| format::decode(&vote)).transpose()?,
-            // A crash can leave a store that came from a snapshot ahead of the log.
-            source_log: Some(saved),
+            // After a crash, a store that came from a snapshot can be ahead of the log. Its terms
+            // are then taken from the saved summary.
+            sender_log: Some(saved),
             ..HistoryState::default()
         };
 
@@ -55,9 +56,8 @@ fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
 
     // Start at the last purged entry, or at the first entry if none is purged. Only the saved
     // summary has the terms up to there.
-    let mut next = wal
-        .purged()
-        .or_else(|| wal.position(last.index + 1 - wal.stats().entries));
+    let first_entry = || wal.position(last.index + 1 - wal.stats().entries);
+    let mut next = wal.purged().or_else(first_entry);
     if let Some(start) = next.filter(|start| saved.contains_entry(start.term, start.index)) {
         let purged_terms = saved
             .terms
@@ -69,10 +69,10 @@ fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
 
     // Read the remaining terms from the log.
     while let Some(first) = next {
-        let start = read_term_start(wal, first.index);
-        log.lineage = start.map(|start| start.lineage).or(log.lineage);
+        let ids = read_term_start(wal, first.index);
+        log.lineage = ids.map(|ids| ids.lineage).or(log.lineage);
         log.push(TermRecord {
-            id: start.map(|start| start.id),
+            id: ids.map(|ids| ids.id),
             ..TermRecord::new(first.term, first.index)
         });
         next = find_next_term(wal, first, last);
@@ -90,8 +90,8 @@ fn rebuild_summary(wal: &Wal, saved: &LogSummary) -> LogSummary {
     log
 }
 
-/// The IDs in the first entry of a term. An entry that cannot be read has none: whoever needs its
-/// contents reports the damage.
+/// The IDs in the first entry of a term. `None` also if the entry cannot be read: the damage is
+/// reported later, when its contents are needed.
 fn read_term_start(wal: &Wal, index: u64) -> Option<TermStart> {
     // The first entry is returned whatever its size.
     let bytes_max = 0;
