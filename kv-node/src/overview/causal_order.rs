@@ -3,7 +3,7 @@
 
 use kv_proto::cluster::TraceStep;
 
-/// The stages of a write, in their order.
+/// The stages of a write, in their order. At `watched`, its event has been passed to the watches.
 const STAGES: [&str; 8] = [
     "received",
     "forwarded",
@@ -14,7 +14,7 @@ const STAGES: [&str; 8] = [
     "watched",
     "answered",
 ];
-/// The index of the stage that needs a majority.
+/// The index of the stage that needs a quorum.
 const COMMITTED_STAGE: usize = 4;
 
 /// The names of the members that have a part in a write.
@@ -28,13 +28,13 @@ pub(super) struct WriteParticipants<'a> {
     pub(super) voters: Vec<&'a str>,
 }
 
-/// Moves each estimated time behind the causes of its step, and before measured consequences.
-/// Returns the steps by time; of several with the same time, causes come first.
+/// Clamps each estimated time, so that the step is no earlier than its causes and no later than its
+/// measured effects. Returns the steps sorted by time, with causes first where times are equal.
 pub(super) fn enforce_causal_order(
     mut steps: Vec<TraceStep>,
     participants: &WriteParticipants<'_>,
 ) -> Vec<TraceStep> {
-    let majority = commit_quorum(&steps, &participants.voters);
+    let quorum = commit_quorum(&steps, &participants.voters);
     steps.sort_by_key(|step| participants.causal_rank(step));
 
     for index in 0..steps.len() {
@@ -45,9 +45,9 @@ pub(super) fn enforce_causal_order(
 
         let causes = steps[..index]
             .iter()
-            .filter(|cause| participants.is_cause(cause, step, &majority));
+            .filter(|cause| participants.is_cause(cause, step, &quorum));
         let effects = steps[index..].iter().filter(|effect| {
-            effect.member == participants.receiver && participants.is_cause(step, effect, &majority)
+            effect.member == participants.receiver && participants.is_cause(step, effect, &quorum)
         });
         let earliest = causes.map(|cause| cause.at_us).max().unwrap_or(0);
         let latest = effects.map(|effect| effect.at_us).min().unwrap_or(u64::MAX);
@@ -58,7 +58,7 @@ pub(super) fn enforce_causal_order(
     steps
 }
 
-/// The voters whose disks made the write committed: the fastest ones that are a majority.
+/// The quorum that committed the write: the majority of voters that synced it first.
 fn commit_quorum<'a>(steps: &[TraceStep], voters: &[&'a str]) -> Vec<&'a str> {
     let reached_at_us = |voter: &str, stage: &str| {
         let mut voter_steps = steps.iter().filter(|step| step.member == voter);
@@ -95,24 +95,24 @@ impl WriteParticipants<'_> {
         (stage_index(step), step.member != self.leader)
     }
 
-    /// Whether a step can only have happened after another one.
-    fn is_cause(&self, cause: &TraceStep, step: &TraceStep, majority: &[&str]) -> bool {
+    /// Whether `step` can only have happened after `cause`.
+    fn is_cause(&self, cause: &TraceStep, step: &TraceStep, quorum: &[&str]) -> bool {
         if self.causal_rank(cause) >= self.causal_rank(step) {
             return false;
         }
 
-        let is_leader = cause.member == self.leader;
+        let is_cause_on_leader = cause.member == self.leader;
         let is_needed_for_commit =
-            majority.contains(&&*cause.member) && stage_index(step) >= COMMITTED_STAGE;
+            quorum.contains(&&*cause.member) && stage_index(step) >= COMMITTED_STAGE;
         match &*cause.stage {
             "received" | "forwarded" => true,
             // The others get the entry from the leader, and hear from it that the entry is
             // committed.
-            "appended" => is_leader || is_needed_for_commit || cause.member == step.member,
-            "committed" => is_leader || cause.member == step.member,
+            "appended" => is_cause_on_leader || is_needed_for_commit || cause.member == step.member,
+            "committed" => is_cause_on_leader || cause.member == step.member,
             "synced" => is_needed_for_commit,
             // The leader answers a member that has forwarded a write once it has applied it.
-            "applied" => is_leader && step.stage == "answered",
+            "applied" => is_cause_on_leader && step.stage == "answered",
             _ => false,
         }
     }

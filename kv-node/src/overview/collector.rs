@@ -1,8 +1,7 @@
 //! Builds cluster reports while there are subscribers, and broadcasts them.
 //!
-//! `Overview` monitors the cluster from this node. Findings are the problems that it derives from
-//! the members' measurements (the evidence). `copies` is the status of the archive and the standby.
-//! A watcher is a subscriber to these reports, and has nothing to do with watches on keys.
+//! A report includes the problems (findings) that are derived from the members' measurements (the
+//! evidence).
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -24,15 +23,15 @@ use super::{
     messages::Requester,
     poll::PollState,
     problems::{Finding, needs_key_sizes},
-    recorder::await_quorum,
+    recorder::wait_for_quorum_after_election,
     units::millis,
 };
 use crate::consensus::raft::roles::RoleWatcher;
 
 /// Interval of the reports. A change of the leader or the members is reported at once.
-const INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two reports.
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Reports are made for at least this long after the last subscription began, for programs that ask
 /// at intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +42,7 @@ const BUSIEST_PREFIXES: usize = 8;
 /// How long a report waits for a scan of the keys.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A report as JSON. The same bytes go to every watcher.
+/// A report as JSON. The same bytes go to every subscriber.
 #[derive(Clone, Default)]
 pub(crate) struct ReportJson {
     /// The report without the names of keys and clients.
@@ -57,7 +56,7 @@ pub(crate) struct ReportJson {
     pub(crate) usage: Option<Arc<Usage>>,
 }
 
-/// The latest report, for all watchers.
+/// The latest report, for all subscribers.
 pub(super) struct ReportCollector {
     latest: watch::Sender<Option<ReportJson>>,
     state: Mutex<CollectorState>,
@@ -87,17 +86,17 @@ impl ReportJson {
             cluster,
             findings,
             detailed_findings,
-            copies,
+            copies: archive_and_standby,
         } = merge(results);
 
         // The public types of a report cannot get new fields, because programs construct them.
         // Further fields are therefore added to the JSON.
         let mut report = json!(cluster);
-        let mut copy_fields = json!(copies);
-        if let (Some(report), Some(copy_fields)) =
-            (report.as_object_mut(), copy_fields.as_object_mut())
+        let mut extra_fields = json!(archive_and_standby);
+        if let (Some(report), Some(extra_fields)) =
+            (report.as_object_mut(), extra_fields.as_object_mut())
         {
-            report.append(copy_fields);
+            report.append(extra_fields);
         }
         report["problems"] = json!(findings.iter().map(Finding::to_public).collect::<Vec<_>>());
 
@@ -156,7 +155,7 @@ impl Overview {
                             // There are no subscribers. The next one may already have started
                             // another collector.
                             Ok(()) => return,
-                            Err(_) => tokio::time::sleep(INTERVAL_MIN).await,
+                            Err(_) => tokio::time::sleep(REPORT_INTERVAL_MIN).await,
                         },
                         () = stopping.cancelled() => return,
                     }
@@ -167,8 +166,8 @@ impl Overview {
         receiver
     }
 
-    /// Whether somebody watches. If not, the collector must end, and the next watcher starts it
-    /// again.
+    /// Whether there is a subscriber, or was a recent one. If not, this marks the collector as
+    /// stopped, and the caller must exit. The next subscriber starts it again.
     fn should_keep_collecting(&self) -> bool {
         let collector = &self.0.collector;
         let mut state = collector.state.lock();
@@ -187,17 +186,18 @@ impl Overview {
         let mut window_start = Instant::now();
         let mut busiest = Vec::new();
         let mut leader = None;
-        // `await_quorum` waits after this node has won a new term. Starting with the current one
-        // keeps a leader that has lost its quorum from delaying the first report.
+        // Starting with the current term skips the first wait for a quorum, so that a leader that
+        // has lost its quorum does not delay the first report.
         let mut won_term = self.0.node.inner.leadership.leading_term();
 
-        // Writes are counted from now on, not since someone last watched.
+        // Taking no prefixes only resets the counts, which date from an earlier subscription.
         self.0.node.instruments().busy_keys().take_busiest(0);
 
         loop {
             roles.borrow_and_update();
-            await_quorum(&self.0.node, &mut won_term).await;
-            let last_known_leader = self.0.node.led().map(|(_term, leader)| leader);
+            wait_for_quorum_after_election(&self.0.node, &mut won_term).await;
+            let latest_term_and_leader = self.0.node.led();
+            let last_known_leader = latest_term_and_leader.map(|(_term, leader)| leader);
             let previous_leader = std::mem::replace(&mut leader, last_known_leader);
             if previous_leader != leader {
                 // The old leader may hang, which must not delay the report of the new one.
@@ -205,8 +205,9 @@ impl Overview {
             }
 
             tokio::select! {
+                // `Watcher` asks for the detailed state, as opposed to that of a routine poll.
                 () = self.poll_members(&mut poll_state, Requester::Watcher) => {}
-                // What the members have just said is about the old leader.
+                // The responses of this poll would describe the old leader.
                 () = self.wait_until_replaced(leader) => continue,
             }
 
@@ -215,25 +216,26 @@ impl Overview {
                 busiest = self.take_busiest_prefixes(window);
             }
             let mut results = self.poll_results_with_member_health(&poll_state).await;
-            self.complete_attribution(&mut results).await;
-            let usage =
-                (started_at.elapsed() >= INTERVAL).then(|| poll_state.usage(&results.attribution));
+            self.add_lease_holders_and_key_sizes(&mut results).await;
+            let usage = (started_at.elapsed() >= REPORT_INTERVAL)
+                .then(|| poll_state.usage(&results.attribution));
             let report = ReportJson::new(&results, &busiest, usage);
             self.0.collector.latest.send_replace(Some(report));
 
             let changed = async {
-                tokio::time::sleep(INTERVAL_MIN).await;
+                tokio::time::sleep(REPORT_INTERVAL_MIN).await;
                 let _ = roles.changed().await;
             };
-            let _ = tokio::time::timeout(INTERVAL, changed).await;
+            let _ = tokio::time::timeout(REPORT_INTERVAL, changed).await;
             if !self.should_keep_collecting() {
                 return;
             }
         }
     }
 
-    /// Adds the figures that are too expensive for the periodic diagnosis.
-    async fn complete_attribution(&self, results: &mut PollResults) {
+    /// Adds who holds the leases and, if a finding needs it, which prefixes use the most space.
+    /// Both are too expensive for the periodic diagnosis.
+    async fn add_lease_holders_and_key_sizes(&self, results: &mut PollResults) {
         results.attribution.lease_holders = LeaseHolders::collect(&self.0.node);
         if !needs_key_sizes(&merge(results).findings, &results.attribution) {
             return;
@@ -252,14 +254,15 @@ impl Overview {
         }
     }
 
-    /// Resolves when another node has replaced this leader. Never if it is this node, for which no
-    /// round has to wait.
+    /// Resolves when another node has replaced `leader`. Never resolves if `leader` is this node,
+    /// because a poll does not have to wait for the local state.
     async fn wait_until_replaced(&self, leader: Option<u64>) {
         let local_id = self.0.node.identity().member_id;
         match leader.filter(|leader| *leader != local_id) {
             Some(leader) => {
                 let leadership = &self.0.node.inner.leadership;
-                leadership.wait_until_replaced(leader, Duration::ZERO).await;
+                let grace_period = Duration::ZERO;
+                leadership.wait_until_replaced(leader, grace_period).await;
             }
             None => std::future::pending().await,
         }

@@ -23,7 +23,7 @@ impl Overview {
     /// recorded one that they cannot notice themselves.
     pub(crate) async fn share_events(self) {
         let node = &self.0.node;
-        // Before its first report, Raft does not know the members.
+        // The members are not known until Raft has first published its metrics.
         let _ = RoleWatcher::new(&node.inner.raft).changed().await;
         loop {
             self.exchange_events().await;
@@ -42,7 +42,9 @@ impl Overview {
 
         let mut peers = self.members();
         peers.remove(&identity.member_id);
-        let urls = peers.values().filter_map(|(member, _)| member.address());
+        let urls = peers
+            .values()
+            .filter_map(|(member, _is_voter)| member.address());
         let calls = urls.map(|url| {
             self.0
                 .client

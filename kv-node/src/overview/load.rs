@@ -35,7 +35,7 @@ impl Overview {
         let mut peers = self.members();
         peers.remove(&identity.member_id);
 
-        let requests = peers.iter().map(|(id, (member, _))| async move {
+        let requests = peers.iter().map(|(id, (member, _is_voter))| async move {
             let url = member.address()?;
             let recipient = (identity.cluster_id, id);
             let call =

@@ -27,9 +27,10 @@ use crate::{cluster::control::MembershipHandler, consensus::health::limits};
 const TERMS_MAX: usize = 24;
 
 impl Overview {
-    /// The state of this node. For a watcher, it keeps the instruments on.
+    /// The state of this node. A watcher's request also turns on the detailed measurement of client
+    /// requests for the next few seconds.
     pub(super) fn local_state(&self, requester: Requester) -> StateResponse {
-        let state = self.basic_state(&self.take_sample());
+        let state = self.state_without_request_statistics(&self.take_sample());
         if requester == Requester::Routine {
             return state;
         }
@@ -50,7 +51,7 @@ impl Overview {
         }
     }
 
-    /// The figures of which a trend is kept.
+    /// Samples the counters and gauges that `Trend` records.
     pub(super) fn take_sample(&self) -> TrendSample {
         let node = &self.0.node;
         let environment = &self.0.environment;
@@ -72,8 +73,8 @@ impl Overview {
         }
     }
 
-    /// The state without the parts for watchers.
-    pub(super) fn basic_state(&self, sample: &TrendSample) -> StateResponse {
+    /// The state for a routine request. It also omits the timeline.
+    pub(super) fn state_without_request_statistics(&self, sample: &TrendSample) -> StateResponse {
         let node = &self.0.node;
         let instruments = self.0.node.instruments();
         let status = node.status();
@@ -81,7 +82,7 @@ impl Overview {
         let first_index = wal.purged().map_or(1, |purged| purged.index + 1);
         let term_at = |index| wal.position(index).map(|position| position.term);
 
-        let failing = node.checks().into_iter().filter_map(|check| {
+        let failing_checks = node.checks().into_iter().filter_map(|check| {
             let reason = check.failure?;
             Some(format!("{}: {reason}", check.name))
         });
@@ -121,7 +122,7 @@ impl Overview {
                 memory_bytes: sample.resources.memory_bytes,
                 pending: node.pending_proposals() as u64,
                 watches: node.hub().stats().watches as u64,
-                failing: failing.chain(disk_fault).collect(),
+                failing: failing_checks.chain(disk_fault).collect(),
                 backup_failure: instruments.backup_failure(),
             },
             // The status of the archive and of standby replication.
@@ -154,8 +155,8 @@ impl Overview {
             is_apply_stalled: node.inner.progress.lock().apply_stall_ticks() >= limits::APPLY_STALL,
         };
 
-        let in_use: Vec<_> = environment.certificates.files_in_use().collect();
-        let validities = in_use.iter().flat_map(|files| &files.validities);
+        let certificate_files: Vec<_> = environment.certificates.files_in_use().collect();
+        let validities = certificate_files.iter().flat_map(|files| &files.validities);
         // Reports one certificate for each command-line flag that names one.
         let by_flag: BTreeMap<_, _> = validities
             .map(|validity| (validity.flag, validity))
@@ -181,7 +182,9 @@ impl Overview {
             memory_limit_bytes: sample.resources.memory_limit_bytes,
             throttled_percent: trend.throttled_percent(sample),
             certificates: certificates.collect(),
-            certificate_failure: in_use.iter().find_map(|files| files.failure.clone()),
+            certificate_failure: certificate_files
+                .iter()
+                .find_map(|files| files.failure.clone()),
             client_certificate_expiry: environment
                 .certificates
                 .client
@@ -191,7 +194,7 @@ impl Overview {
             shares_data_dir: environment.shares_data_dir,
             growth: trend.growth(sample),
             log: Some(node.log_report()),
-            // The member for which this one withholds its vote.
+            // A member whose log is ahead, and for which this one waits instead of campaigning.
             awaited: node
                 .inner
                 .peer_logs

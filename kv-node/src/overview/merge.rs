@@ -16,7 +16,7 @@ use kv_proto::{
 use super::{
     attribution::Attribution,
     messages::StateResponse,
-    problems::{self, Audience, Code, DiagnosisInput, Finding, SharingInput},
+    problems::{self, Audience, Code, DiagnosisInput, Finding, SharedResourceInput},
     units::millis,
 };
 use crate::{
@@ -26,7 +26,7 @@ use crate::{
 
 /// A response is used as the current state of a member for this long.
 pub(super) const RESPONSE_AGE_MAX: Duration = Duration::from_secs(3);
-/// Several members notice the same event within this time, in milliseconds.
+/// Events with the same text that are less than this far apart count as one.
 const DUPLICATE_EVENT_WINDOW_MS: u64 = 5_000;
 /// Shorter silences are reported without their duration, in milliseconds.
 const SILENT_MS_MIN: u64 = 1_000;
@@ -42,14 +42,15 @@ pub(super) struct PollResults {
     pub(super) at_unix_ms: u64,
     pub(super) members: Vec<PolledMember>,
     pub(super) alarms: Vec<Alarm>,
-    /// The report of a leader that runs an older release.
-    pub(super) report: Option<AutopilotReport>,
+    /// The autopilot report of a leader whose release does not include it in its response.
+    pub(super) separately_fetched_report: Option<AutopilotReport>,
+    /// Which clients and prefixes use the quotas, leases and space.
     pub(super) attribution: Attribution,
 }
 
 impl PollResults {
     /// Whether there is an autopilot report of a leader that reaches a quorum.
-    pub(super) fn has_report(&self) -> bool {
+    pub(super) fn has_leader_report(&self) -> bool {
         leader_report(self).is_some()
     }
 }
@@ -66,7 +67,7 @@ pub(super) struct PolledMember {
     pub(super) latest: Option<StateResponse>,
     /// The response before the latest one.
     pub(super) previous: Option<StateResponse>,
-    /// The age of the latest response. Without one, for how long it has been asked.
+    /// The age of the latest response or, if there is none, the time since the first poll.
     pub(super) age: Duration,
     /// Whether the member responds, but its release does not report its state.
     pub(super) runs_older_release: bool,
@@ -107,6 +108,7 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
         .clone()
         .filter_map(|(id, polled)| Some((&**id, polled.fresh_response()?.evidence.as_ref()?)));
 
+    // The IDs of the members that run with `--compatible-with`, by the value of that flag.
     let mut compatible_with: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (id, polled) in members {
         if let Some(release) = polled
@@ -126,9 +128,9 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
     let mut findings = problems::diagnose(&input, &copies, &compatible_with);
 
     let mut detailed_findings = findings.clone();
-    let sharing = sharing_input(results, problems::is_standby(&cluster, &copies));
-    sharing.extend_findings(&mut findings, Audience::Public);
-    sharing.extend_findings(&mut detailed_findings, Audience::Admin);
+    let shared_resources = shared_resource_input(results, problems::is_standby(&cluster, &copies));
+    shared_resources.extend_findings(&mut findings, Audience::Public);
+    shared_resources.extend_findings(&mut detailed_findings, Audience::Admin);
 
     cluster.failure_tolerance = cluster
         .failure_tolerance
@@ -157,10 +159,10 @@ pub(super) fn merge(results: &PollResults) -> MergedReport {
 }
 
 /// The input for findings about resources that applications share, such as quotas and leases.
-fn sharing_input(results: &PollResults, is_standby: bool) -> SharingInput<'_> {
+fn shared_resource_input(results: &PollResults, is_standby: bool) -> SharedResourceInput<'_> {
     let members = results.members.iter();
     let responses = members.filter_map(|polled| Some((&*polled.name, polled.fresh_response()?)));
-    SharingInput {
+    SharedResourceInput {
         attribution: &results.attribution,
         responses: responses.collect(),
         is_standby,
@@ -181,8 +183,8 @@ fn mark_impaired_members(cluster: &mut Cluster, findings: &[Finding]) {
 }
 
 /// Marks the members that a fork involves as impaired, and replaces the summary. Their silence and
-/// lag are cleared: a leader takes a member with another history for silent, and the distance
-/// between their logs means nothing.
+/// lag are cleared: a leader reports a forked member as silent, and the distance between forked
+/// logs is meaningless.
 pub(super) fn mark_forked_members(cluster: &mut Cluster, fork: &Finding) {
     for member in &mut cluster.members {
         if !fork.culprits.contains(&member.id) && !fork.suspects.contains(&member.id) {
@@ -211,7 +213,7 @@ pub(super) fn mark_forked_members(cluster: &mut Cluster, fork: &Finding) {
     };
 }
 
-/// What the leader has last said about the archive and the standby.
+/// The status of the archive and the standby in the leader's latest response.
 fn archive_and_standby_status(results: &PollResults, leader: Option<&str>) -> Copies {
     let mut members = results.members.iter();
     let leader = members.find(|polled| Some(&*format!("{:x}", polled.id)) == leader);
@@ -271,7 +273,7 @@ fn leader_report(results: &PollResults) -> Option<&AutopilotReport> {
         .iter()
         .filter_map(|polled| polled.fresh_response()?.report.as_ref());
     reports
-        .chain(&results.report)
+        .chain(&results.separately_fetched_report)
         .filter(|report| has_quorum(report))
         .max_by_key(|report| report.term)
 }
@@ -280,19 +282,19 @@ fn leader_report(results: &PollResults) -> Option<&AutopilotReport> {
 /// it still does if the failure tolerance is only negative because of them.
 fn has_quorum(report: &AutopilotReport) -> bool {
     let members = &report.members;
-    report.failure_tolerance >= 0
-        || (members.iter().any(|member| member.is_stalled)
-            && !members
-                .iter()
-                .any(|member| member.health == MemberHealth::NoQuorum))
+    let has_stalled_member = members.iter().any(|member| member.is_stalled);
+    let reports_lost_quorum = members
+        .iter()
+        .any(|member| member.health == MemberHealth::NoQuorum);
+    report.failure_tolerance >= 0 || (has_stalled_member && !reports_lost_quorum)
 }
 
-/// The leader without a report: it may not respond to the reporting member, or run a release
-/// without this call.
+/// Infers the leader when there is no usable autopilot report, for example because the leader is
+/// unreachable from the reporting member, or runs an older release.
 ///
-/// A leader that has lost its quorum still sends heartbeats. So a member that hears them cannot
-/// tell whether it leads: the leader itself can, and otherwise a majority of the voters. The word
-/// of a learner does not count.
+/// A leader that has lost its quorum still sends heartbeats, so one member that names it is no
+/// proof. The leader must confirm it itself or, if it does not respond, a majority of the voters
+/// must. Learners do not count.
 fn infer_leader(results: &PollResults) -> Option<String> {
     let members = results.members.iter();
     let reported_leaders = members.clone().filter_map(|polled| {
@@ -360,7 +362,7 @@ fn describe_member(
     Member {
         role: role.to_owned(),
         silent_for_ms: silence.map(|(ms, _)| ms).filter(|ms| *ms >= SILENT_MS_MIN),
-        silent_for_at_least: silence.is_some_and(|(_, is_minimum)| is_minimum),
+        silent_for_at_least: silence.is_some_and(|(_, is_lower_bound)| is_lower_bound),
         health: health.to_owned(),
         next: report.zip(leader_view).and_then(|(report, leader_view)| {
             Some(describe_next_action(report, leader_view.next.as_ref()?))
@@ -395,20 +397,16 @@ fn silence_duration(
     leader_view: Option<&MemberReport>,
     outage_ms: Option<u64>,
 ) -> (u64, bool) {
-    let leader_estimate = leader_view.map_or(0, |leader_view| leader_view.for_ms);
+    let leader_silence_ms = leader_view.map_or(0, |leader_view| leader_view.for_ms);
     let response_age_ms = millis(polled.age);
-    match polled.latest {
-        Some(_) => (
-            response_age_ms.max(leader_estimate),
-            response_age_ms < leader_estimate,
-        ),
-        None => (
-            response_age_ms
-                .max(leader_estimate)
-                .max(outage_ms.unwrap_or(0)),
-            true,
-        ),
+    let has_responded = polled.latest.is_some();
+
+    let mut silence_ms = response_age_ms.max(leader_silence_ms);
+    if !has_responded {
+        silence_ms = silence_ms.max(outage_ms.unwrap_or(0));
     }
+    let is_lower_bound = !has_responded || response_age_ms < leader_silence_ms;
+    (silence_ms, is_lower_bound)
 }
 
 fn health_label(
@@ -419,7 +417,7 @@ fn health_label(
     match leader_view.map(|leader_view| leader_view.health) {
         // `NoQuorum` describes a leader that is itself healthy, while too few voters respond.
         Some(MemberHealth::Healthy | MemberHealth::NoQuorum) => "healthy",
-        // Between nodes, a stalled member is reported as `CatchingUp` with `is_stalled`.
+        // On the wire, a stalled member is encoded as `CatchingUp` with `is_stalled`.
         Some(MemberHealth::CatchingUp)
             if leader_view.is_some_and(|leader_view| !leader_view.is_stalled) =>
         {
@@ -494,10 +492,11 @@ fn load_between(current: &StateResponse, previous: &StateResponse) -> Option<Loa
 
 /// What autopilot does next with a member.
 fn describe_next_action(report: &AutopilotReport, next: &Next) -> String {
+    let replacement_id = next.by.as_ref();
     let replacement = report
         .members
         .iter()
-        .find(|member| Some(&member.id) == next.by.as_ref());
+        .find(|member| Some(&member.id) == replacement_id);
     next.in_words(replacement.map(|member| &*member.name))
 }
 

@@ -21,10 +21,10 @@ use crate::{
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Requester {
-    /// A member that keeps its log and metrics up to date. It needs no figures about requests,
-    /// which cost time to measure.
+    /// A member that runs its periodic diagnosis, to log problems and export them as metrics. It
+    /// needs no request statistics, which cost time to measure.
     Routine,
-    /// A member whose overview a client is reading.
+    /// A member on which an operator is viewing the cluster status.
     #[default]
     #[serde(other)]
     Watcher,
@@ -36,12 +36,12 @@ pub(super) enum Requester {
 pub(super) struct StateResponse {
     pub(super) cluster_id: u64,
     pub(super) node: NodeReport,
-    /// Durations of requests from clients since the node began to measure.
+    /// `writes` and `reads` are latency histograms of client requests, since measurement began.
     pub(super) writes: BucketCounts,
     pub(super) reads: BucketCounts,
     /// The clients that have recently sent requests, or hold watches.
     pub(super) usage: Usage,
-    /// Empty before release 0.1.5.
+    /// The limits at which the member has recently rejected requests. Empty before release 0.1.5.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) reached_limits: Vec<ReachedLimit>,
     /// The status of the cluster's archive and standby replication.

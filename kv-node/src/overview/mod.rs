@@ -2,9 +2,9 @@
 //!
 //! May import `node` and the layers below it.
 //!
-//! While somebody watches, the node that they are connected to asks all members once a second how
-//! they are, and combines the responses. Otherwise, members probe their links, and ask each other
-//! only now and then.
+//! While an operator is viewing the status, the node that serves it polls all members once a second
+//! and combines the responses. Otherwise, members only probe their links, and poll each other once
+//! a minute or when they notice a fault.
 //!
 //! The diagnosis derives findings (problems with their remedies) from the responses. The timeline
 //! is the list of recent events that operators see.
@@ -14,7 +14,7 @@
 //! | `local_status`, `evidence` | what this node says about itself, its links and its machine |
 //! | `poll`, `messages` | polls the members |
 //! | `merge`, `problems` | combine the responses, and make the diagnosis (no I/O) |
-//! | `collector` | passes reports to all watchers |
+//! | `collector` | passes reports to all subscribers |
 //! | `periodic` | passes the findings to the log and the metrics |
 //! | `load` | the requests of the last hour |
 //! | `releases` | which release a member runs |
@@ -81,12 +81,12 @@ const LOAD_RPC: &str = "load";
 /// What a node runs on, and with which flags.
 pub(crate) struct NodeEnvironment {
     pub(crate) data_dir: PathBuf,
-    /// `--shared-data-dir`.
+    /// Whether the node runs with `--shared-data-dir`.
     pub(crate) shares_data_dir: bool,
     pub(crate) free_bytes: FreeBytesFn,
     pub(crate) free_inodes: fn(&std::path::Path) -> Option<u64>,
     pub(crate) resources: fn() -> Resources,
-    /// The connections to its ports for clients. A simulated node has none.
+    /// The connections to the node's client ports. A simulated node has none.
     pub(crate) clients: Option<kv_serve::Clients>,
     pub(crate) names: Arc<CachingResolver>,
     pub(crate) certificates: LoadedTls,
@@ -96,7 +96,7 @@ pub(crate) struct NodeEnvironment {
     pub(crate) has_auto_compaction: bool,
 }
 
-/// Watches the cluster from this node. Clones share the result.
+/// Monitors the cluster from this node. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Overview(Arc<OverviewInner>);
 
@@ -109,7 +109,7 @@ struct OverviewInner {
     /// This node's samples of the last hour.
     trend: Mutex<Trend>,
     collector: ReportCollector,
-    key_sizes: usage::PrefixSizeCache,
+    key_sizes: usage::KeySizeCache,
     quota_tracker: Mutex<attribution::QuotaTracker>,
 }
 
@@ -135,7 +135,7 @@ impl Overview {
             environment,
             trend: Mutex::default(),
             collector: ReportCollector::default(),
-            key_sizes: usage::PrefixSizeCache::default(),
+            key_sizes: usage::KeySizeCache::default(),
             quota_tracker: Mutex::default(),
         }))
     }

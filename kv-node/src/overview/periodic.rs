@@ -1,5 +1,5 @@
-//! Runs the diagnosis periodically, to keep the log and the metrics current while no client
-//! watches.
+//! Runs the diagnosis periodically, so that problems are logged and exported as metrics even if
+//! no operator is viewing the status.
 //!
 //! Polling all members is the expensive part, so a node does it only once a minute, unless its own
 //! state shows a fault.
@@ -28,7 +28,7 @@ use crate::{consensus::health::limits, telemetry::findings as metrics};
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What tells findings apart: the code, and the name of a culprit or nothing.
+/// Identifies a finding: its code and its culprit's name, which is empty if it has no culprit.
 type FindingKey = (Code, String);
 
 /// The findings that are in the log and the metrics.
@@ -83,7 +83,7 @@ impl Overview {
     /// the state of this node.
     fn sample_local_state(&self) -> StateResponse {
         let sample = self.take_sample();
-        let local_state = self.basic_state(&sample);
+        let local_state = self.state_without_request_statistics(&sample);
         self.0.trend.lock().record(sample);
 
         for certificate in local_state
@@ -128,6 +128,7 @@ impl PublishedFindings {
         self.confirmed.is_empty() && self.unconfirmed.is_empty()
     }
 
+    /// Withdraws the findings that are resolved, and publishes those seen twice in a row.
     fn update(&mut self, merged: &MergedReport) {
         let current = findings_by_key(merged);
         for (code, culprit) in self

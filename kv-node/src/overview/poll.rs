@@ -29,9 +29,9 @@ use crate::{cluster::control::ControlError, format::types::Member};
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 /// Timeout for a member that missed the previous poll. It is shorter, so that the member does not
 /// delay the report again.
-const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_millis(400);
+const UNRESPONSIVE_MEMBER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Round trips that are added to the timeout of a distant member, for connecting, TLS and the call.
-const ROUND_TRIPS: u32 = 4;
+const CALL_ROUND_TRIPS: u32 = 4;
 /// Upper limit for the timeout, including those round trips.
 const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_millis(2500);
 
@@ -42,7 +42,7 @@ struct RecentResponses {
     received_at: Instant,
 }
 
-/// How a member responded.
+/// How a member responded. Each variant holds the ID of the member.
 enum PollOutcome {
     Responded(u64, Box<StateResponse>),
     /// The member runs a release that does not support this call.
@@ -79,8 +79,8 @@ impl PollState {
             .filter(|(id, _)| !self.unresponsive.contains(id));
         let mut combined = usage::combine(responding.map(|(_, recent)| &recent.latest.usage));
 
-        let fullest = attribution.quotas.iter().take(usage::SHOWN);
-        combined.quotas = fullest.map(QuotaReport::to_public).collect();
+        let fullest_quotas = attribution.quotas.iter().take(usage::SHOWN);
+        combined.quotas = fullest_quotas.map(QuotaReport::to_public).collect();
         combined.leases = attribution.leases.clone();
         combined.lease_holders = attribution.lease_holders.all.clone();
         combined
@@ -92,11 +92,11 @@ impl PollState {
         let round_trip =
             Duration::from_micros(link.and_then(|link| link.round_trip_us).unwrap_or(0));
         let base_timeout = if self.unresponsive.contains(&id) {
-            SILENT_MEMBER_TIMEOUT
+            UNRESPONSIVE_MEMBER_TIMEOUT
         } else {
             RESPONSE_TIMEOUT
         };
-        RESPONSE_TIMEOUT_MAX.min(base_timeout + round_trip * ROUND_TRIPS)
+        RESPONSE_TIMEOUT_MAX.min(base_timeout + round_trip * CALL_ROUND_TRIPS)
     }
 }
 
@@ -120,7 +120,7 @@ impl Overview {
         }
 
         let links = self.0.links.reports();
-        let polls = members.iter().map(|(id, (member, _))| {
+        let polls = members.iter().map(|(id, (member, _is_voter))| {
             let timeout = poll_state.response_timeout(*id, &links);
             self.poll_member(*id, member, requester, timeout)
         });
@@ -210,11 +210,11 @@ impl Overview {
         poll_state: &PollState,
     ) -> PollResults {
         let mut results = self.poll_results(poll_state);
-        if !results.has_report() && self.0.node.leader().is_some() {
-            let deadline = Instant::now() + SILENT_MEMBER_TIMEOUT;
+        if !results.has_leader_report() && self.0.node.leader().is_some() {
+            let deadline = Instant::now() + UNRESPONSIVE_MEMBER_TIMEOUT;
             let request = self.0.node.membership().ask_for_report(deadline);
             let report = tokio::time::timeout_at(deadline, request).await;
-            results.report = report.ok().and_then(Result::ok);
+            results.separately_fetched_report = report.ok().and_then(Result::ok);
         }
         results
     }
@@ -257,7 +257,7 @@ impl Overview {
             at_unix_ms: node.instruments().timeline().now_ms(),
             members: members.collect(),
             alarms: alarms.collect(),
-            report: None,
+            separately_fetched_report: None,
             attribution,
         }
     }

@@ -2,8 +2,8 @@
 //! samples the ages of revisions.
 //!
 //! The *timeline* is the node's list of recent events, which the web console shows. It belongs to
-//! the node's *instruments*, the measurements for the console. Those that cost time are disabled
-//! while nobody asks for them.
+//! the node's *instruments*, the measurements for the console. The expensive ones are disabled
+//! while the console is not in use.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Interval of comparisons. Changes of the leader and the members are noticed at once.
-const INTERVAL: Duration = Duration::from_secs(1);
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// A shorter time without a leader is an ordinary election, and is not recorded.
 const LEADERLESS_MIN: Duration = Duration::from_secs(1);
 /// A node that has just found the leader still receives the changes that it missed, and must not
@@ -42,34 +42,35 @@ struct Observation {
     /// Whether each member responds, if this is known. Only the leader knows.
     responsiveness: Option<BTreeMap<u64, bool>>,
     /// The members with an outage in the timeline, which an earlier leader may have noted.
-    silent: BTreeSet<u64>,
+    recorded_outages: BTreeSet<u64>,
     /// The raised alarms, as text.
     alarms: BTreeSet<String>,
 }
 
-/// Records changes until the node stops. `name` is its own.
+/// Records changes until the node stops. `name` is this node's member name.
 pub(crate) async fn record_events(node: Node, name: String) {
     let timeline = node.instruments().timeline();
     let mut roles = RoleWatcher::new(&node.inner.raft);
     let mut before = observe(&node);
     let mut leader_known_since: Option<Instant> = None;
     let mut leaderless_since = None;
-    let mut committed = None;
+    let mut last_commit_index = None;
     let mut won_term = None;
     timeline.record(TimelineEventKind::Start, format!("{name} was started"));
 
     loop {
         // Raft's metrics end when the node stops.
-        if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, roles.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(COMPARISON_INTERVAL, roles.changed()).await {
             return;
         }
         roles.borrow_and_update();
-        await_quorum(&node, &mut won_term).await;
+        wait_for_quorum_after_election(&node, &mut won_term).await;
         node.instruments().disable_if_idle();
 
-        committed = sample_revision_age(&node, committed);
+        last_commit_index = sample_revision_age(&node, last_commit_index);
 
         let mut after = observe(&node);
+        // Keep the previous leader until there has been none for `LEADERLESS_MIN`.
         match after.leader {
             Some(_) => leaderless_since = None,
             None if leaderless_since.get_or_insert_with(Instant::now).elapsed()
@@ -113,27 +114,28 @@ pub(crate) async fn record_events(node: Node, name: String) {
     }
 }
 
-/// Records the current revision with the time. `committed` is the result of the previous call: the
-/// commit index at that time, or `None` if the node was not ready.
-fn sample_revision_age(node: &Node, committed: Option<u64>) -> Option<u64> {
+/// Records the current revision with the current time. Returns the commit index, or `None` if the
+/// node is not ready. The caller passes that to the next call as `last_commit_index`.
+fn sample_revision_age(node: &Node, last_commit_index: Option<u64>) -> Option<u64> {
     // A node that is behind gets revisions late, which would make them look newer. So it must
     // have applied what the cluster had committed at the previous sample.
     let is_ready = node.checks().iter().all(|check| check.failure.is_none());
-    let (now_committed, applied) = committed_and_applied(node);
-    if is_ready && committed.is_some() && applied >= committed {
+    let (commit_index, applied) = committed_and_applied(node);
+    if is_ready && last_commit_index.is_some() && applied >= last_commit_index {
         node.instruments()
             .revision_ages()
             .record(Instant::now(), node.store().revision());
     }
-    if is_ready { now_committed } else { None }
+    if is_ready { commit_index } else { None }
 }
 
 /// If this node has won an election since the term in `won_term`, waits until a quorum has answered
 /// it, and updates `won_term`. Only then does the node count as the leader, but no change of the
 /// metrics signals that to the callers.
-pub(super) async fn await_quorum(node: &Node, won_term: &mut Option<u64>) {
+pub(super) async fn wait_for_quorum_after_election(node: &Node, won_term: &mut Option<u64>) {
     let term = node.inner.leadership.leading_term();
-    if std::mem::replace(won_term, term) != term && term.is_some() {
+    let previous_term = std::mem::replace(won_term, term);
+    if term.is_some() && term != previous_term {
         node.wait_for_leader().await;
     }
 }
@@ -163,7 +165,7 @@ fn observe(node: &Node) -> Observation {
     let responsiveness = (node.inner.leadership.current() == Leader::Local)
         .then(|| node.membership().responsiveness());
     let leader = node.leader();
-    let raised = node.alarms();
+    let raised_alarms = node.alarms();
     let has_leader_contact =
         |term| responsiveness.is_some() || node.inner.leadership.has_contact_in_term(term);
 
@@ -183,7 +185,7 @@ fn observe(node: &Node) -> Observation {
             .get(&id)
             .map_or_else(|| format!("{id:x}"), |(name, _)| name.clone())
     };
-    let alarms = raised.into_iter().map(|alarm| {
+    let alarms = raised_alarms.into_iter().map(|alarm| {
         let name = member_name(alarm.member_id);
         match alarm.kind {
             AlarmKind::NoSpace => format!("{name} has no space left"),
@@ -198,10 +200,11 @@ fn observe(node: &Node) -> Observation {
         // A new node hears the leader before it knows the names.
         leader: leader
             .filter(|_| has_leader_contact(term))
-            .and_then(|id| Some((term, members.get(&id)?.0.clone()))),
+            .and_then(|id| members.get(&id))
+            .map(|(name, _is_voter)| (term, name.clone())),
         last_leader: None,
         responsiveness,
-        silent: members
+        recorded_outages: members
             .keys()
             .copied()
             .filter(|id| outage_since(&events, *id).is_some())
@@ -227,14 +230,16 @@ fn describe_changes(
                 format!("{local_name} lost contact with the leader, {name}")
             },
         )),
-        (None, Some(leader)) if before.last_leader.as_ref() == Some(leader) => changes.push((
-            TimelineEventKind::Health,
-            if leader.1 == local_name {
-                format!("{local_name} leads again")
-            } else {
-                format!("{local_name} is in contact with {} again", leader.1)
-            },
-        )),
+        (None, Some(leader @ (_term, name))) if before.last_leader.as_ref() == Some(leader) => {
+            changes.push((
+                TimelineEventKind::Health,
+                if name == local_name {
+                    format!("{local_name} leads again")
+                } else {
+                    format!("{local_name} is in contact with {name} again")
+                },
+            ))
+        }
         // Only the winner knows when the election was: others may have been paused or down.
         (old, Some(leader @ (term, name)))
             if name == local_name && old.as_ref() != Some(leader) =>
@@ -255,8 +260,9 @@ fn describe_changes(
     }
     changes.extend(outage_changes(before, after));
 
-    let raised = after.alarms.difference(&before.alarms);
-    changes.extend(raised.map(|alarm| (TimelineEventKind::Alarm, format!("Alarm: {alarm}"))));
+    let raised_alarms = after.alarms.difference(&before.alarms);
+    changes
+        .extend(raised_alarms.map(|alarm| (TimelineEventKind::Alarm, format!("Alarm: {alarm}"))));
     let ended = before.alarms.difference(&after.alarms);
     changes.extend(ended.map(|alarm| (TimelineEventKind::Alarm, format!("Alarm ended: {alarm}"))));
     changes
@@ -273,13 +279,14 @@ fn outage_changes(
         .flatten()
         .filter_map(|(id, responds)| {
             let (name, _) = after.members.get(id)?;
-            let has_responded = before
+            let was_responding = before
                 .responsiveness
                 .as_ref()
                 .and_then(|before| before.get(id))
                 == Some(&true);
-            match (after.silent.contains(id), responds) {
-                (false, false) if has_responded => Some((
+            let has_recorded_outage = after.recorded_outages.contains(id);
+            match (has_recorded_outage, responds) {
+                (false, false) if was_responding => Some((
                     TimelineEventKind::Outage(*id),
                     format!("{name} stopped responding"),
                 )),
@@ -323,6 +330,13 @@ fn membership_changes(before: &Observation, after: &Observation) -> impl Iterato
 mod tests {
     use super::*;
 
+    const VOTER: bool = true;
+    const LEARNER: bool = false;
+    const RESPONDING: bool = true;
+    const SILENT: bool = false;
+
+    /// `leader` is a term and a name. The lists are keyed by member ID, and `responds` is `None` on
+    /// a node that does not lead.
     fn observation(
         leader: Option<(u64, &str)>,
         members: &[(u64, bool)],
@@ -336,11 +350,12 @@ mod tests {
                 .map(|(id, is_voter)| (*id, (format!("n{id}"), *is_voter)))
                 .collect(),
             responsiveness: responds.map(|all| all.iter().copied().collect()),
-            silent: BTreeSet::new(),
+            recorded_outages: BTreeSet::new(),
             alarms: BTreeSet::new(),
         }
     }
 
+    /// The events that n2 records.
     fn change_texts(before: &Observation, after: &Observation) -> Vec<String> {
         describe_changes("n2", before, after)
             .into_iter()
@@ -350,10 +365,10 @@ mod tests {
 
     #[test]
     fn each_change_is_recorded_once() {
-        let healthy = observation(Some((3, "n1")), &[(1, true), (2, true)], Some(&[]));
+        let healthy = observation(Some((3, "n1")), &[(1, VOTER), (2, VOTER)], Some(&[]));
         assert!(change_texts(&healthy, &healthy).is_empty());
 
-        let mut lost = observation(None, &[(1, true), (2, true)], None);
+        let mut lost = observation(None, &[(1, VOTER), (2, VOTER)], None);
         lost.carry_over_last_leader(&healthy);
         assert_eq!(
             change_texts(&healthy, &lost),
@@ -366,34 +381,34 @@ mod tests {
 
         let elected = observation(
             Some((4, "n2")),
-            &[(1, true), (2, true)],
-            Some(&[(1, false)]),
+            &[(1, VOTER), (2, VOTER)],
+            Some(&[(1, SILENT)]),
         );
         assert_eq!(
             change_texts(&lost, &elected),
             ["n2 became the leader of term 4", "n1 does not respond"]
         );
 
-        let other = observation(Some((5, "n1")), &[(1, true), (2, true)], None);
+        let other = observation(Some((5, "n1")), &[(1, VOTER), (2, VOTER)], None);
         assert!(change_texts(&elected, &other).is_empty());
 
-        let replaced = observation(Some((4, "n2")), &[(2, true), (3, false)], Some(&[]));
+        let replaced = observation(Some((4, "n2")), &[(2, VOTER), (3, LEARNER)], Some(&[]));
         assert_eq!(
             change_texts(&elected, &replaced),
             ["n3 joined", "n1 is no longer a member"]
         );
 
-        let promoted = observation(Some((4, "n2")), &[(2, true), (3, true)], None);
+        let promoted = observation(Some((4, "n2")), &[(2, VOTER), (3, VOTER)], None);
         assert_eq!(change_texts(&replaced, &promoted), ["n3 became a voter"]);
     }
 
     #[test]
     fn initial_members_are_not_recorded_as_joining() {
         let started = observation(None, &[], None);
-        let joined = observation(Some((3, "n1")), &[(1, true), (2, true)], None);
+        let joined = observation(Some((3, "n1")), &[(1, VOTER), (2, VOTER)], None);
         assert!(change_texts(&started, &joined).is_empty());
 
-        let elected = observation(Some((1, "n2")), &[(1, true), (2, true)], None);
+        let elected = observation(Some((1, "n2")), &[(1, VOTER), (2, VOTER)], None);
         assert_eq!(
             change_texts(&started, &elected),
             ["n2 became the leader of term 1"]
@@ -402,29 +417,29 @@ mod tests {
 
     #[test]
     fn outage_is_recorded_once_across_leader_changes() {
-        let members = [(1, true), (2, true), (3, true)];
-        let healthy = observation(Some((3, "n2")), &members, Some(&[(3, true)]));
-        let failed = observation(Some((3, "n2")), &members, Some(&[(3, false)]));
+        let members = [(1, VOTER), (2, VOTER), (3, VOTER)];
+        let healthy = observation(Some((3, "n2")), &members, Some(&[(3, RESPONDING)]));
+        let failed = observation(Some((3, "n2")), &members, Some(&[(3, SILENT)]));
         assert_eq!(change_texts(&healthy, &failed), ["n3 stopped responding"]);
 
         let with_recorded_outage = |responds| Observation {
-            silent: [3].into(),
+            recorded_outages: [3].into(),
             ..observation(Some((4, "n2")), &members, responds)
         };
         let following = with_recorded_outage(None);
-        let leading = with_recorded_outage(Some(&[(3, false)]));
+        let leading = with_recorded_outage(Some(&[(3, SILENT)]));
         assert!(change_texts(&following, &leading).is_empty());
         // A leader without a quorum does not know who responds.
         assert!(change_texts(&leading, &with_recorded_outage(Some(&[]))).is_empty());
         assert_eq!(
-            change_texts(&following, &with_recorded_outage(Some(&[(3, true)]))),
+            change_texts(&following, &with_recorded_outage(Some(&[(3, RESPONDING)]))),
             ["n3 responds again"]
         );
     }
 
     #[test]
     fn raised_and_cleared_alarms_are_recorded() {
-        let healthy = observation(Some((3, "n1")), &[(1, true)], None);
+        let healthy = observation(Some((3, "n1")), &[(1, VOTER)], None);
         let alarmed = Observation {
             alarms: ["n1 has no space left".to_owned()].into(),
             ..healthy.clone()

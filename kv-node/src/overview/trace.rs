@@ -2,8 +2,7 @@
 //!
 //! Clocks of different machines cannot be compared. So each member says how long ago something
 //! happened, and half of the round trip is added. Of several responses, the fastest one is the most
-//! accurate. What remains wrong with these estimates is corrected as far as the order of the steps
-//! is known (`causal_order`).
+//! accurate. `causal_order` then corrects estimates that would put a step before its cause.
 //!
 //! `Overview` monitors the cluster from this node. `instruments` are the node's own measurements.
 
@@ -27,7 +26,7 @@ const SAMPLES_PER_MEMBER: usize = 3;
 /// Timeout for all responses of a member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The moments of a write that the API has measured.
+/// The times that the API layer has measured for a write.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteTimes {
     /// When the request arrived.
@@ -46,6 +45,7 @@ impl Overview {
     /// Builds the trace of a write that has just been answered.
     pub(crate) async fn trace_write(&self, key: String, write: WriteTimes) -> Trace {
         tokio::time::sleep(COMMIT_PROPAGATION_DELAY).await;
+        // The log index of the write; 0 if it is not known.
         let index = self
             .0
             .node
@@ -57,7 +57,7 @@ impl Overview {
         let members = self.members();
         let stage_times = members
             .iter()
-            .map(|(id, (member, _))| self.fetch_stage_times(*id, member, index));
+            .map(|(id, (member, _is_voter))| self.fetch_stage_times(*id, member, index));
         let stage_times = join_all(stage_times).await;
 
         let offset_us =
@@ -123,7 +123,7 @@ impl Overview {
             return Vec::new();
         };
 
-        let mut best: Option<(Duration, Vec<_>)> = None;
+        let mut fastest_response: Option<(Duration, Vec<_>)> = None;
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         for _ in 0..SAMPLES_PER_MEMBER {
             let sent_at = Instant::now();
@@ -136,18 +136,22 @@ impl Overview {
             };
 
             let round_trip = sent_at.elapsed();
-            if best
+            if fastest_response
                 .as_ref()
                 .is_none_or(|(fastest, _)| round_trip < *fastest)
             {
-                best = Some((round_trip, ages_to_instants(ages, sent_at + round_trip / 2)));
+                // The member is assumed to have answered halfway through the round trip.
+                fastest_response =
+                    Some((round_trip, ages_to_instants(ages, sent_at + round_trip / 2)));
             }
         }
-        best.map(|(_, stage_times)| stage_times).unwrap_or_default()
+        fastest_response
+            .map(|(_, stage_times)| stage_times)
+            .unwrap_or_default()
     }
 }
 
-fn ages_to_instants(ages: StageAges, now: Instant) -> Vec<(&'static str, Instant)> {
+fn ages_to_instants(ages: StageAges, measured_at: Instant) -> Vec<(&'static str, Instant)> {
     let stages = [
         ("appended", ages.appended_us),
         ("synced", ages.synced_us),
@@ -157,7 +161,10 @@ fn ages_to_instants(ages: StageAges, now: Instant) -> Vec<(&'static str, Instant
     stages
         .into_iter()
         .filter_map(|(stage, age_us)| {
-            Some((stage, now.checked_sub(Duration::from_micros(age_us?))?))
+            Some((
+                stage,
+                measured_at.checked_sub(Duration::from_micros(age_us?))?,
+            ))
         })
         .collect()
 }

@@ -21,7 +21,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Overview {
     /// Makes a member the leader. Returns `false` if that failed: it must be a voter that has
-    /// caught up, and there must be a leader that knows this call.
+    /// caught up, and there must be a leader whose release supports this call.
     pub(crate) async fn transfer_leadership(&self, member: u64) -> bool {
         match self.0.node.inner.leadership.current() {
             Leader::Local => transfer_local_leadership(&self.0.node, member).await,

@@ -65,7 +65,9 @@ fn top_rates<'a>(rates: impl Iterator<Item = &'a Rate>) -> Vec<Rate> {
 /// The result of a scan of all keys.
 #[derive(Debug)]
 pub(super) struct KeySizes {
+    /// The largest prefixes, in descending order of size.
     pub(super) largest: Vec<Size>,
+    /// The totals of the whole store.
     pub(super) all: Totals,
     /// The totals of each prefix that has a quota.
     pub(super) by_quota: BTreeMap<Bytes, Totals>,
@@ -86,13 +88,13 @@ pub(super) struct Totals {
 
 impl Totals {
     fn include(&mut self, size: KeySize) {
-        let kept_bytes = size
+        let bytes_after_compaction = size
             .current_bytes
             .map_or(0, |bytes| bytes + WRITE_OVERHEAD_BYTES);
         self.keys += u64::from(size.current_bytes.is_some());
         self.bytes += size.current_bytes.unwrap_or(0);
         self.total_bytes += size.total_bytes;
-        self.history_bytes += size.total_bytes.saturating_sub(kept_bytes);
+        self.history_bytes += size.total_bytes.saturating_sub(bytes_after_compaction);
     }
 
     /// What would remain after a compaction.
@@ -107,28 +109,29 @@ impl Totals {
 
 /// A cache of the latest scan.
 #[derive(Default)]
-pub(super) struct PrefixSizeCache(Mutex<Option<CachedSizes>>);
+pub(super) struct KeySizeCache(Mutex<Option<CachedSizes>>);
 
 struct CachedSizes {
     sizes: Arc<KeySizes>,
     revision: i64,
-    compacted: i64,
+    compacted_revision: i64,
     fresh_until: Instant,
 }
 
-impl PrefixSizeCache {
+impl KeySizeCache {
     /// Scans all keys unless the cached result is recent.
     pub(super) async fn get_or_scan(&self, store: &Store) -> Arc<KeySizes> {
         let mut cached = self.0.lock().await;
         let revision = store.revision();
-        let compacted = store.compacted();
+        let compacted_revision = store.compacted();
         let quotas = store.with_state(quota_statuses).into_iter();
         let quota_prefixes: Vec<Bytes> = quotas.map(|status| status.quota.prefix).collect();
 
-        // Neither a compaction nor a new quota changes the revision.
         let started_at = Instant::now();
+        // After a write, the cache stays valid until it expires. A compaction or a new quota
+        // invalidates it at once. Neither changes the revision, so they are checked separately.
         if let Some(cached) = cached.as_ref()
-            && cached.compacted == compacted
+            && cached.compacted_revision == compacted_revision
             && cached.sizes.by_quota.keys().eq(&quota_prefixes)
             && (cached.revision == revision || started_at < cached.fresh_until)
         {
@@ -139,7 +142,7 @@ impl PrefixSizeCache {
         *cached = Some(CachedSizes {
             sizes: sizes.clone(),
             revision,
-            compacted,
+            compacted_revision,
             fresh_until: Instant::now()
                 + CACHE_TTL_MIN.max(started_at.elapsed() * CACHE_TTL_FACTOR),
         });
@@ -268,6 +271,7 @@ mod tests {
         #[test]
         fn the_largest_prefixes_are_found_and_exact(keys in prop::collection::btree_map("[ab/]{1,6}", (prop::option::of(1..1000_u64), 1..1000_u64), 0..60)) {
             let mut sums = PrefixAccumulator::default();
+            // The reference model: the live keys, bytes, history bytes and total bytes by prefix.
             let mut all = BTreeMap::<&str, [u64; 4]>::new();
             for (key, &(current_bytes, history_bytes)) in &keys {
                 let live_keys = u64::from(current_bytes.is_some());
@@ -279,7 +283,9 @@ mod tests {
                 let prefixes: Vec<&str> = ends.map(|(at, _)| &key[..=at]).collect();
                 for prefix in if prefixes.is_empty() { vec![key.as_str()] } else { prefixes } {
                     let sum = all.entry(prefix).or_default();
-                    *sum = [sum[0] + live_keys, sum[1] + bytes, sum[2] + history_bytes, sum[3] + total_bytes];
+                    for (figure, increment) in sum.iter_mut().zip([live_keys, bytes, history_bytes, total_bytes]) {
+                        *figure += increment;
+                    }
                 }
             }
 
@@ -288,7 +294,7 @@ mod tests {
                 prop_assert_eq!(all[size.prefix.as_str()], [size.keys, size.bytes, size.history_bytes, size.total_bytes]);
             }
 
-            let mut expected: Vec<u64> = all.values().map(|sum| sum[3]).collect();
+            let mut expected: Vec<u64> = all.values().map(|&[.., total_bytes]| total_bytes).collect();
             expected.sort_by_key(|bytes| Reverse(*bytes));
             expected.truncate(SHOWN);
             prop_assert_eq!(found.iter().map(|size| size.total_bytes).collect::<Vec<_>>(), expected);

@@ -11,8 +11,8 @@
 
 use tokio::sync::mpsc;
 
-/// How often all ready tasks get a turn: first those of connections, which read requests, and then
-/// those of the requests, which put them into the queue. A third turn makes no measurable
+/// Number of yields before a batch is filled. The first lets the connection tasks read requests,
+/// and the second lets the request tasks put them into the queue. A third makes no measurable
 /// difference, and neither does waiting for a batch to fill.
 const YIELD_COUNT: usize = 2;
 /// Number of consecutive single-request batches without overlap after which requests count as
@@ -54,8 +54,8 @@ pub(crate) struct OverlapDetector {
 }
 
 impl OverlapDetector {
-    /// Called with the first request of a batch. Lets the senders of others run, unless requests
-    /// come one at a time. `is_busy`: whether an earlier batch is still in progress.
+    /// Called with the first request of a batch. Lets the senders of other requests run, unless
+    /// requests come one at a time. `is_busy` says whether an earlier batch is still in progress.
     pub(crate) async fn yield_if_overlapping(&mut self, is_busy: bool) {
         if is_busy {
             self.remaining_batches = OVERLAP_WINDOW_BATCHES;
@@ -92,19 +92,24 @@ mod tests {
     #[tokio::test]
     async fn only_requests_that_overlap_wait_for_others() {
         let mut overlap = OverlapDetector::default();
+        // Processes one batch, and returns whether it yielded. `is_busy` says whether an earlier
+        // batch is still in progress.
         let mut yields = |is_busy, requests| {
-            let yields = overlap
+            let has_yielded = overlap
                 .yield_if_overlapping(is_busy)
                 .now_or_never()
                 .is_none();
             overlap.record_batch(requests);
-            yields
+            has_yielded
         };
 
+        // A batch of two requests shows an overlap, so the following batches yield for a while.
         assert!(!yields(false, 1));
         assert!(!yields(false, 2));
         assert!((0..OVERLAP_WINDOW_BATCHES).all(|_| yields(false, 1)));
         assert!(!yields(false, 1));
+
+        // A request that arrives during another batch shows an overlap too.
         assert!(yields(true, 1));
         assert!(yields(false, 1));
     }
@@ -134,7 +139,7 @@ mod tests {
             batch_sizes
         });
 
-        // Runs once all of them are waiting.
+        // Makes the connections readable once all their tasks are waiting.
         tokio::spawn(async move {
             yield_to_senders().await;
             readable.send(()).unwrap();

@@ -5,7 +5,7 @@
 use std::any::Any;
 
 use futures::future::BoxFuture;
-use kv_process::{internals::configured_threads, panics::as_here};
+use kv_process::{internals::configured_threads, panics::as_here as inherit_panic_handling};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::JoinError,
@@ -42,7 +42,7 @@ pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Like [`block_in_place`], on any thread of the process.
+/// Like [`block_in_place`], but may also be called on a thread outside the runtime.
 pub(crate) fn block_on_any_thread(work: &mut dyn FnMut()) {
     if Handle::try_current().is_ok() {
         block_in_place(work);
@@ -66,8 +66,8 @@ pub(crate) async fn spawn_blocking<T: Send + 'static>(
 
     // With one type for all work, tokio's code for a task is compiled only once.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
-    // With `as_here`, a panic in `work` ends the process only if one on this thread would.
-    let result = tokio::task::spawn_blocking(as_here(work)).await?;
+    // A panic in `work` ends the process only if one on this thread would.
+    let result = tokio::task::spawn_blocking(inherit_panic_handling(work)).await?;
     Ok(*result.downcast().expect("the result of `work`"))
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn run_on_dedicated_thread(task: BoxFuture<'static, ()>) {
         }
     };
 
-    // A panic has been reported by its hook, as that of any task.
+    // The only possible error is a panic, which the panic hook has already reported.
     let _ = spawn_blocking(move || runtime.block_on(until_dropped)).await;
 }
 

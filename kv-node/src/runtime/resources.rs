@@ -17,16 +17,16 @@ const MEMORY_LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limi
 /// change.
 static SOURCES: LazyLock<ResourceSources> = LazyLock::new(ResourceSources::discover);
 
-/// The figures at one moment.
+/// The resource usage and limits of the process at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Resources {
     /// Resident memory.
     pub memory_bytes: Option<u64>,
     /// The lowest limit of the process's cgroups, or the memory of the machine.
     pub memory_limit_bytes: Option<u64>,
-    /// The scheduler's periods so far in which the process ran under a limit for CPU time.
+    /// The number of periods so far in which the process ran under a cgroup CPU limit.
     pub cpu_periods: u64,
-    /// The scheduler periods in which the process reached its CPU limit.
+    /// The number of those periods in which the process reached the limit.
     pub throttled_periods: u64,
     /// The TCP segments that the machine or container has sent so far.
     pub sent_segments: u64,
@@ -36,8 +36,8 @@ pub struct Resources {
 
 struct ResourceSources {
     machine_memory_bytes: u64,
-    memory_limits: Vec<PathBuf>,
-    cpu_stats: Vec<PathBuf>,
+    memory_limit_files: Vec<PathBuf>,
+    cpu_stat_files: Vec<PathBuf>,
 }
 
 impl ResourceSources {
@@ -58,14 +58,14 @@ impl ResourceSources {
         system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
         ResourceSources {
             machine_memory_bytes: system.total_memory(),
-            memory_limits: existing_files(&MEMORY_LIMIT_FILES),
-            cpu_stats: existing_files(&["cpu.stat"]),
+            memory_limit_files: existing_files(&MEMORY_LIMIT_FILES),
+            cpu_stat_files: existing_files(&["cpu.stat"]),
         }
     }
 
     fn memory_limit_bytes(&self) -> Option<u64> {
         let limits = self
-            .memory_limits
+            .memory_limit_files
             .iter()
             .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
         limits
@@ -75,10 +75,10 @@ impl ResourceSources {
     }
 }
 
-/// The figures of this process.
+/// Samples the resource usage and limits of this process.
 pub(crate) fn sample_process() -> Resources {
     let stats = SOURCES
-        .cpu_stats
+        .cpu_stat_files
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok());
     // Of the nested cgroups, use the one that was throttled most often.
@@ -131,7 +131,7 @@ fn cgroup_dirs(mount: &Path, proc_cgroup: &str) -> Vec<PathBuf> {
     dirs
 }
 
-/// The throttled periods in a `cpu.stat`, and all of them.
+/// The number of throttled periods and the total number of periods in a `cpu.stat`.
 fn parse_throttling(stat: &str) -> Option<(u64, u64)> {
     let field = |name: &str| {
         stat.lines()
@@ -154,6 +154,7 @@ fn tcp_counter(snmp: &str, name: &str) -> Option<u64> {
 #[cfg(target_os = "linux")]
 fn resident_bytes() -> Option<u64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    // The second field is the resident set size in pages.
     let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)
 }
@@ -166,7 +167,12 @@ fn resident_bytes() -> Option<u64> {
     let pid = sysinfo::get_current_pid().ok()?;
     let mut system = System::new();
     let memory = ProcessRefreshKind::nothing().with_memory();
-    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, memory);
+    let remove_dead_processes = false;
+    system.refresh_processes_specifics(
+        ProcessesToUpdate::Some(&[pid]),
+        remove_dead_processes,
+        memory,
+    );
     Some(system.process(pid)?.memory())
 }
 

@@ -1,4 +1,5 @@
-//! A shared value whose type the compiler need not search for `Send` and `Sync`.
+//! A shared pointer that shortens compile times by hiding its content from `Send` and `Sync`
+//! checks.
 
 use std::{borrow::Borrow, ops::Deref, sync::Arc};
 

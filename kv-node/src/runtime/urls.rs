@@ -109,7 +109,8 @@ pub(crate) fn normalize(url: &str, flag: &'static str) -> Result<String, UrlErro
     Ok(format!("{scheme}://{host}"))
 }
 
-/// The addresses to listen on. An address with both schemes needs only one socket.
+/// Parses the URLs of a `--listen-*` flag into the addresses to listen on. An address that appears
+/// with both schemes needs only one socket.
 ///
 /// # Errors
 /// See `parse`.
@@ -148,8 +149,8 @@ pub fn listen(urls: &[String], flag: &'static str) -> Result<Vec<Listen>, UrlErr
     Ok(listeners)
 }
 
-/// The hosts in these addresses and URLs, and those under which a node can be reached on its own
-/// machine.
+/// The hosts that a generated certificate must cover: those in these addresses and URLs, and the
+/// loopback names. Wildcard addresses are omitted.
 pub(crate) fn certificate_hosts(listen: &[Listen], urls: &[String]) -> Vec<String> {
     // For Unix sockets, etcd's client expects a certificate for the name of the file.
     let names = listen
@@ -196,11 +197,11 @@ pub(crate) fn urls_to_advertise(
             Some(("0.0.0.0" | "[::]", port)) => format!("{host_name}:{port}"),
             _ => listen.address.clone(),
         };
-        let named = Listen {
+        let advertised = Listen {
             address,
             ..listen.clone()
         };
-        named.urls().collect::<Vec<_>>()
+        advertised.urls().collect::<Vec<_>>()
     });
     Ok(urls.collect())
 }

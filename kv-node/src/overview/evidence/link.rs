@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::consensus::health::link::{LinkState, ProbeFault};
 
-/// A link in the evidence of the member that opens its connections.
+/// One direction of a link, as observed by the member that sends the probes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::overview) struct LinkReport {
@@ -21,21 +21,21 @@ pub(in crate::overview) struct LinkReport {
     pub state: LinkState,
     /// The error of the latest probe.
     pub why: String,
-    /// Whether a leader could not use the link: it carries no message of several packets, or its
-    /// round trip exceeds the election timeout. Both can hide behind the fault `slow`.
+    /// Whether the link is unusable for Raft: it drops messages of several packets, or its round
+    /// trip exceeds the election timeout. In both cases, `state` may only say that it is slow.
     pub is_blocked: bool,
-    /// How long ago the probes began to fail, or ceased to. `None` if none has failed.
+    /// How long ago the probes started or stopped failing. `None` if none has failed.
     pub changed_ms_ago: Option<u64>,
     /// When the latest completed probe began; 0 if none has completed.
     pub probed_ms_ago: u64,
     /// When a probe from the other member last arrived here; `None` if none has.
     pub called_ms_ago: Option<u64>,
     pub round_trip_us: Option<u64>,
-    /// By how much the other member's clock is ahead at least; negative if it is behind.
+    /// The smallest possible offset of the other member's clock: positive if it is ahead.
     pub clock_offset_ms: Option<i64>,
-    /// Why the name cannot be looked up. The link may still work, with the last address.
+    /// Why the host name in `url` cannot be resolved. A cached address may still work.
     pub lookup_error: Option<String>,
-    /// The addresses that the name last had.
+    /// The addresses to which the host name last resolved.
     pub addresses: Vec<IpAddr>,
 }
 

@@ -46,13 +46,13 @@ struct LinkMonitorInner {
 /// Another member at one address.
 #[derive(Default)]
 struct PeerLink {
-    /// Whether the member has started, and is called at this address. Members use only one of each
-    /// other's URLs.
+    /// Whether the member has started, and this node sends its Raft messages to this address. Of a
+    /// member's peer URLs, only one is used.
     is_used: bool,
     is_probing: bool,
     /// When a probe of that member last arrived here.
     ping_received_at: Option<Instant>,
-    link: LinkHistory,
+    history: LinkHistory,
 }
 
 impl PeerLink {
@@ -61,7 +61,7 @@ impl PeerLink {
     fn should_report(&self) -> bool {
         // `Foreign` means that a client port, another member or another program has answered.
         let is_misaddressed = matches!(
-            self.link.state(),
+            self.history.state(),
             LinkState::Faulty(ProbeFault::Foreign | ProbeFault::OtherCluster | ProbeFault::Tls)
         );
         self.is_used || is_misaddressed
@@ -73,23 +73,23 @@ impl LinkMonitor {
         node: Node,
         network: Network,
         client: ControlClient,
-        names: Arc<CachingResolver>,
-        resources: fn() -> Resources,
+        name_resolver: Arc<CachingResolver>,
+        sample_resources: fn() -> Resources,
     ) -> LinkMonitor {
         LinkMonitor(Arc::new(LinkMonitorInner {
             prober: LinkProber {
                 node,
                 network,
                 client,
-                names,
-                resources,
+                name_resolver,
+                sample_resources,
             },
             peers: Mutex::default(),
             refresh_requested: Notify::new(),
         }))
     }
 
-    /// Answers the probes of other members.
+    /// Answers the pings of other members with this node's time, so that they can compare clocks.
     pub(in crate::overview) fn register_handlers(&self, calls: CallRegistry) -> CallRegistry {
         calls.with_handler(PING_RPC, self, async |links: LinkMonitor, ping: Ping| {
             let node = &links.0.prober.node;
@@ -119,22 +119,24 @@ impl LinkMonitor {
         let mut reports = Vec::new();
         for ((id, address), peer) in peers.iter().filter(|(_, peer)| peer.should_report()) {
             let url = address.parse::<Uri>().unwrap_or_default();
-            let names = &self.0.prober.names;
+            let name_resolver = &self.0.prober.name_resolver;
             reports.push(LinkReport {
                 to: format!("{id:x}"),
                 url: address.clone(),
                 is_unused: !peer.is_used,
-                state: peer.link.state(),
-                why: peer.link.error_message(),
-                // A ping passed, but too slowly for an election, or the probe after it failed.
-                is_blocked: peer.link.latest.is_blocked,
-                changed_ms_ago: elapsed_ms(peer.link.changed_at),
-                probed_ms_ago: elapsed_ms(peer.link.probed_at).unwrap_or(0),
+                state: peer.history.state(),
+                why: peer.history.error_message(),
+                // Blocked: the link is too slow for an election, or drops all but tiny messages.
+                is_blocked: peer.history.latest.is_blocked,
+                changed_ms_ago: elapsed_ms(peer.history.changed_at),
+                probed_ms_ago: elapsed_ms(peer.history.probed_at).unwrap_or(0),
                 called_ms_ago: elapsed_ms(peer.ping_received_at),
-                round_trip_us: peer.link.latest.round_trip.map(micros),
-                clock_offset_ms: peer.link.latest.clock_offset_ms,
-                lookup_error: names.fault(url_host(&url)).map(|fault| fault.reason),
-                addresses: names.last_addresses(url_host(&url)),
+                round_trip_us: peer.history.latest.round_trip.map(micros),
+                clock_offset_ms: peer.history.latest.clock_offset_ms,
+                lookup_error: name_resolver
+                    .fault(url_host(&url))
+                    .map(|fault| fault.reason),
+                addresses: name_resolver.last_addresses(url_host(&url)),
             });
         }
         reports
@@ -147,9 +149,9 @@ impl LinkMonitor {
 
         loop {
             let started_at = Instant::now();
-            for target in
-                self.claim_due_targets(started_at, std::mem::take(&mut is_refresh_requested))
-            {
+            let due_targets = self.claim_due_targets(started_at, is_refresh_requested);
+            is_refresh_requested = false;
+            for target in due_targets {
                 probes
                     .push(async move { (self.0.prober.probe(&target).await, target, started_at) });
             }
@@ -163,7 +165,7 @@ impl LinkMonitor {
                         && peer.is_used == target.is_used
                     {
                         peer.is_probing = false;
-                        peer.link.record(started_at, Instant::now(), result);
+                        peer.history.record(started_at, Instant::now(), result);
                     }
                 }
                 () = self.0.refresh_requested.notified() => is_refresh_requested = true,
@@ -180,7 +182,7 @@ impl LinkMonitor {
         peers.retain(|key, peer| {
             addresses
                 .get(key)
-                .is_some_and(|(_, is_used)| *is_used == peer.is_used)
+                .is_some_and(|(_name, is_used)| *is_used == peer.is_used)
         });
 
         let mut due = Vec::new();
@@ -189,7 +191,7 @@ impl LinkMonitor {
             peer.is_used = is_used;
             if !peer.is_probing
                 && peer
-                    .link
+                    .history
                     .next_probe_at(is_refresh_requested)
                     .is_none_or(|due| due <= now)
             {
@@ -199,8 +201,8 @@ impl LinkMonitor {
                     name,
                     url,
                     is_used,
-                    usual_round_trip: peer.link.usual_round_trip,
-                    may_lose_packets: peer.link.may_lose_packets(),
+                    usual_round_trip: peer.history.usual_round_trip,
+                    may_lose_packets: peer.history.may_lose_packets(),
                 });
             }
         }
@@ -230,7 +232,7 @@ impl LinkMonitor {
         let peers = self.0.peers.lock();
         let idle = peers.values().filter(|peer| !peer.is_probing);
         let is_refresh_requested = false;
-        let due = idle.filter_map(|peer| peer.link.next_probe_at(is_refresh_requested));
+        let due = idle.filter_map(|peer| peer.history.next_probe_at(is_refresh_requested));
         due.filter(|due| *due > now)
             .min()
             .unwrap_or(now + limits::LINK_INTERVAL)

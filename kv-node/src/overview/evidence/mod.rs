@@ -6,7 +6,7 @@
 //! | `link` | the report about one link |
 //! | `probe` | probes one link, and finds out why a probe fails |
 //! | `links` | probes all other members at intervals |
-//! | `trend` | figures of the last hour; pure |
+//! | `trend` | samples and rates of the last hour (no I/O) |
 
 mod link;
 mod links;
@@ -42,10 +42,10 @@ pub(super) struct Evidence {
     pub(super) connections: usize,
     pub(super) rejected_connections: u64,
     pub(super) memory_limit_bytes: Option<u64>,
-    /// In how many of the scheduler's latest periods the process has used up its CPU time.
+    /// The percentage of recent cgroup CPU periods in which the process was throttled.
     pub(super) throttled_percent: u64,
     pub(super) certificates: Vec<Certificate>,
-    /// Why changed certificate files are not used.
+    /// Why the latest reload of the certificate files failed.
     pub(super) certificate_failure: Option<String>,
     /// The next expiry among the certificates of recent clients that are overdue for renewal, in
     /// seconds since 1970. Releases before 0.1.5 do not report it.
@@ -56,16 +56,16 @@ pub(super) struct Evidence {
     pub(super) growth: GrowthRates,
     /// The number of revisions in the history if nothing compacts them, and otherwise 0.
     pub(super) uncompacted_revisions: u64,
-    /// `None` before release 0.1.4.
+    /// A summary of the member's Raft log, for detecting forks. `None` before release 0.1.4.
     pub(super) log: Option<LogReport>,
-    /// The ID of the member for which this one withholds its vote.
+    /// The ID of a member whose log is ahead, and for which this one waits instead of campaigning.
     pub(super) awaited: Option<String>,
     /// Whether the member runs with `--shared-data-dir`. Releases before 0.1.5 do not report it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) shares_data_dir: bool,
 }
 
-/// The causes of failing readiness checks that have findings of their own.
+/// The storage faults that fail a readiness check, and that are reported as separate problems.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct StorageFaults {

@@ -4,8 +4,6 @@
 //! a certificate. A ping of one packet comes first, then a small probe, and a large one if the
 //! small one was slow.
 //!
-//! The diagnosis is the list of problems in the cluster's status. `limits::ROUND_TRIP` and
-//! `limits::PROBE_TIMEOUT_TICKS` are in ticks, the interval at which health is measured.
 //! `ProbeFault::Foreign` means that something other than the member's peer port answers.
 
 use std::{error::Error, io, sync::Arc, time::Duration};
@@ -41,13 +39,13 @@ use crate::{
     runtime::resources::Resources,
 };
 
-/// The call that is answered with the time of day.
+/// The wire name of the ping. The response is the recipient's Unix time in milliseconds.
 pub(super) const PING_RPC: &str = "look";
 /// The round trips that TCP needs until it sends a large probe and its echo at full speed.
 const SLOW_START_ROUND_TRIPS: u32 = 14;
 
 /// The round trips of a probe without its large message, with TLS and a margin.
-const ROUND_TRIPS: u32 = 8;
+const EXPECTED_PROBE_ROUND_TRIPS: u32 = 8;
 
 /// The kind of fault, and its description.
 type ProbeFailure = (ProbeFault, String);
@@ -77,20 +75,20 @@ pub(super) struct LinkProber {
     pub node: Node,
     pub network: Network,
     pub client: ControlClient,
-    pub names: Arc<CachingResolver>,
+    pub name_resolver: Arc<CachingResolver>,
     /// Samples resource usage, including the numbers of sent and resent TCP segments.
-    pub resources: fn() -> Resources,
+    pub sample_resources: fn() -> Resources,
 }
 
 impl LinkProber {
     pub(super) async fn probe(&self, target: &ProbeTarget) -> ProbeResult {
         let mut result = ProbeResult::default();
-        let resources_before = target.may_lose_packets.then(self.resources);
+        let resources_before = target.may_lose_packets.then(self.sample_resources);
         result.failure = self.run_probe_steps(target, &mut result).await.err();
         if let Some(resources_before) = resources_before
             && result.is_delayed
         {
-            result.resent_percent = resent_percent(&resources_before, &(self.resources)());
+            result.resent_percent = resent_percent(&resources_before, &(self.sample_resources)());
         }
         result
     }
@@ -100,7 +98,7 @@ impl LinkProber {
         target: &ProbeTarget,
         result: &mut ProbeResult,
     ) -> Result<(), ProbeFailure> {
-        let deadlines = self.network.timeouts();
+        let timeouts = self.network.timeouts();
         let transport = self
             .network
             .unmetered_transport(&target.url, MessageSize::Any);
@@ -109,17 +107,18 @@ impl LinkProber {
 
         let started_at = Instant::now();
         result.clock_offset_ms = self.ping(target, transport.clone()).await?;
-        // Connecting is a round trip, too.
+        // The ping took two round trips: one to connect, and one for the call.
         let ping_round_trip = started_at.elapsed() / 2;
         let echo_round_trip = self
             .measure_echo(
                 target,
                 transport.clone(),
                 SMALL_PROBE_BYTES,
-                deadlines.call(),
+                timeouts.call(),
             )
             .await;
 
+        // The shortest measurement is the least affected by queueing and retransmissions.
         let round_trip = echo_round_trip.map_or(ping_round_trip, |echo_round_trip| {
             echo_round_trip.min(ping_round_trip)
         });
@@ -130,11 +129,12 @@ impl LinkProber {
             });
         result.round_trip = Some(round_trip);
         result.is_blocked =
-            echo_round_trip.is_none() || round_trip > deadlines.effective_election_timeout();
-        result.is_delayed =
-            started_at.elapsed() > usual_round_trip * ROUND_TRIPS + limits::RETRANSMISSION_DELAY;
+            echo_round_trip.is_none() || round_trip > timeouts.effective_election_timeout();
+        // A probe that takes much longer than its round trips explain may have lost packets.
+        let expected_duration = usual_round_trip * EXPECTED_PROBE_ROUND_TRIPS;
+        result.is_delayed = started_at.elapsed() > expected_duration + limits::RETRANSMISSION_DELAY;
 
-        if round_trip > deadlines.tick() * limits::ROUND_TRIP {
+        if round_trip > timeouts.tick() * limits::ROUND_TRIP {
             let mut reason = format!("a round trip takes {} ms", round_trip.as_millis());
             if echo_round_trip.is_none() {
                 reason += &format!(
@@ -230,7 +230,8 @@ impl LinkProber {
                 return self.classify_rejection(target, &status).await;
             }
             Ok(Err(status)) => {
-                classify_connection_error(&status, started_at.elapsed() < time_limit / 3)
+                let failed_quickly = started_at.elapsed() < time_limit / 3;
+                classify_connection_error(&status, failed_quickly)
             }
             Err(_) => no_response_failure(),
         };
@@ -257,13 +258,14 @@ impl LinkProber {
         let Ok(hello) = self.client.hello(&target.url).await else {
             return wrong_endpoint(status.message().to_owned());
         };
-        let node_id = hello.seen.node_id;
-        let name = hello.seen.member.name;
-        // The node of a new member has an ID of its own until it has joined.
+        let responder = hello.seen;
+        let node_id = responder.node_id;
+        let name = responder.member.name;
+        // A new node uses a provisional ID until it has joined.
         let is_joining =
             target.name.is_empty() && !self.node.membership().list_members().contains_key(&node_id);
 
-        match hello.seen.cluster_id {
+        match responder.cluster_id {
             Some(other) if other != self.node.identity().cluster_id => Err((
                 ProbeFault::OtherCluster,
                 format!("the node {name:?} of the cluster {other:x} answers"),
@@ -279,21 +281,22 @@ impl LinkProber {
         }
     }
 
-    /// Tells failures of lookups and of TLS from those of the network.
+    /// Replaces a network failure with a more specific one, if DNS or TLS is the cause.
     async fn refine_failure(&self, target: &ProbeTarget, failure: ProbeFailure) -> ProbeFailure {
         let Ok(url) = target.url.parse::<Uri>() else {
             return failure;
         };
 
         if let Some(fault) = self
-            .names
+            .name_resolver
             .fault(url_host(&url))
             .filter(|fault| !fault.has_addresses)
         {
             return (ProbeFault::NoAddress, fault.reason);
         }
 
-        if failure.0 == ProbeFault::Refused || url.scheme_str() != Some("https") {
+        let is_refused = matches!(failure, (ProbeFault::Refused, _));
+        if is_refused || url.scheme_str() != Some("https") {
             return failure;
         }
         Box::pin(self.diagnose_tls_handshake(&url))
@@ -309,7 +312,11 @@ impl LinkProber {
         let time_limit = self.network.timeouts().connect();
 
         let connect = async {
-            let mut addresses = self.names.clone().resolve(url_host(url).to_owned()).await?;
+            let mut addresses = self
+                .name_resolver
+                .clone()
+                .resolve(url_host(url).to_owned())
+                .await?;
             for address in addresses.iter_mut() {
                 address.set_port(url.port_u16().unwrap_or(443));
             }
@@ -379,8 +386,8 @@ fn no_response_failure() -> ProbeFailure {
     )
 }
 
-/// The other clock was read at some time between `sent_ms` and `received_ms`. Delays must not count
-/// as an offset.
+/// The smallest offset of the remote clock that explains `remote_ms`. That clock was read at some
+/// time between `sent_ms` and `received_ms`, so any value in that range means an offset of 0.
 fn min_clock_offset_ms(remote_ms: u64, sent_ms: u64, received_ms: u64) -> i64 {
     let nearest = remote_ms.clamp(sent_ms.min(received_ms), sent_ms.max(received_ms));
     remote_ms.wrapping_sub(nearest).cast_signed()

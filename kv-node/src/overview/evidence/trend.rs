@@ -21,7 +21,7 @@ const REJECTION_WINDOW: Duration = Duration::from_secs(8);
 #[derive(Debug, Clone, Copy)]
 pub(in crate::overview) struct TrendSample {
     pub at: Instant,
-    /// The requests of clients so far.
+    /// `writes` and `reads` are cumulative counts of client requests.
     pub writes: u64,
     pub reads: u64,
     /// Bytes that count towards the quota.
@@ -35,6 +35,7 @@ pub(in crate::overview) struct TrendSample {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::overview) struct GrowthRates {
+    /// The time span of the samples on which the rates are based.
     pub observed_ms: u64,
     /// Growth of the bytes that count towards the quota.
     pub store_bytes_per_s: f64,
@@ -94,10 +95,12 @@ impl Trend {
         GrowthRates {
             observed_ms: millis(now.at - oldest.at),
             store_bytes_per_s: growth_per_s(|sample| Some(sample.used_bytes as f64)),
+            // Disk usage grows as fast as the free space shrinks.
             disk_bytes_per_s: growth_per_s(|sample| Some(-(sample.free_bytes? as f64))),
         }
     }
 
+    /// The percentage of recent cgroup CPU periods in which the process was throttled.
     pub(in crate::overview) fn throttled_percent(&self, now: &TrendSample) -> u64 {
         self.sample_before(now, THROTTLING_WINDOW)
             .and_then(|earlier| {
@@ -121,7 +124,7 @@ impl Trend {
         now.rejected_connections.saturating_sub(earlier)
     }
 
-    /// Whether nobody has compacted the history, ever or in the last hour.
+    /// Whether the history has never been compacted, or not within the last hour.
     pub(in crate::overview) fn is_uncompacted(&self, now: &TrendSample) -> bool {
         now.compacted_revision <= 0
             || self
@@ -130,8 +133,10 @@ impl Trend {
     }
 
     pub(in crate::overview) fn rates(&self, now: &TrendSample) -> RequestRates {
-        let mut sums: Vec<(f64, u64, u64)> =
-            vec![(0.0, 0, 0); (SAMPLE_RETENTION.as_secs() / BUCKET_DURATION.as_secs()) as usize];
+        let bucket_count = (SAMPLE_RETENTION.as_secs() / BUCKET_DURATION.as_secs()) as usize;
+        // The measured seconds, the writes and the reads in each bucket.
+        let mut sums: Vec<(f64, u64, u64)> = vec![(0.0, 0, 0); bucket_count];
+        // Each interval between two consecutive samples counts towards the bucket in which it ends.
         for (start, end) in self.0.iter().zip(self.0.iter().skip(1).chain([now])) {
             let bucket = ((now.at - end.at).as_secs() / BUCKET_DURATION.as_secs()) as usize;
             if let Some((seconds, writes, reads)) = sums.get_mut(bucket) {
@@ -153,21 +158,21 @@ impl Trend {
 mod tests {
     use super::*;
 
-    /// A trend with a sample every 5 s, and the sample at its end. `count` gives each of its
-    /// figures at a second.
-    fn build_trend(seconds: u64, count: impl Fn(u64) -> u64) -> (Trend, TrendSample) {
+    /// A trend with a sample every 5 s, and the sample at its end. `counter_at` maps the elapsed
+    /// seconds to the value of the counters. Free space shrinks twice as fast as they grow.
+    fn build_trend(seconds: u64, counter_at: impl Fn(u64) -> u64) -> (Trend, TrendSample) {
         let start = Instant::now();
         let sample = |second| TrendSample {
             at: start + Duration::from_secs(second),
-            writes: count(second),
+            writes: counter_at(second),
             reads: 0,
-            used_bytes: count(second),
-            free_bytes: Some((1 << 30) - 2 * count(second)),
+            used_bytes: counter_at(second),
+            free_bytes: Some((1 << 30) - 2 * counter_at(second)),
             compacted_revision: 7,
             rejected_connections: 0,
             resources: Resources {
                 cpu_periods: 10 * second,
-                throttled_periods: count(second),
+                throttled_periods: counter_at(second),
                 ..Resources::default()
             },
         };
@@ -181,8 +186,8 @@ mod tests {
 
     #[test]
     fn growth_is_reported_only_if_sustained() {
-        let growth = |seconds, count: fn(u64) -> u64| {
-            let (trend, now) = build_trend(seconds, count);
+        let growth = |seconds, counter_at: fn(u64) -> u64| {
+            let (trend, now) = build_trend(seconds, counter_at);
             let growth = trend.growth(&now);
             (growth.store_bytes_per_s, growth.disk_bytes_per_s)
         };
@@ -203,6 +208,7 @@ mod tests {
     #[test]
     fn trend_keeps_one_hour_of_samples() {
         let (short, now) = build_trend(90, |second| 3 * second);
+        // 90 s of samples fill only the first three buckets.
         assert_eq!(short.rates(&now)[2..4], [Some((3.0, 0.0)), None]);
         assert_eq!(
             (short.throttled_percent(&now), short.is_uncompacted(&now)),

@@ -11,6 +11,11 @@ use crate::{
     telemetry::instruments::LastVote,
 };
 
+/// The indexes of the members in `three_voters`.
+const N1: usize = 0;
+const N2_LEADER: usize = 1;
+const N3: usize = 2;
+
 fn merge(results: &PollResults) -> Cluster {
     super::merge(results).cluster
 }
@@ -66,8 +71,8 @@ fn three_voters() -> PollResults {
         polled_member(2, 100),
         polled_member(3, 50),
     ];
-    members[2].age = Duration::from_secs(60);
-    let leader = members[1].latest.as_mut().unwrap();
+    members[N3].age = Duration::from_secs(60);
+    let leader = members[N2_LEADER].latest.as_mut().unwrap();
     leader.round_trips_us = BTreeMap::from([(1, 210)]);
     leader.report = Some(AutopilotReport {
         cluster_id: "c".to_owned(),
@@ -135,22 +140,21 @@ fn member_health_comes_from_the_leader_report() {
 
 #[test]
 fn stalled_member_is_reported_and_leader_is_still_shown() {
-    // `stalled` holds indexes of members: 0 is n1, and 2 is n3. The leader is n2.
     for (stalled, summary, severity) in [
         (
-            &[2][..],
+            &[N3][..],
             "Reads and writes work. 2 of 3 voters make progress: cannot lose another node",
             "warning",
         ),
         (
-            &[0, 2],
+            &[N1, N3],
             "Writes fail. 1 of 3 voters makes progress: nothing can be written",
             "error",
         ),
     ] {
         let mut results = three_voters();
-        results.members[2].age = Duration::ZERO;
-        let leader = results.members[1].latest.as_mut().unwrap();
+        results.members[N3].age = Duration::ZERO;
+        let leader = results.members[N2_LEADER].latest.as_mut().unwrap();
         let report = leader.report.as_mut().unwrap();
         report.failure_tolerance = 1 - stalled.len() as i64;
         for &index in stalled {
@@ -216,11 +220,11 @@ fn summary_states_the_failure_tolerance() {
 #[test]
 fn silence_of_unknown_length_is_shown_as_lower_bound() {
     let mut results = three_voters();
-    results.members[2].latest = None;
-    results.members[2].age = Duration::from_secs(2);
+    results.members[N3].latest = None;
+    results.members[N3].age = Duration::from_secs(2);
 
     let merged = merge(&results);
-    let n3 = &merged.members[2];
+    let n3 = &merged.members[N3];
     assert_eq!(
         (n3.silent_for_ms, n3.silent_for_at_least),
         (Some(34_000), true)
@@ -231,7 +235,7 @@ fn silence_of_unknown_length_is_shown_as_lower_bound() {
     );
 
     // The duration is known if an earlier leader has recorded the outage.
-    results.members[0].latest.as_mut().unwrap().events = vec![Event {
+    results.members[N1].latest.as_mut().unwrap().events = vec![Event {
         kind: "outage".to_owned(),
         member: Some("3".to_owned()),
         ..event(results.at_unix_ms - 89_000, "n3 stopped responding")
@@ -240,8 +244,8 @@ fn silence_of_unknown_length_is_shown_as_lower_bound() {
     assert_eq!(problems[0].text, "n3 has not responded for at least 89 s");
 
     // Without a leader, the reporting member at least knows for how long it has been asking.
-    results.members[1].latest = None;
-    results.members[1].age = Duration::from_secs(2);
+    results.members[N2_LEADER].latest = None;
+    results.members[N2_LEADER].age = Duration::from_secs(2);
     let silences: Vec<_> = merge(&results)
         .members
         .iter()
@@ -253,7 +257,7 @@ fn silence_of_unknown_length_is_shown_as_lower_bound() {
 #[test]
 fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
     let mut results = three_voters();
-    let report = results.members[1]
+    let report = results.members[N2_LEADER]
         .latest
         .as_mut()
         .unwrap()
@@ -261,7 +265,7 @@ fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
         .as_mut()
         .unwrap();
     report.failure_tolerance = 1;
-    report.members[2].health = MemberHealth::Healthy;
+    report.members[N3].health = MemberHealth::Healthy;
     results.members.pop();
 
     assert_eq!(
@@ -274,7 +278,7 @@ fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
 #[test]
 fn a_leader_is_shown_with_its_own_term() {
     let mut results = three_voters();
-    results.members[0].latest.as_mut().unwrap().node.term = 6;
+    results.members[N1].latest.as_mut().unwrap().node.term = 6;
     let merged = merge(&results);
     assert_eq!((merged.leader.as_deref(), merged.term), (Some("2"), 5));
 }
@@ -282,7 +286,7 @@ fn a_leader_is_shown_with_its_own_term() {
 #[test]
 fn member_in_a_minority_reports_no_leader() {
     let mut results = three_voters();
-    results.members[1].age = Duration::from_secs(9);
+    results.members[N2_LEADER].age = Duration::from_secs(9);
 
     let merged = merge(&results);
     assert_eq!((merged.leader, merged.failure_tolerance), (None, None));
@@ -310,14 +314,22 @@ fn member_in_a_minority_reports_no_leader() {
 #[test]
 fn leader_without_quorum_is_not_shown() {
     let mut results = three_voters();
-    let response = results.members[1].latest.as_mut().unwrap();
+    let response = results.members[N2_LEADER].latest.as_mut().unwrap();
     response.report.as_mut().unwrap().failure_tolerance = -1;
     assert_eq!(merge(&results).leader, None);
 }
 
-/// Three voters and a learner, which is the member that reports. Each item is `None` if the member
-/// does not respond, `Some(None)` if it knows no leader, and otherwise the leader that it names.
-fn with_reported_leaders(leaders: [Option<Option<&str>>; 4]) -> PollResults {
+/// The ID of the leader that a member names in its response, if it responds and knows a leader.
+type ReportedLeader = Option<Option<&'static str>>;
+const NO_RESPONSE: ReportedLeader = None;
+const LEADERLESS: ReportedLeader = Some(None);
+
+fn following(leader_id: &'static str) -> ReportedLeader {
+    Some(Some(leader_id))
+}
+
+/// Three voters and a learner, which is the last member and the one that reports.
+fn with_reported_leaders(leaders: [ReportedLeader; 4]) -> PollResults {
     let members = (1..).zip(leaders).map(|(id, reported_leader)| {
         let mut member = polled_member(id, 100);
         member.is_voter = id != 4;
@@ -339,10 +351,10 @@ fn with_reported_leaders(leaders: [Option<Option<&str>>; 4]) -> PollResults {
 #[test]
 fn a_learner_does_not_decide_who_leads() {
     let merged = merge(&with_reported_leaders([
-        None,
-        None,
-        Some(None),
-        Some(Some("3")),
+        NO_RESPONSE,
+        NO_RESPONSE,
+        LEADERLESS,
+        following("3"),
     ]));
     assert_eq!(merged.leader, None);
     assert_eq!(
@@ -357,16 +369,18 @@ fn a_learner_does_not_decide_who_leads() {
 #[test]
 fn paused_leader_is_shown_while_a_majority_follows_it() {
     let leader = |reported_leader| merge(&with_reported_leaders(reported_leader)).leader;
-    let follows = Some(Some("1"));
-    let leaderless = Some(None);
+    let follows = following("1");
 
     assert_eq!(
-        leader([None, follows, leaderless, follows]).as_deref(),
+        leader([NO_RESPONSE, follows, LEADERLESS, follows]).as_deref(),
         Some("1")
     );
-    assert_eq!(leader([None, leaderless, leaderless, follows]), None);
+    assert_eq!(leader([NO_RESPONSE, LEADERLESS, LEADERLESS, follows]), None);
     // The other voter's view is unknown.
-    assert_eq!(leader([None, None, leaderless, follows]), None);
+    assert_eq!(
+        leader([NO_RESPONSE, NO_RESPONSE, LEADERLESS, follows]),
+        None
+    );
 }
 
 #[test]
@@ -374,27 +388,28 @@ fn late_heartbeats_do_not_hide_a_leader_that_a_majority_follows() {
     let leader = |reported_leader| {
         let mut report = three_voters()
             .members
-            .remove(1)
+            .remove(N2_LEADER)
             .latest
             .unwrap()
             .report
             .unwrap();
         report.failure_tolerance = -1;
         let mut results = with_reported_leaders(reported_leader);
-        results.members[1].latest.as_mut().unwrap().report = Some(report);
+        results.members[N2_LEADER].latest.as_mut().unwrap().report = Some(report);
         merge(&results).leader
     };
 
-    let follows = Some(Some("2"));
+    let follows = following("2");
     assert_eq!(leader([follows; 4]).as_deref(), Some("2"));
-    assert_eq!(leader([None, follows, None, follows]), None);
-    assert_eq!(leader([follows, Some(None), follows, follows]), None);
+    assert_eq!(leader([NO_RESPONSE, follows, NO_RESPONSE, follows]), None);
+    assert_eq!(leader([follows, LEADERLESS, follows, follows]), None);
 }
 
 /// The leader reaches a quorum, but not the member that reports.
 #[test]
 fn leader_is_inferred_from_other_voters_in_asymmetric_partition() {
-    let mut results = with_reported_leaders([Some(None), None, Some(Some("2")), Some(Some("2"))]);
+    let mut results =
+        with_reported_leaders([LEADERLESS, NO_RESPONSE, following("2"), following("2")]);
     results.local_id = 1;
 
     let merged = merge(&results);
@@ -414,11 +429,16 @@ fn leader_is_inferred_from_other_voters_in_asymmetric_partition() {
 #[test]
 fn members_of_an_older_release_are_not_silent() {
     let mut results = three_voters();
-    let old = &mut results.members[0];
+    let old = &mut results.members[N1];
     old.latest = None;
     old.runs_older_release = true;
-    results.members[1].latest.as_mut().unwrap().report = None;
-    results.members[1].latest.as_mut().unwrap().node.leader = Some("2".to_owned());
+    results.members[N2_LEADER].latest.as_mut().unwrap().report = None;
+    results.members[N2_LEADER]
+        .latest
+        .as_mut()
+        .unwrap()
+        .node
+        .leader = Some("2".to_owned());
     results.local_id = 2;
 
     let merged = merge(&results);
@@ -449,7 +469,7 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
         member: "1".to_owned(),
         kind: "NOSPACE".to_owned(),
     }];
-    let node = &mut results.members[0].latest.as_mut().unwrap().node;
+    let node = &mut results.members[N1].latest.as_mut().unwrap().node;
     node.free_bytes = Some(5 << 20);
     node.revision = 70;
     node.db_bytes = 1 << 30;
@@ -497,7 +517,7 @@ fn a_full_quota_needs_no_defragmentation() {
         member: "1".to_owned(),
         kind: "NOSPACE".to_owned(),
     }];
-    let node = &mut results.members[0].latest.as_mut().unwrap().node;
+    let node = &mut results.members[N1].latest.as_mut().unwrap().node;
     node.free_bytes = Some(5 << 30);
     node.revision = 70;
 
@@ -521,24 +541,23 @@ fn the_summary_begins_with_rejected_writes() {
         results
     };
 
-    // In `three_voters`, the member at index 1 is the leader, and the one at index 2 is down.
-    let full = "log: the disk has been full for 9 s";
+    let disk_full = "log: the disk has been full for 9 s";
     for (case, results, expected) in [
         ("no space", with_alarm("NOSPACE"), "Writes are rejected. "),
         ("corrupt", with_alarm("CORRUPT"), "Writes are rejected. "),
         (
             "standby",
-            with_failing_check(0, "standby: not promoted"),
+            with_failing_check(N1, "standby: not promoted"),
             "Reads and writes are rejected. ",
         ),
         (
             "the leader's disk",
-            with_failing_check(1, full),
+            with_failing_check(N2_LEADER, disk_full),
             "Writes are rejected. ",
         ),
         (
             "the disk of a member that is down",
-            with_failing_check(2, full),
+            with_failing_check(N3, disk_full),
             "Reads and writes work. ",
         ),
     ] {
@@ -550,8 +569,12 @@ fn the_summary_begins_with_rejected_writes() {
 #[test]
 fn a_damaged_store_is_a_problem() {
     let mut results = three_voters();
-    results.members[1].latest.as_mut().unwrap().node.failing =
-        vec!["damage: a wrong checksum".to_owned()];
+    results.members[N2_LEADER]
+        .latest
+        .as_mut()
+        .unwrap()
+        .node
+        .failing = vec!["damage: a wrong checksum".to_owned()];
 
     let merged = merge(&results);
     assert_eq!(merged.members[1].health, "impaired");
@@ -568,7 +591,7 @@ fn a_damaged_store_is_a_problem() {
 #[test]
 fn failing_backups_are_a_problem() {
     let mut results = three_voters();
-    results.members[1]
+    results.members[N2_LEADER]
         .latest
         .as_mut()
         .unwrap()
@@ -585,11 +608,11 @@ fn failing_backups_are_a_problem() {
 #[test]
 fn only_votes_of_the_current_term_are_shown() {
     let mut results = three_voters();
-    let ballot = |term, candidate, granted| {
+    let granted_vote = |term, candidate| {
         Some(LastVote {
             term,
             candidate,
-            granted,
+            granted: true,
         })
     };
     let votes = |results: &PollResults| -> Vec<Option<bool>> {
@@ -600,11 +623,11 @@ fn only_votes_of_the_current_term_are_shown() {
             .collect()
     };
 
-    results.members[0].latest.as_mut().unwrap().ballot = ballot(5, 2, true);
-    results.members[2].latest.as_mut().unwrap().ballot = ballot(4, 2, true);
+    results.members[N1].latest.as_mut().unwrap().ballot = granted_vote(5, 2);
+    results.members[N3].latest.as_mut().unwrap().ballot = granted_vote(4, 2);
     assert_eq!(votes(&results), [Some(true), Some(true), None]);
 
-    results.members[0].latest.as_mut().unwrap().ballot = ballot(5, 3, true);
+    results.members[N1].latest.as_mut().unwrap().ballot = granted_vote(5, 3);
     assert_eq!(votes(&results)[0], Some(false));
 }
 
@@ -640,7 +663,7 @@ fn an_event_that_several_members_noticed_is_shown_once() {
 #[test]
 fn load_is_counted_between_two_responses() {
     let mut results = three_voters();
-    let member = &mut results.members[0];
+    let member = &mut results.members[N1];
     let mut before = member.latest.clone().unwrap();
     before.node.uptime_ms = 9_000;
     // Histograms: the number of writes in each latency bucket.
@@ -648,11 +671,16 @@ fn load_is_counted_between_two_responses() {
     member.latest.as_mut().unwrap().writes = vec![0, 10, 0, 0, 8];
     member.previous = Some(before);
 
-    let load = merge(&results).members[0].load.unwrap();
+    let load = merge(&results).members[N1].load.unwrap();
     assert_eq!((load.writes_per_s, load.reads_per_s), (4.0, 0.0));
     assert_eq!((load.write_p50_us, load.read_p50_us), (Some(5), None));
 
     // The member has restarted between the two responses.
-    results.members[0].previous.as_mut().unwrap().node.uptime_ms = 12_000;
+    results.members[N1]
+        .previous
+        .as_mut()
+        .unwrap()
+        .node
+        .uptime_ms = 12_000;
     assert_eq!(merge(&results).members[0].load, None);
 }

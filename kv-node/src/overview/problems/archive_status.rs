@@ -11,7 +11,7 @@ use kv_proto::{
 use super::{
     finding::{Code, Finding},
     input::DiagnosisInput,
-    summary::{is_in_standby, needs_archive_access, needs_restore},
+    summary::{fails_standby_check, needs_archive_access, needs_restore},
 };
 use crate::consensus::health::limits;
 
@@ -34,25 +34,28 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>, copies: &Copies) -> Vec<Findi
         )];
     }
 
-    let standby = match &copies.standby {
+    let standby_finding = match &copies.standby {
         Some(standby) => {
             check_standby(standby).map(|(text, fix)| Finding::warning(Code::Standby, text, fix))
         }
         None => check_migration(input),
     };
-    let archive = copies
+    let archive_problems = copies
         .archive
         .iter()
         .flat_map(|archive| [check_archive(archive), check_competing_timelines(archive)]);
-    let archive = archive
+    let archive_findings = archive_problems
         .flatten()
         .map(|(text, fix)| Finding::warning(Code::Archive, text, fix));
-    standby.into_iter().chain(archive).collect()
+    standby_finding
+        .into_iter()
+        .chain(archive_findings)
+        .collect()
 }
 
 /// The finding for a migration in progress, which the leader's standby status does not cover.
 fn check_migration(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    if !input.cluster.members.iter().any(is_in_standby) {
+    if !input.cluster.members.iter().any(fails_standby_check) {
         return None;
     }
 
@@ -65,12 +68,12 @@ fn check_migration(input: &DiagnosisInput<'_>) -> Option<Finding> {
 }
 
 fn check_competing_timelines(archive: &Archive) -> Option<TextAndFix> {
-    let local = archive
+    let local_timeline = archive
         .timelines
         .iter()
         .find(|timeline| Some(timeline.number) == archive.timeline)?;
-    let competing = local.rivals.first()?;
-    let local = local.number;
+    let competing = local_timeline.rivals.first()?;
+    let local = local_timeline.number;
 
     Some((
         format!(
@@ -83,6 +86,7 @@ fn check_competing_timelines(archive: &Archive) -> Option<TextAndFix> {
 fn check_archive(archive: &Archive) -> Option<TextAndFix> {
     let fix = "Writes continue. The leader keeps trying, and the members keep compacted revisions for it while they have room.";
     let lag = duration(archive.lag_ms);
+    // `loss` describes an object that is missing from the archive.
     if let Some(loss) = &archive.loss
         && archive.error.is_none()
     {
@@ -94,7 +98,8 @@ fn check_archive(archive: &Archive) -> Option<TextAndFix> {
     }
 
     match (&archive.error, archive.gap) {
-        // A foreign archive belongs to another cluster.
+        // Archiving is blocked until an operator acts, for example because the archive belongs to
+        // another cluster (`Foreign`).
         (Some(error), _)
             if archive.is_refused || *error == kv_archive::ArchiveError::Foreign.to_string() =>
         {
@@ -122,13 +127,14 @@ fn check_archive(archive: &Archive) -> Option<TextAndFix> {
 }
 
 fn check_standby(standby: &Standby) -> Option<TextAndFix> {
+    let has_standby_of_flag = standby.of.is_some();
     match (standby.state()?, &standby.error) {
         (StandbyState::Diverged, _) => Some((
             "Another cluster has replaced this one by force, so it rejects writes. It may have writes that the other cluster is missing.".to_owned(),
             "Save a backup if you need these writes. To make it the standby, stop all members, move their data directories aside, and start them with --standby-of.",
         )),
-        // A fenced cluster has stopped its writes for a successor. `of` is its `--standby-of`.
-        (StandbyState::Fenced, error) if standby.of.is_some() => Some((
+        // A fenced cluster has stopped its writes for a successor.
+        (StandbyState::Fenced, error) if has_standby_of_flag => Some((
             format!(
                 "This cluster has handed over, and has not seen the other one take over. Neither may be accepting writes.{}",
                 error.as_ref().map_or(String::new(), |error| format!(" It cannot follow its source: {error}"))

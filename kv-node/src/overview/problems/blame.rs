@@ -21,15 +21,21 @@ impl<'a> LinkBlame<'a> {
         healthy: &[LinkEdge<'a>],
         faulty: &[LinkEdge<'a>],
     ) -> LinkBlame<'a> {
-        // `ends` returns the end of a link that is under suspicion, and then the opposite one.
-        let find_blamed = |ends: fn(&LinkEdge<'a>) -> (&'a str, &'a str)| {
+        // A suspect is blamed if the peers that count against it are a majority of the voters.
+        let find_blamed = |suspect_and_peer: fn(&LinkEdge<'a>) -> (&'a str, &'a str)| {
             faulty
                 .iter()
-                .map(|edge| ends(edge).0)
+                .map(suspect_and_peer)
+                .map(|(suspect, _peer)| suspect)
                 .filter(|id| {
-                    let links = faulty.iter().map(ends).filter(|(suspect, _)| suspect == id);
+                    let links = faulty
+                        .iter()
+                        .map(suspect_and_peer)
+                        .filter(|(suspect, _)| suspect == id);
                     let peers = links.map(|(_, peer)| peer);
-                    input.is_majority(peers.filter(|peer| is_witness(input, healthy, peer, id)))
+                    input.is_majority(
+                        peers.filter(|peer| counts_against_suspect(input, healthy, peer, id)),
+                    )
                 })
                 .collect()
         };
@@ -42,25 +48,28 @@ impl<'a> LinkBlame<'a> {
 
     /// The blamed end of a link, preferably one that is blamed for this direction.
     pub(super) fn culprit(&self, edge: &LinkEdge<'a>) -> Option<&'a str> {
-        let direct = self
+        let blamed_for_this_direction = self
             .inbound_failing
             .get(edge.to)
             .or(self.outbound_failing.get(edge.from));
-        direct.copied().or([edge.to, edge.from]
+        let blamed_for_any_direction = [edge.to, edge.from]
             .into_iter()
-            .find(|id| self.inbound_failing.contains(id) || self.outbound_failing.contains(id)))
+            .find(|id| self.inbound_failing.contains(id) || self.outbound_failing.contains(id));
+        blamed_for_this_direction
+            .copied()
+            .or(blamed_for_any_direction)
     }
 }
 
 /// Whether the faulty link between `member` and `suspect` counts against the suspect. It does if
 /// the member is connected in both directions with a majority that excludes the suspect.
-fn is_witness(
+fn counts_against_suspect(
     input: &DiagnosisInput<'_>,
     healthy: &[LinkEdge<'_>],
     member: &str,
     suspect: &str,
 ) -> bool {
-    // Only members that have just responded have evidence, which is their own observations.
+    // A member without evidence has not responded to the latest polls.
     if !input.evidence.contains_key(member) {
         return false;
     }

@@ -22,7 +22,7 @@ const RENEWAL_ADVICE: &str = "Replace the files with renewed ones: nodes use the
 struct AffectedCertificate<'a> {
     reporter: ReportingMember<'a>,
     certificate: &'a Certificate,
-    /// The time between now and the date in question.
+    /// The time until the certificate expires or becomes valid, or since it expired.
     seconds: u64,
 }
 
@@ -55,7 +55,8 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
         .collect()
 }
 
-/// Only the logs name the clients, because every user may read the findings.
+/// Warns about client certificates that expire soon. The finding does not name the clients, because
+/// every user may read it. Their names are only logged.
 fn check_client_expiry(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let mut remaining_ms = BTreeMap::new();
     for ReportingMember { name, evidence, .. } in input.reporters() {
@@ -98,14 +99,14 @@ fn validity_finding(
         describe_validity(nearest_s)
     );
 
-    let mut flags: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    let mut flags_by_member_and_validity: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for AffectedCertificate {
         reporter,
         certificate,
         seconds,
     } in affected
     {
-        flags
+        flags_by_member_and_validity
             .entry((reporter.name, describe_validity(*seconds)))
             .or_default()
             .push(&certificate.flag);
@@ -124,7 +125,7 @@ fn validity_finding(
         ),
     };
 
-    let lines = flags
+    let lines = flags_by_member_and_validity
         .into_iter()
         .map(|((name, validity), flags)| format!("{name}, {}: {validity}", list(&flags)));
     finding.with_culprits(ids).with_evidence(lines)

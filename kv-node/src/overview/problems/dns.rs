@@ -25,10 +25,10 @@ pub(super) fn check_address_mismatch(
         return None;
     }
     let other = healthy.iter().find(|other| {
-        let working = &other.link.addresses;
+        let working_addresses = &other.link.addresses;
         other.to == edge.to
-            && !working.is_empty()
-            && !working
+            && !working_addresses.is_empty()
+            && !working_addresses
                 .iter()
                 .any(|address| addresses_used.contains(address))
     })?;
@@ -65,9 +65,9 @@ pub(super) fn check_lookup_failures(
     edges: &[LinkEdge<'_>],
     is_target_alive: impl Fn(&LinkEdge<'_>) -> bool,
 ) -> Option<Finding> {
-    // `Foreign`: something other than the target's peer port answers. `Unsure`: there was no probe
-    // yet, or probes have only just begun to fail.
-    let has_other_cause = |edge: &LinkEdge<'_>| match edge.link.state {
+    // `Foreign` means that something other than the target's peer port answers. A link is `Unsure`
+    // if it has not been probed yet, or its probes have only just begun to fail.
+    let may_target_be_down = |edge: &LinkEdge<'_>| match edge.link.state {
         LinkState::Faulty(ProbeFault::Refused | ProbeFault::Unreachable | ProbeFault::Foreign) => {
             !is_target_alive(edge)
         }
@@ -75,7 +75,7 @@ pub(super) fn check_lookup_failures(
     };
     let failing = edges
         .iter()
-        .filter(|edge| edge.link.lookup_error.is_some() && !has_other_cause(edge));
+        .filter(|edge| edge.link.lookup_error.is_some() && !may_target_be_down(edge));
 
     let sources: BTreeSet<&str> = failing.clone().map(|edge| edge.from).collect();
     let targets: BTreeSet<&str> = failing.clone().map(|edge| edge.to).collect();
@@ -83,7 +83,7 @@ pub(super) fn check_lookup_failures(
         .clone()
         .filter_map(|edge| edge.link.lookup_error.as_ref())
         .collect();
-    let unresolved: Vec<&LinkEdge<'_>> = failing
+    let without_address: Vec<&LinkEdge<'_>> = failing
         .clone()
         .filter(|edge| edge.link.fault() == Some(ProbeFault::NoAddress))
         .collect();
@@ -92,7 +92,7 @@ pub(super) fn check_lookup_failures(
         return None;
     }
 
-    let effect = if unresolved.is_empty() {
+    let effect = if without_address.is_empty() {
         "The last addresses still work, but a member that restarts or moves will not be found"
     } else {
         "Without an earlier address, there is no connection"
@@ -107,7 +107,7 @@ pub(super) fn check_lookup_failures(
     )
     .with_suspects(&sources | &targets)
     .with_evidence([format!("{}: {}", list(&Vec::from_iter(&urls)), list(&Vec::from_iter(errors)))]);
-    finding.links = unresolved
+    finding.links = without_address
         .iter()
         .map(|edge| [edge.from, edge.to].map(str::to_owned))
         .collect();

@@ -24,9 +24,6 @@ macro_rules! codes {
     };
 }
 
-// A *thin* link has too little bandwidth. A *forked* history means that members have committed
-// different entries. Votes are *withheld* by starting members that lack another member's entries.
-// Formats are *held back* by `--compatible-with`.
 codes! {
     NoLeader "no-leader"
     NotAMember "not-a-member"
@@ -44,7 +41,7 @@ codes! {
     LinkBroken "link-broken"
     LinkDropsLargePackets "link-drops-large-packets"
     LinkSlow "link-slow"
-    LinkThin "link-thin"
+    LinkBandwidthLow "link-thin"
     LinkLosesPackets "link-loses-packets"
     TlsFails "tls-fails"
     DnsFails "dns-fails"
@@ -57,7 +54,9 @@ codes! {
     DiskError "disk-error"
     StoreDamaged "store-damaged"
     DataDiffer "data-differ"
+    // Members have committed different entries.
     HistoryForked "history-forked"
+    // Starting members refuse to elect a leader that lacks the entries of another member.
     VotesWithheld "votes-withheld"
     QuotaFull "quota-full"
     QuotaFillsUp "quota-fills-up"
@@ -76,7 +75,9 @@ codes! {
     ClientCertificateExpires "client-certificate-expires"
     SettingsDiffer "settings-differ"
     ReleasesDiffer "releases-differ"
+    // `--compatible-with` keeps newer formats and features disabled.
     FormatsHeldBack "formats-held-back"
+    // Any problem with the archive, or with standby replication, respectively.
     Archive "archive"
     Standby "standby"
 }
@@ -101,7 +102,7 @@ impl Code {
                 | WrongAddress
                 | LinkDropsLargePackets
                 | LinkSlow
-                | LinkThin
+                | LinkBandwidthLow
                 | LinkLosesPackets
                 | TlsFails
                 | DiskSlow
@@ -126,6 +127,7 @@ pub(in crate::overview) struct Finding {
     pub suspects: Vec<String>,
     /// The faulty links, each as the IDs of the connecting member and of its peer.
     pub links: Vec<[String; 2]>,
+    /// The observations that support the finding, each printed on its own line.
     pub evidence: Vec<String>,
 }
 
@@ -148,9 +150,11 @@ impl Finding {
 
     /// A finding about a fault that makes requests fail.
     pub(super) fn error(code: Code, text: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding::warning(code, text, fix).error_if(true)
+        let requests_fail = true;
+        Finding::warning(code, text, fix).error_if(requests_fail)
     }
 
+    /// Raises the severity to `error` if the fault makes requests fail.
     pub(super) fn error_if(mut self, requests_fail: bool) -> Finding {
         if requests_fail {
             "error".clone_into(&mut self.problem.severity);

@@ -65,10 +65,10 @@ impl<'a> ForkSide<'a> {
         self.members.iter().map(|reporter| reporter.id)
     }
 
-    /// Whether this side and `allies` form a quorum, both of the cluster's voters and of the voters
-    /// that its newest member knows. An older disk image may list members that were removed since.
-    /// Members that have yielded do not vote.
-    fn has_quorum(&self, input: &DiagnosisInput<'_>, allies: &[&'a str]) -> bool {
+    /// Whether this side and `additional_voters` form a quorum, both of the cluster's voters and of
+    /// the voters that its newest member knows. An older disk image may list members that were
+    /// removed since. Members that have yielded do not vote.
+    fn has_quorum(&self, input: &DiagnosisInput<'_>, additional_voters: &[&'a str]) -> bool {
         let voting = || {
             self.members
                 .iter()
@@ -77,7 +77,7 @@ impl<'a> ForkSide<'a> {
         let ids = || {
             voting()
                 .map(|reporter| reporter.id)
-                .chain(allies.iter().copied())
+                .chain(additional_voters.iter().copied())
         };
         let voters = self
             .newest
@@ -86,13 +86,13 @@ impl<'a> ForkSide<'a> {
             .iter()
             .flat_map(|report| &report.voters);
 
-        let present = voters
+        let supporting_voters = voters
             .clone()
             .filter(|voter| ids().any(|id| id == format!("{voter:x}")));
-        input.is_majority(ids()) && present.count() > voters.count() / 2
+        input.is_majority(ids()) && supporting_voters.count() > voters.count() / 2
     }
 
-    /// `n1 and n2 at revision 40: 31 keys, 28 revisions since the fork, lineage 3f…`
+    /// For example, `n1 and n2 at revision 40: 31 keys, 28 revisions since the fork, lineage 3f…`.
     fn describe(&self, input: &DiagnosisInput<'_>, common_revision: Option<i64>) -> String {
         let revision = self.newest.node.revision;
         let keys = usize::try_from(self.newest.node.keys).unwrap_or(usize::MAX);
@@ -141,8 +141,9 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Option<Finding> {
 }
 
 fn check_conflicting_logs(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    // Start with a member of the side that serves clients, or else of the largest side, which has
-    // the fewest conflicts. A member without conflicts has no rank.
+    // The sides are described relative to a reference member. It belongs to the side that serves
+    // clients, or else to the largest side, which has the fewest conflicts. The lowest rank wins,
+    // and a member without conflicts has none.
     let rank = |reporter: &ReportingMember<'_>| {
         let is_serving = reporter
             .evidence
@@ -152,16 +153,16 @@ fn check_conflicting_logs(input: &DiagnosisInput<'_>) -> Option<Finding> {
         let conflict_count = ForkSide::conflicting_with(input, *reporter)?.members.len();
         Some((!is_serving, conflict_count))
     };
-    let first = input
+    let reference_member = input
         .reporters()
         .filter(|reporter| rank(reporter).is_some())
         .min_by_key(rank)?;
 
-    let diverged = ForkSide::conflicting_with(input, first)?;
+    let diverged = ForkSide::conflicting_with(input, reference_member)?;
     let other_sides = diverged.split_by_history();
     // A member whose log ends before one of several forks agrees with both of its sides, so it
     // belongs to neither.
-    let main = ForkSide::from_members(input.reporters().filter(|reporter| {
+    let main_side = ForkSide::from_members(input.reporters().filter(|reporter| {
         other_sides
             .iter()
             .all(|side| logs_conflict(*reporter, side.newest))
@@ -169,7 +170,7 @@ fn check_conflicting_logs(input: &DiagnosisInput<'_>) -> Option<Finding> {
 
     let common_revision = other_sides
         .iter()
-        .map(|side| log_summary(main.newest)?.last_common_revision(log_summary(side.newest)?))
+        .map(|side| log_summary(main_side.newest)?.last_common_revision(log_summary(side.newest)?))
         .min()?;
     let fork_point = common_revision.map_or("at an unknown revision".to_owned(), |revision| {
         format!("after revision {revision}")
@@ -179,16 +180,18 @@ fn check_conflicting_logs(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let text = format!(
         "The history of {} has forked from the history of {} {fork_point}.{} Each side may have the only copy of some writes.",
         input.format_names(diverged.ids()),
-        input.format_names(main.ids()),
+        input.format_names(main_side.ids()),
         history_count_note.unwrap_or_default(),
     );
 
-    let has_majority = main.has_quorum(input, &[]);
-    let sides = || std::iter::once(&main).chain(&other_sides);
+    let no_additional_voters: [&str; 0] = [];
+    let has_majority = main_side.has_quorum(input, &no_additional_voters);
+    let sides = || std::iter::once(&main_side).chain(&other_sides);
+    // For each side, the steps that keep its data and abandon that of the others.
     let choices = sides().map(|side| {
         let steps = if !has_majority {
             election_steps(input, side)
-        } else if side.newest.id == main.newest.id {
+        } else if side.newest.id == main_side.newest.id {
             replacement_steps(input, &diverged)
         } else {
             recovery_steps(input, side)
@@ -211,12 +214,12 @@ fn check_conflicting_logs(input: &DiagnosisInput<'_>) -> Option<Finding> {
     Some(if has_majority {
         finding.with_culprits(diverged.ids())
     } else {
-        finding.with_suspects(main.ids().chain(diverged.ids()))
+        finding.with_suspects(main_side.ids().chain(diverged.ids()))
     })
 }
 
-/// Reports that this member was outvoted by nodes outside its membership, such as those that joined
-/// a founder before the founder lost its disk.
+/// Reports that this member was outvoted by nodes that are not in its membership. For example, they
+/// joined the cluster that this member created, and this member then lost its disk.
 fn check_outvoted(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let local = input
         .reporters()
@@ -288,22 +291,27 @@ fn replacement_steps(input: &DiagnosisInput<'_>, side: &ForkSide<'_>) -> String 
     format!("{} (with --join, skip the commands)", steps.join("; then "))
 }
 
-/// How to keep a side that has no quorum. Members whose logs end before the fork vote for neither
-/// side while both are running.
-fn election_steps(input: &DiagnosisInput<'_>, kept: &ForkSide<'_>) -> String {
-    let Some(other) = ForkSide::conflicting_with(input, kept.newest) else {
-        return recovery_steps(input, kept);
+/// How to keep the data of a side when no side has a quorum. Members whose logs end before the fork
+/// vote for neither side while both are running, so stopping one side may let the other win.
+fn election_steps(input: &DiagnosisInput<'_>, side_to_keep: &ForkSide<'_>) -> String {
+    let Some(other) = ForkSide::conflicting_with(input, side_to_keep.newest) else {
+        return recovery_steps(input, side_to_keep);
     };
 
     let with_log = input
         .reporters()
         .filter(|reporter| log_summary(*reporter).is_some());
     let undecided: Vec<&str> = with_log
-        .filter(|reporter| !kept.ids().chain(other.ids()).any(|id| id == reporter.id))
+        .filter(|reporter| {
+            !side_to_keep
+                .ids()
+                .chain(other.ids())
+                .any(|id| id == reporter.id)
+        })
         .map(|reporter| reporter.id)
         .collect();
-    if !kept.has_quorum(input, &undecided) {
-        return recovery_steps(input, kept);
+    if !side_to_keep.has_quorum(input, &undecided) {
+        return recovery_steps(input, side_to_keep);
     }
 
     format!(
@@ -322,20 +330,20 @@ fn recovery_steps(input: &DiagnosisInput<'_>, side: &ForkSide<'_>) -> String {
         .iter()
         .flat_map(|report| &report.voters);
     let ids = voters.map(|id| format!("{id:x}"));
-    let lost: Vec<String> = ids.filter(|id| id != side.newest.id).collect();
+    let lost_voter_ids: Vec<String> = ids.filter(|id| id != side.newest.id).collect();
 
     let name = input.member_name(side.newest.id);
-    if lost.is_empty() && !has_yielded(side.newest) {
+    if lost_voter_ids.is_empty() && !has_yielded(side.newest) {
         // This voter can serve alone, so `recover` would refuse it.
         return format!(
             "stop all other members, move their data directories aside, wait until {name} serves again, and add them to it as new members"
         );
     }
 
-    let flag = if lost.is_empty() {
+    let flag = if lost_voter_ids.is_empty() {
         String::new()
     } else {
-        format!(" --lost {}", lost.join(","))
+        format!(" --lost {}", lost_voter_ids.join(","))
     };
     format!(
         "stop all members, run `quorate recover DATA_DIR{flag} --into NEW_DIR` on {name}, and follow its output"
@@ -343,7 +351,7 @@ fn recovery_steps(input: &DiagnosisInput<'_>, side: &ForkSide<'_>) -> String {
 }
 
 /// How to copy the keys that the abandoned side has written since the fork. The backup is made from
-/// the files, because nobody can log in to a member without a leader. It has no authentication,
+/// the files, because logins fail on a member without a leader. It has no authentication,
 /// because the spare node cannot verify client certificates.
 fn key_copy_steps(common_revision: Option<i64>) -> String {
     let revision_flag = common_revision.map(|revision| format!(" --min-mod-rev {}", revision + 1));

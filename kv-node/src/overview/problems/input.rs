@@ -32,7 +32,7 @@ pub(super) struct ReportingMember<'a> {
     pub evidence: &'a Evidence,
 }
 
-/// A link, and the member that has probed it.
+/// A directed link: the member `from` has probed the member `to`. Both are member IDs.
 #[derive(Clone, Copy)]
 pub(super) struct LinkEdge<'a> {
     pub from: &'a str,
@@ -86,7 +86,7 @@ impl<'a> DiagnosisInput<'a> {
             .is_some_and(|member| member.role != "learner")
     }
 
-    /// Whether these different members include a majority of the voters.
+    /// Whether `ids`, which must be distinct, include a majority of the voters.
     pub(super) fn is_majority<'b>(&self, ids: impl IntoIterator<Item = &'b str>) -> bool {
         ids.into_iter().filter(|id| self.is_voter(id)).count() > self.cluster.voters / 2
     }

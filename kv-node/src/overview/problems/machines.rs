@@ -109,7 +109,8 @@ fn check_memory(
     }: ReportingMember<'_>,
 ) -> Option<Finding> {
     let (used, limit) = node.memory_bytes.zip(evidence.memory_limit_bytes)?;
-    (used >= limit / 100 * limits::MEMORY_PERCENT_MAX).then(|| {
+    let warning_threshold = limit / 100 * limits::MEMORY_PERCENT_MAX;
+    (used >= warning_threshold).then(|| {
         Finding::warning(
             Code::MemoryLow,
             format!("{name} uses {} of its {} memory limit, and will be killed if it exceeds the limit", format_size(used), format_size(limit)),
@@ -140,16 +141,21 @@ fn check_clocks(input: &DiagnosisInput<'_>) -> Vec<Finding> {
 
     // Finds out which member of a skewed pair has the wrong clock, if the other pairs show that.
     let blame = LinkBlame::new(input, &in_sync, &skewed);
-    let mut groups: BTreeMap<_, Vec<LinkEdge<'_>>> = BTreeMap::new();
+    let mut skewed_by_culprit: BTreeMap<_, Vec<LinkEdge<'_>>> = BTreeMap::new();
     for edge in skewed {
-        groups.entry(blame.culprit(&edge)).or_default().push(edge);
+        skewed_by_culprit
+            .entry(blame.culprit(&edge))
+            .or_default()
+            .push(edge);
     }
 
     let mut findings = Vec::new();
-    for (culprit, edges) in groups {
-        let ends: BTreeSet<&str> = edges.iter().flat_map(|edge| [edge.from, edge.to]).collect();
-        // Add half a second to round to the nearest one.
-        let offset = duration(edges.iter().filter_map(offset_ms).max().unwrap_or(0) + 500);
+    for (culprit, edges) in skewed_by_culprit {
+        let involved_ids: BTreeSet<&str> =
+            edges.iter().flat_map(|edge| [edge.from, edge.to]).collect();
+        let largest_offset_ms = edges.iter().filter_map(offset_ms).max().unwrap_or(0);
+        // `duration` rounds down, so adding half a second rounds to the nearest second.
+        let offset = duration(largest_offset_ms + 500);
         let text = match culprit {
             Some(id) => format!(
                 "The clock of {} differs from the majority's by {offset}",
@@ -157,7 +163,7 @@ fn check_clocks(input: &DiagnosisInput<'_>) -> Vec<Finding> {
             ),
             None => format!(
                 "The clocks of {} differ by {offset}",
-                input.format_names(ends.clone())
+                input.format_names(involved_ids.clone())
             ),
         };
 
@@ -165,7 +171,7 @@ fn check_clocks(input: &DiagnosisInput<'_>) -> Vec<Finding> {
         let finding = Finding::warning(Code::ClockSkew, text, fix);
         findings.push(match culprit {
             Some(id) => finding.with_culprits([id]),
-            None => finding.with_suspects(ends),
+            None => finding.with_suspects(involved_ids),
         });
     }
     findings

@@ -62,7 +62,7 @@ pub(super) fn check_leader(input: &DiagnosisInput<'_>, existing: &[Finding]) -> 
     Some(finding)
 }
 
-/// `n3 has not responded for 34 s`, the cause, and what autopilot will do.
+/// A text such as `n3 has not responded for 34 s`, followed by `cause` and autopilot's plan.
 pub(super) fn describe_silence(input: &DiagnosisInput<'_>, id: &str, cause: &str) -> String {
     let name = input.member_name(id);
     let member = input.member(id);
@@ -82,7 +82,7 @@ pub(super) fn describe_silence(input: &DiagnosisInput<'_>, id: &str, cause: &str
     )
 }
 
-/// `; it will be replaced by n4 in 9 min`, or nothing.
+/// A suffix such as `; it will be replaced by n4 in 9 min`. Empty if no removal is planned.
 fn describe_autopilot_plan(input: &DiagnosisInput<'_>, member: &Member) -> String {
     let report = input
         .leader_view
@@ -95,8 +95,8 @@ fn describe_autopilot_plan(input: &DiagnosisInput<'_>, member: &Member) -> Strin
     }
 }
 
-/// Adds the command that removes a member, if a majority works without it, and nobody has a sign of
-/// life from it.
+/// Adds the command that removes a member, if the cluster has a quorum without it and no other
+/// member can reach it.
 pub(super) fn offer_removal(input: &DiagnosisInput<'_>, id: &str, mut finding: Finding) -> Finding {
     let has_quorum = input
         .cluster
@@ -148,7 +148,8 @@ fn check_silent(input: &DiagnosisInput<'_>, member: &Member) -> Option<Finding> 
         return None;
     }
 
-    let text = describe_silence(input, &member.id, "");
+    let no_known_cause = "";
+    let text = describe_silence(input, &member.id, no_known_cause);
     let mut finding = Finding::warning(
         Code::MemberUnreachable,
         text,
@@ -172,20 +173,18 @@ fn check_stalled(
         return None;
     }
 
+    let stalled_for_ms = report.for_ms;
     let text = format!(
         "{} responds, but has not stored new entries for {}{}",
         member.name,
-        format_duration(report.for_ms),
+        format_duration(stalled_for_ms),
         describe_autopilot_plan(input, member)
     );
     let fix = "The cause may be its disk, an older copy of its data, or the leader's link to it: see its log and the leader's.";
+    let failure_tolerance = input.cluster.failure_tolerance;
+    let writes_fail = failure_tolerance.is_some_and(|tolerance| tolerance < 0);
     let finding = Finding::warning(Code::MemberStalled, text, fix)
-        .error_if(
-            input
-                .cluster
-                .failure_tolerance
-                .is_some_and(|tolerance| tolerance < 0),
-        )
+        .error_if(writes_fail)
         .with_suspects(
             [&*member.id]
                 .into_iter()
@@ -207,12 +206,15 @@ pub(super) fn check_readiness(input: &DiagnosisInput<'_>, existing: &[Finding]) 
         let Some(node) = &member.node else { continue };
         let name = input.member_name(&member.id);
 
+        // Each failing check is reported as `NAME: REASON`.
         let checks = node
             .failing
             .iter()
             .map(|failing| failing.split_once(": ").unwrap_or(("", failing)));
         let checks = checks.filter(|(check, _)| match *check {
+            // These concern the whole cluster, and have their own findings.
             "leader" | "standby" | "archive" | "archive_access" => false,
+            // Lag is only reported if no disk fault or fork explains it.
             "caught_up" => !existing.iter().any(|finding| {
                 matches!(
                     finding.code,

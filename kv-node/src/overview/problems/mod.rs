@@ -13,7 +13,7 @@
 //! | `network`, `dns`, `machines`, `space`, `certificates`, `settings`, `archive_status` | findings from the evidence |
 //! | `forks` | findings from the summaries of the logs |
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |
-//! | `sharing` | findings about applications, and the cause of a full store |
+//! | `sharing` | findings about resources that applications share, and the cause of a full store |
 //! | `replicas` | the advice to scale a service back up |
 //! | `tolerance`, `summary` | what the cluster can lose |
 //!
@@ -47,7 +47,7 @@ pub(super) use finding::{Code, Finding};
 pub(super) use input::DiagnosisInput;
 pub(super) use members::{DAMAGE_CHECK, DISK_CHECK};
 // `Audience` says who reads a finding: anybody, or an administrator, who may see names.
-pub(super) use sharing::{Audience, SharingInput, needs_key_sizes};
+pub(super) use sharing::{Audience, SharedResourceInput, needs_key_sizes};
 pub(super) use summary::{
     describe_availability, describe_tolerance, is_standby, responding_voters,
 };

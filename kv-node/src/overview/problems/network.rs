@@ -21,7 +21,7 @@ use crate::{
     overview::evidence::{LinkState, ProbeFault},
 };
 
-/// The links that have one cause.
+/// The faulty links that have the same cause, and that become one finding.
 struct FaultGroup<'a, 'c> {
     input: &'c DiagnosisInput<'a>,
     culprit: Option<&'a str>,
@@ -43,6 +43,8 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
         .collect();
     let blame = LinkBlame::new(input, &healthy, &faulty);
 
+    // Group the faulty links by code and culprit. Without a culprit, a link is left out for as long
+    // as its fault is inconclusive.
     let mut groups: BTreeMap<_, Vec<LinkEdge<'_>>> = BTreeMap::new();
     let mut dns_mismatches = Vec::new();
     for edge in faulty {
@@ -93,8 +95,10 @@ pub(super) fn diagnose(input: &DiagnosisInput<'_>) -> Vec<Finding> {
 fn has_host_responded(edge: &LinkEdge<'_>) -> bool {
     let host_responses = [
         ProbeFault::Refused,
+        // Something other than the member's peer port answers.
         ProbeFault::Foreign,
         ProbeFault::OtherCluster,
+        // A node with the member's name, but another ID, answers.
         ProbeFault::Replaced,
         ProbeFault::Starting,
     ];
@@ -103,7 +107,8 @@ fn has_host_responded(edge: &LinkEdge<'_>) -> bool {
         .is_some_and(|fault| host_responses.contains(&fault))
 }
 
-/// Whether another link of the same members may be about to fail as well, or has just recovered.
+/// Whether it is too early to report this faulty link: another link with the same source or target
+/// may be about to fail as well, or has just recovered.
 fn is_inconclusive(edge: &LinkEdge<'_>, edges: &[LinkEdge<'_>]) -> bool {
     let failing_ms = edge.link.changed_ms_ago.unwrap_or(0);
     let mut related = edges
@@ -120,17 +125,15 @@ fn is_inconclusive(edge: &LinkEdge<'_>, edges: &[LinkEdge<'_>]) -> bool {
 
 /// Whether there is a sign of life from a member since this link to it began to fail.
 fn is_target_alive(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>) -> bool {
-    // Only a probe that is recent, and that certainly arrived after the fault began, counts.
-    let ping_age_max_ms = limits::PROBE_RECEIVED_MS.min(
-        edge.link
-            .changed_ms_ago
-            .unwrap_or(0)
-            .saturating_sub(limits::REPORT_SKEW_MS),
-    );
+    // A ping from the target counts only if it is recent, and certainly arrived after the fault
+    // began. The margin allows for members having reported at slightly different times.
+    let failing_ms = edge.link.changed_ms_ago.unwrap_or(0);
+    let certainly_failing_ms = failing_ms.saturating_sub(limits::REPORT_SKEW_MS);
+    let ping_age_max_ms = limits::PROBE_RECEIVED_MS.min(certainly_failing_ms);
     let links = input
         .reporters()
         .flat_map(|reporter| &reporter.evidence.links);
-    // `called_ms_ago` is the time since a probe from the target last arrived.
+    // `called_ms_ago` is the time since a ping from the target last arrived.
     let mut ping_ages_ms = links
         .filter(|link| link.to == edge.to)
         .filter_map(|link| link.called_ms_ago);
@@ -153,10 +156,12 @@ fn classify_fault(input: &DiagnosisInput<'_>, edge: &LinkEdge<'_>, culprit: Opti
         ProbeFault::Starting => Code::MemberStarting,
         ProbeFault::Slow => Code::LinkSlow,
         ProbeFault::DropsLarge => Code::LinkDropsLargePackets,
-        ProbeFault::LowBandwidth => Code::LinkThin,
+        ProbeFault::LowBandwidth => Code::LinkBandwidthLow,
         ProbeFault::Lossy => Code::LinkLosesPackets,
+        // The remaining faults mean that there is no connection, or no answer.
         _ if culprit.is_none() => Code::LinkBroken,
         _ if culprit == Some(edge.from) => Code::CannotConnect,
+        // From here on, the culprit is the target.
         ProbeFault::Unanswered if !is_target_alive(input, edge) => Code::MemberHangs,
         // The target is alive, so the link is at fault. A ping fits into one packet, so with TLS
         // the only large packet before its response is the one with a certificate.
@@ -215,7 +220,7 @@ impl FaultGroup<'_, '_> {
         &self.sources() | &self.targets()
     }
 
-    /// `n1 and n2 to n3 at URL: why, for 12 s`
+    /// Lines such as `n1 and n2 to n3 at URL, for 12 s: REASON`.
     fn evidence_lines(&self) -> Vec<String> {
         let mut groups: BTreeMap<_, Vec<&LinkEdge<'_>>> = BTreeMap::new();
         for edge in &self.edges {
@@ -324,7 +329,7 @@ impl FaultGroup<'_, '_> {
                 format!("Round trips are too long for the election timeout on {links}"),
                 "Look for congestion, lost packets, or a machine without free CPU time. If distance is the cause, raise --election-timeout and --heartbeat-interval on all members.",
             ),
-            Code::LinkThin => (
+            Code::LinkBandwidthLow => (
                 format!("Throughput is too low on {links}"),
                 "Look for a rate limit, other traffic that fills the link, or lost packets.",
             ),
@@ -366,7 +371,7 @@ impl FaultGroup<'_, '_> {
         )
     }
 
-    /// `the links of n1`, or `the link between n1 and n2`
+    /// A phrase such as `the links of n1` or `the link between n1 and n2`.
     fn format_links(&self) -> String {
         if let Some(culprit) = self.culprit {
             return format!("the links of {}", self.input.member_name(culprit));
@@ -377,12 +382,12 @@ impl FaultGroup<'_, '_> {
             .iter()
             .map(|edge| self.input.format_names([edge.from, edge.to]));
         let pairs: Vec<String> = BTreeSet::from_iter(pairs).into_iter().collect();
+        // n members have n * (n - 1) / 2 links between them.
+        let member_count = self.involved_members().len();
+        let is_every_pair_affected = || pairs.len() * 2 == member_count * (member_count - 1);
         match &pairs[..] {
             [pair] => format!("the link between {pair}"),
-            // n members have n * (n - 1) / 2 links between them.
-            _ if pairs.len() * 2
-                == self.involved_members().len() * (self.involved_members().len() - 1) =>
-            {
+            _ if is_every_pair_affected() => {
                 format!(
                     "all links between {}",
                     self.input.format_names(self.involved_members())

@@ -41,17 +41,17 @@ pub(super) fn diagnose(
 }
 
 fn check_flag(input: &DiagnosisInput<'_>, flag: &str) -> Option<Finding> {
-    let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut ids_by_value: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for reporter in input.reporters() {
         if let Some(value) = reporter.evidence.settings.get(flag) {
-            values.entry(value).or_default().push(reporter.id);
+            ids_by_value.entry(value).or_default().push(reporter.id);
         }
     }
-    if values.len() < 2 {
+    if ids_by_value.len() < 2 {
         return None;
     }
 
-    let descriptions = values
+    let descriptions = ids_by_value
         .iter()
         .map(|(value, ids)| format!("{value} on {}", input.format_names(ids.iter().copied())));
     let finding = Finding::warning(
@@ -63,11 +63,12 @@ fn check_flag(input: &DiagnosisInput<'_>, flag: &str) -> Option<Finding> {
         "The cluster's behaviour depends on which member leads or is asked. Give all members the same value, and restart them one at a time.",
     );
 
-    let (majority, minority): (Vec<_>, Vec<_>) = values
+    // If a majority agrees on one value, the other members are at fault. Otherwise any may be.
+    let (majority_groups, minority): (Vec<_>, Vec<_>) = ids_by_value
         .values()
         .partition(|ids| input.is_majority(ids.iter().copied()));
     let minority = minority.into_iter().flatten().copied();
-    Some(if majority.is_empty() {
+    Some(if majority_groups.is_empty() {
         finding.with_suspects(minority)
     } else {
         finding.with_culprits(minority)

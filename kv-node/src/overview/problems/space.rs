@@ -16,8 +16,8 @@ use crate::{
 
 /// Below this much free space, a disk is reported regardless of the forecast.
 const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
-/// A forecast reaches this many times as far as the growth was observed.
-const FORECAST_FACTOR: u64 = 12;
+/// A forecast looks ahead at most this many times the period over which growth was observed.
+const FORECAST_HORIZON_FACTOR: u64 = 12;
 
 const FREE_DISK_ADVICE: &str =
     "Free space on that disk, or use a larger one; it then continues automatically.";
@@ -91,6 +91,7 @@ fn space_alarm_finding(input: &DiagnosisInput<'_>, id: &str) -> Finding {
         "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions:",
     );
 
+    // Another member's quota only helps if this member's data would fit into it.
     let is_quota_larger_elsewhere = input.reporters().any(|other| {
         node.is_some_and(|node| other.node.quota_bytes > node.quota_bytes.max(node.db_used_bytes))
     });
@@ -111,8 +112,8 @@ fn compact_command(node: &Node) -> String {
 }
 
 fn full_disk_finding(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
-    let left = format_size(node.free_bytes.unwrap_or(0));
-    let text = format!("The disk of {name} is nearly full: {left} left. {effect}.");
+    let free_space = format_size(node.free_bytes.unwrap_or(0));
+    let text = format!("The disk of {name} is nearly full: {free_space} left. {effect}.");
     let mut finding = Finding::warning(Code::DiskFull, text, FREE_DISK_ADVICE)
         .with_culprits([id])
         .with_evidence([describe_disk_usage(node)]);
@@ -138,7 +139,7 @@ fn describe_disk_usage(node: &Node) -> String {
 }
 
 /// A sentence that says when the space runs out; `None` if that is further away than
-/// `FORECAST_FACTOR` allows.
+/// `FORECAST_HORIZON_FACTOR` allows.
 fn describe_forecast(
     reporter: ReportingMember<'_>,
     remaining_bytes: u64,
@@ -148,7 +149,7 @@ fn describe_forecast(
         .evidence
         .growth
         .observed_ms
-        .saturating_mul(FORECAST_FACTOR);
+        .saturating_mul(FORECAST_HORIZON_FACTOR);
     let full_in_ms = 1000.0 * remaining_bytes as f64 / bytes_per_s;
     (full_in_ms < horizon_ms as f64).then(|| {
         format!(
@@ -160,16 +161,16 @@ fn describe_forecast(
 
 /// The quota yields at most one finding, because all members have the same data.
 fn check_quota(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    let percent = |reporter: &ReportingMember<'_>| {
+    let quota_percent = |reporter: &ReportingMember<'_>| {
         reporter
             .node
             .db_used_bytes
             .saturating_mul(100)
             .checked_div(reporter.node.quota_bytes)
     };
-    let fullest = input.reporters().max_by_key(percent)?;
+    let fullest = input.reporters().max_by_key(quota_percent)?;
     let node = fullest.node;
-    let percent = percent(&fullest)?;
+    let percent = quota_percent(&fullest)?;
 
     let remaining_bytes = node.quota_bytes.saturating_sub(node.db_used_bytes);
     let forecast = describe_forecast(

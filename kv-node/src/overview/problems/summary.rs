@@ -58,7 +58,7 @@ pub(in crate::overview) fn is_standby(cluster: &Cluster, copies: &Copies) -> boo
         .members
         .iter()
         .filter(|member| is_responding(member));
-    state.is_some_and(|state| state != StandbyState::Primary) || responding.any(is_in_standby)
+    state.is_some_and(|state| state != StandbyState::Primary) || responding.any(fails_standby_check)
 }
 
 /// Whether members refuse clients because the cluster is empty, and its archive has data.
@@ -79,8 +79,8 @@ fn any_member_fails_check(cluster: &Cluster, check_name: &str) -> bool {
         .any(|check| check.split(": ").next() == Some(check_name))
 }
 
-/// Whether the member's readiness check `standby` fails.
-pub(super) fn is_in_standby(member: &Member) -> bool {
+/// Whether the member reports that it is not ready because its cluster is a standby.
+pub(super) fn fails_standby_check(member: &Member) -> bool {
     let mut checks = member.node.iter().flat_map(|node| &node.failing);
     checks.any(|check| check.starts_with("standby: "))
 }
@@ -164,7 +164,7 @@ pub(in crate::overview) fn responding_voters(cluster: &Cluster) -> usize {
     voters.filter(|member| is_responding(member)).count()
 }
 
-/// `1 of 3 voters responds, but 2 are needed`.
+/// Explains why there is no leader, as in `1 of 3 voters responds, but 2 are needed`.
 pub(super) fn describe_quorum(cluster: &Cluster) -> String {
     let responding = responding_voters(cluster);
     let needed = cluster.voters / 2 + 1;

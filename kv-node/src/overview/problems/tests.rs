@@ -88,6 +88,7 @@ impl TestCluster {
             .unwrap()
     }
 
+    /// Makes links fail as of 6 s ago. Each link is a pair of member IDs, `(from, to)`.
     fn with_faulty_links(mut self, links: &[(usize, usize)], fault: ProbeFault) -> TestCluster {
         for (from, to) in links {
             let link = self.link_mut(*from, *to);
@@ -130,27 +131,28 @@ impl TestCluster {
 
     fn findings(&self) -> Vec<Finding> {
         let no_archive_or_standby = Copies::default();
+        let no_compatible_with_flags = BTreeMap::new();
         diagnose(
             &self.diagnosis_input(),
             &no_archive_or_standby,
-            &BTreeMap::new(),
+            &no_compatible_with_flags,
         )
     }
 
-    /// Each finding as its code, its culprits, its suspects after a question mark, and `remove` if
-    /// it advises that.
+    /// Summarizes each finding as its code and one digit for each member involved: `2` blames n2,
+    /// and `?02` suspects n0 and n2. `remove` follows if the finding advises removing the member.
     fn diagnosis(&self) -> String {
         let mut summaries = Vec::new();
         for finding in self.findings() {
-            let suspects = if finding.suspects.is_empty() { "" } else { "?" };
-            let removes = finding
+            let suspect_marker = if finding.suspects.is_empty() { "" } else { "?" };
+            let advises_removal = finding
                 .problem
                 .command
                 .iter()
                 .any(|command| command.contains("member remove"));
-            let removes = if removes { " remove" } else { "" };
+            let removal_marker = if advises_removal { " remove" } else { "" };
             let line = format!(
-                "{} {}{suspects}{}{removes}",
+                "{} {}{suspect_marker}{}{removal_marker}",
                 finding.code.name(),
                 finding.culprits.concat(),
                 finding.suspects.concat()
@@ -174,9 +176,7 @@ fn network_faults_are_attributed_to_their_culprits() {
     let three_voters = || TestCluster::new(3);
     let all_links = [LINKS_TO_N2, LINKS_FROM_N2, &[(0, 1), (1, 0)]].concat();
 
-    // A link is a pair of member IDs, `(from, to)`. In a diagnosis, each digit is a member: "2"
-    // blames n2, and "?02" suspects n0 and n2. "remove" means that the advice is to remove the
-    // member.
+    // See `TestCluster::diagnosis` for the notation of the expected findings.
     for (fixture, expected) in [
         (three_voters(), ""),
         (
@@ -215,12 +215,14 @@ fn network_faults_are_attributed_to_their_culprits() {
                 .with_silent_member(2),
             "link-drops-large-packets 2",
         ),
+        // A node with the name of n2, but another ID, answers.
         (
             three_voters()
                 .with_faulty_links(LINKS_TO_N2, Replaced)
                 .with_silent_member(2),
             "member-lost-data 2",
         ),
+        // Something other than the peer port of n2 answers.
         (
             three_voters()
                 .with_faulty_links(LINKS_TO_N2, Foreign)
@@ -482,6 +484,8 @@ fn clock_or_setting_that_differs_from_the_majority_is_blamed() {
 
 #[test]
 fn certificate_is_reported_once_its_renewal_is_overdue() {
+    // Each case has the certificate's lifetime and the time until it expires. The last two have
+    // expired and are not valid yet, respectively.
     for (days, left_days, expected) in [
         (365, 31, ""),
         (365, 30, "certificate-expires 0"),
@@ -554,7 +558,8 @@ fn full_quota_shows_rejected_writes_before_the_alarm() {
     let headline = |used_bytes| {
         let mut fixture = TestCluster::new(3);
         fixture.node_mut(0).db_used_bytes = used_bytes;
-        super::describe_availability(&fixture.cluster, &Default::default(), &[])
+        let no_archive_or_standby = Copies::default();
+        super::describe_availability(&fixture.cluster, &no_archive_or_standby, &[])
     };
 
     assert_eq!(headline(999 << 20), "Reads and writes work");
@@ -595,8 +600,8 @@ fn broken_follower_links_and_stalled_disks_reduce_tolerance() {
     assert_eq!(tolerated_failures(stalled), 0);
 }
 
-/// Voters whose logs agree up to revision 102, and continue in a term with the given ID. The first
-/// one leads.
+/// One voter for each item of `term_ids`. Their logs agree up to revision 102, and then continue in
+/// a term with that random ID, so voters with different IDs have forked. The first voter leads.
 fn forked_cluster(term_ids: &[u64]) -> TestCluster {
     let mut fixture = TestCluster::new(term_ids.len());
     for (id, term_id) in term_ids.iter().enumerate() {
@@ -682,8 +687,8 @@ fn three_way_fork_is_reported_with_three_sides() {
 
     let lines = fixture.findings().remove(0).evidence;
     // The first three lines describe the sides, and the next three say how to keep each.
-    for (line, kept) in lines[3..6].iter().zip(["n0", "n2", "n1"]) {
-        let advice = format!("To keep the data of {kept}: stop all members");
+    for (line, kept_member) in lines[3..6].iter().zip(["n0", "n2", "n1"]) {
+        let advice = format!("To keep the data of {kept_member}: stop all members");
         assert!(line.starts_with(&advice), "{line}");
     }
 
@@ -717,6 +722,7 @@ fn a_forked_member_is_neither_healthy_nor_silent() {
 #[test]
 fn replaced_member_does_not_count_towards_majority_of_its_fork_side() {
     let mut fixture = forked_cluster(&[8, 8, 9]);
+    // The log of n1 lists voters that do not include n0, the other member of its side.
     fixture.evidence_mut(1).log.as_mut().unwrap().voters = [1, 2, 3].into();
     assert_eq!(fixture.diagnosis(), "history-forked ?012");
 }
@@ -744,13 +750,15 @@ fn without_a_majority_no_side_of_a_fork_is_blamed_or_removed() {
 #[test]
 fn a_member_from_before_the_fork_can_give_either_side_its_majority() {
     let mut fixture = forked_cluster(&[8, 8, 9]);
+    // The log of n1 ends before the entry at which n0 and n2 disagree.
     fixture.evidence_mut(1).log.as_mut().unwrap().log = Some(log_summary(&[(0, 0), (1, 7)], 1));
     assert_eq!(fixture.diagnosis(), "history-forked ?02");
 
     let lines = fixture.findings().remove(0).evidence;
-    for (line, kept, other) in [(&lines[2], 0, 2), (&lines[3], 2, 0)] {
+    // The first two lines describe the sides, and the next two say how to keep each.
+    for (line, kept_member, other) in [(&lines[2], 0, 2), (&lines[3], 2, 0)] {
         let advice = format!(
-            "To keep the data of n{kept}: stop n{other}, and wait until the others have a leader."
+            "To keep the data of n{kept_member}: stop n{other}, and wait until the others have a leader."
         );
         assert!(line.starts_with(&advice), "{line}");
         assert!(
@@ -766,6 +774,7 @@ proptest! {
     #[test]
     fn no_member_of_a_connected_majority_is_blamed(
         voters in prop::sample::select(vec![3_usize, 5, 7]),
+        // Each is a minority member, its peer, the direction of the link, and the kind of fault.
         faults in prop::collection::vec((0..3_usize, 0..7_usize, any::<bool>(), 0..6_usize), 0..40),
         silent in prop::collection::btree_set(0..7_usize, 0..5),
     ) {

@@ -7,9 +7,9 @@
 use super::{input::DiagnosisInput, summary::is_responding};
 use crate::{data_dir::quota::FREE_BYTES_MIN, overview::evidence::ProbeFault};
 
-/// With more voters, trying all choices takes too long, and any broken link counts as the worst
-/// case.
-const VOTERS_MAX: usize = 12;
+/// With more voters, trying every subset of them takes too long, so any broken link makes the
+/// tolerance 0.
+const EXHAUSTIVE_SEARCH_VOTERS_MAX: usize = 12;
 
 /// The failure tolerance, which never exceeds the leader's own figure `leader_tolerance`.
 pub(in crate::overview) fn failure_tolerance(
@@ -20,13 +20,13 @@ pub(in crate::overview) fn failure_tolerance(
     let working = members.filter(|member| {
         input.is_voter(&member.id) && is_responding(member) && member.health != "stalled"
     });
-    let usable: Vec<&str> = working
+    let usable_voters: Vec<&str> = working
         .map(|member| &*member.id)
         .filter(|id| !has_unusable_disk(input, id))
         .collect();
 
     let mut broken = input.edges();
-    // Ignore addresses at which no member is called, and faults that only slow a link down.
+    // Ignore peer URLs that Raft does not use, and faults that only slow a link down.
     broken.retain(|edge| !edge.link.is_unused);
     broken.retain(|edge| {
         edge.link
@@ -34,17 +34,17 @@ pub(in crate::overview) fn failure_tolerance(
             .is_some_and(|fault| edge.link.is_blocked || !causes_only_delay(fault))
     });
     let is_broken = |voter: usize, peer: usize| {
-        let voter = usable[voter];
-        let peer = usable[peer];
+        let voter = usable_voters[voter];
+        let peer = usable_voters[peer];
         broken
             .iter()
             .any(|edge| [(voter, peer), (peer, voter)].contains(&(edge.from, edge.to)))
     };
 
     let quorum = input.cluster.voters / 2 + 1;
-    let link_tolerance = match usable.len() {
-        _ if broken.is_empty() => usable.len().saturating_sub(quorum),
-        count @ ..=VOTERS_MAX => worst_case_tolerance(count, quorum, is_broken),
+    let link_tolerance = match usable_voters.len() {
+        _ if broken.is_empty() => usable_voters.len().saturating_sub(quorum),
+        count @ ..=EXHAUSTIVE_SEARCH_VOTERS_MAX => worst_case_tolerance(count, quorum, is_broken),
         _ => 0,
     };
 
@@ -74,7 +74,8 @@ fn causes_only_delay(fault: ProbeFault) -> bool {
     )
 }
 
-/// The largest number of these voters after whose loss one of the rest always reaches a quorum.
+/// The largest n such that, whichever n voters are lost, one of the rest still reaches a quorum.
+/// `is_broken` takes the indexes of two voters.
 fn worst_case_tolerance(
     voters: usize,
     quorum: usize,
@@ -90,7 +91,9 @@ fn worst_case_tolerance(
         })
         .collect();
     let can_lead = |voter: usize, lost: u32| {
-        lost & (1 << voter) == 0 && (reachable[voter] & !lost).count_ones() as usize >= quorum
+        let has_survived = lost & (1 << voter) == 0;
+        let reachable_survivors = (reachable[voter] & !lost).count_ones() as usize;
+        has_survived && reachable_survivors >= quorum
     };
 
     // Try every set of lost voters, and find the smallest that leaves no possible leader.

@@ -15,10 +15,9 @@ use crate::runtime::wall_clock::{UnixClock, now_ms};
 
 /// Maximum number of extended tokens. All of them fit into one call between members.
 const EXTENDED_TOKENS_MAX: usize = 65_536;
-/// A token is extended at most this often per TTL. A *step* is the shortest time between two
-/// extensions. To make up for the requests within a step, a token is accepted for one step after
-/// its expiry.
-const STEPS_PER_TTL: u64 = 16;
+/// A token is extended at most this often per TTL. Requests between two extensions do not extend
+/// it, so to make up for them, it is accepted for one extension interval after its expiry.
+const EXTENSIONS_PER_TTL_MAX: u64 = 16;
 const ENTRY_BYTES: usize = size_of::<TokenId>() + size_of::<u64>();
 /// The size of a full table in its encoded form.
 pub(crate) const EXTENSIONS_BYTES_MAX: usize = EXTENDED_TOKENS_MAX * ENTRY_BYTES;
@@ -77,7 +76,7 @@ impl TokenExtensions {
         let expiry_ms = milliseconds(token.expiry).max(extended_ms.unwrap_or(0));
         match self.remaining_ms(expiry_ms, now_ms) {
             0 => return None,
-            // The token was issued or extended less than one step ago.
+            // The token was issued or extended less than one extension interval ago.
             remaining_ms if remaining_ms > self.ttl_ms => return Some(LifetimeChange::Unchanged),
             _ => {}
         }
@@ -117,23 +116,23 @@ impl TokenExtensions {
         self.prune(&mut table, now_ms);
 
         // A clock that is far ahead must not keep tokens valid on other members.
-        let latest_ms = now_ms
+        let expiry_max_ms = now_ms
             .saturating_add(self.ttl_ms)
-            .saturating_add(self.step_ms());
+            .saturating_add(self.extension_interval_ms());
         let mut is_changed = false;
         while let Some((id, rest)) = encoded.split_first_chunk()
             && let Some((expiry, rest)) = rest.split_first_chunk()
         {
-            let expiry_ms = u64::from_be_bytes(*expiry).min(latest_ms);
+            let expiry_ms = u64::from_be_bytes(*expiry).min(expiry_max_ms);
             is_changed |= self.remaining_ms(expiry_ms, now_ms) > 0 && table.extend(*id, expiry_ms);
             encoded = rest;
         }
         is_changed
     }
 
-    /// Removes expired entries, at most once per step.
+    /// Removes expired entries, at most once per extension interval.
     fn prune(&self, table: &mut ExpiryTable, now_ms: u64) {
-        if now_ms.abs_diff(table.last_pruned_ms) < self.step_ms() {
+        if now_ms.abs_diff(table.last_pruned_ms) < self.extension_interval_ms() {
             return;
         }
 
@@ -152,12 +151,12 @@ impl TokenExtensions {
     /// For how much longer a token with this expiry is accepted.
     fn remaining_ms(&self, expiry_ms: u64, now_ms: u64) -> u64 {
         expiry_ms
-            .saturating_add(self.step_ms())
+            .saturating_add(self.extension_interval_ms())
             .saturating_sub(now_ms)
     }
 
-    fn step_ms(&self) -> u64 {
-        self.ttl_ms / STEPS_PER_TTL
+    fn extension_interval_ms(&self) -> u64 {
+        self.ttl_ms / EXTENSIONS_PER_TTL_MAX
     }
 }
 
@@ -205,12 +204,12 @@ mod tests {
     /// Uses a token that was issued at time 0.
     fn use_token_at(
         extensions: &mut TokenExtensions,
-        number: usize,
+        token_number: usize,
         now_s: u64,
     ) -> Option<LifetimeChange> {
         extensions.clock = clock(now_s);
         extensions.record_use(&Token {
-            id: (number as u128).to_be_bytes(),
+            id: (token_number as u128).to_be_bytes(),
             expiry: TTL,
             bearer: Bearer {
                 name: String::new(),
@@ -222,7 +221,8 @@ mod tests {
     #[test]
     fn tokens_expire_unless_they_are_used() {
         let mut extensions = TokenExtensions::new(TTL, clock(0));
-        // A step is 10 s, so a token is accepted for 170 s after it was issued or extended.
+        // The extension interval is 10 s, so a token is accepted for 170 s after it was issued or
+        // extended.
         for (now_s, expected) in [
             (9, Some(LifetimeChange::Unchanged)),
             (169, Some(LifetimeChange::ExtendedLate)),
@@ -246,6 +246,7 @@ mod tests {
         assert!(!first.merge(&second.changes_since(0).1));
         assert_eq!(first.changes_since(version), (version, Vec::new()));
 
+        // The use at 100 s keeps the token valid until 270 s, although it was merged at 200 s.
         assert_eq!(use_token_at(&mut second, 1, 270), None);
         assert!(use_token_at(&mut second, 1, 269).is_some());
     }
@@ -261,11 +262,12 @@ mod tests {
     #[test]
     fn a_full_table_keeps_its_tokens_until_they_expire() {
         let mut extensions = TokenExtensions::new(TTL, clock(0));
-        for number in 0..=EXTENDED_TOKENS_MAX {
-            assert!(use_token_at(&mut extensions, number, 20).is_some());
+        for token_number in 0..=EXTENDED_TOKENS_MAX {
+            assert!(use_token_at(&mut extensions, token_number, 20).is_some());
         }
         assert_eq!(extensions.changes_since(0).1.len(), EXTENSIONS_BYTES_MAX);
 
+        // Only token 0 stays in use, so all others have been pruned by 200 s.
         assert!(use_token_at(&mut extensions, 0, 100).is_some());
         assert!(use_token_at(&mut extensions, 0, 200).is_some());
         assert_eq!(extensions.changes_since(0).1.len(), ENTRY_BYTES);

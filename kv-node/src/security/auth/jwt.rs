@@ -25,10 +25,10 @@ pub enum JwtError {
     #[error(
         "sign-method is not supported: use one of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA"
     )]
-    Method,
+    UnsupportedMethod,
     /// The signing method needs a key that is not given.
     #[error("sign-method={method:?} needs {option}=FILE")]
-    NoKey {
+    MissingKey {
         /// The method.
         method: Algorithm,
         /// The missing option.
@@ -36,7 +36,7 @@ pub enum JwtError {
     },
     /// A file does not contain a key for the method.
     #[error("{option}={path:?}: {error}")]
-    Key {
+    UnusableKey {
         /// The option.
         option: &'static str,
         /// The file.
@@ -47,10 +47,10 @@ pub enum JwtError {
     /// The secret of an HS method cannot be read. The path is left out, because it may be the
     /// secret itself.
     #[error("priv-key must be the path of a file with the secret: {0}")]
-    Secret(io::Error),
+    UnreadableSecret(io::Error),
     /// The public key does not belong to the private key.
     #[error("pub-key does not match priv-key")]
-    Mismatch,
+    KeyMismatch,
 }
 
 /// Issues and verifies JSON Web Tokens.
@@ -91,14 +91,14 @@ impl Jwt {
         let algorithm = match method.to_ascii_uppercase().as_str() {
             // This is the only name that jsonwebtoken does not spell in upper case.
             "EDDSA" => Algorithm::EdDSA,
-            other => other.parse().map_err(|_| JwtError::Method)?,
+            other => other.parse().map_err(|_| JwtError::UnsupportedMethod)?,
         };
 
-        let missing_key = |option| JwtError::NoKey {
+        let missing_key = |option| JwtError::MissingKey {
             method: algorithm,
             option,
         };
-        let key_error = |option, path, error| JwtError::Key {
+        let key_error = |option, path, error| JwtError::UnusableKey {
             option,
             // Hides a key that was given in place of its path.
             path: pem::shown(path).to_owned(),
@@ -108,7 +108,7 @@ impl Jwt {
         let (signing_key, verifying_key) =
             if let Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 = algorithm {
                 let secret = keys::read_secret(priv_key.ok_or(missing_key("priv-key"))?)
-                    .map_err(JwtError::Secret)?;
+                    .map_err(JwtError::UnreadableSecret)?;
                 (
                     Some(EncodingKey::from_secret(&secret)),
                     DecodingKey::from_secret(&secret),
@@ -157,7 +157,7 @@ impl Jwt {
         match self.issue(&probe, now) {
             Err(VerifyOnly) if self.signing_key.is_none() => Ok(()),
             Ok(token) if self.verify(token.as_bytes(), now) == Some(probe) => Ok(()),
-            _ => Err(JwtError::Mismatch),
+            _ => Err(JwtError::KeyMismatch),
         }
     }
 

@@ -89,7 +89,7 @@ impl TokenProvider {
 /// What a node can tell about a token from its own state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TokenStatus {
-    /// Authentication is disabled.
+    /// The token is not checked, because authentication is disabled.
     Ignored,
     Valid(Caller, LifetimeChange),
     /// The token has expired, unless it was used on another member.
@@ -148,7 +148,7 @@ impl Authenticator {
         })
     }
 
-    /// A salt for tokens that only this node knows.
+    /// A random token salt that only this node knows. It is used until the cluster has one.
     pub(crate) fn local_salt(&self) -> Secret {
         *self.local_salt.get_or_init(|| Secret(rand::random()))
     }
@@ -309,8 +309,8 @@ fn check_bearer(store: &Store, bearer: &Bearer) -> TokenStatus {
     })
 }
 
-/// The key for tokens; `None` while authentication is disabled. See `node::token_salt` for the
-/// salt.
+/// The key for tokens; `None` while authentication is disabled. A cluster that was restored from a
+/// backup has a `salt`, so that the secret in the backup is not enough to forge its tokens.
 fn signing_key(auth: &Auth, salt: Option<Secret>) -> Option<Secret> {
     let secret = *auth.secret()?;
     Some(salt.map_or(secret, |salt| {

@@ -60,16 +60,16 @@ impl Default for AuthOptions {
 pub enum TokenOptionsError {
     /// Neither `simple` nor `jwt`.
     #[error("it is neither simple nor jwt,sign-method=…")]
-    Kind,
-    /// An option without a value. The first has the number 1.
+    UnknownKind,
+    /// The field is the position of the option, counted from 1.
     #[error("option {0} is not NAME=VALUE: use sign-method=…, pub-key=…, priv-key=… or ttl=…")]
-    Option(usize),
+    OptionWithoutValue(usize),
     /// The option `sign-method` is missing. It has no default.
     #[error("jwt needs sign-method=…, as in jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE")]
     NoMethod,
     /// `ttl` is not a duration.
     #[error("ttl is not a duration such as 5m")]
-    Ttl,
+    InvalidTtl,
 }
 
 impl TokenKind {
@@ -80,25 +80,25 @@ impl TokenKind {
     pub(crate) fn parse(flag: &str) -> Result<TokenKind, TokenOptionsError> {
         let mut words = flag.split(',');
         let kind = words.next().unwrap_or_default().trim().to_ascii_lowercase();
-        let known: &[&str] = match kind.as_str() {
+        let known_options: &[&str] = match kind.as_str() {
             "simple" => &[],
             "jwt" => &["sign-method", "pub-key", "priv-key", "ttl"],
-            _ => return Err(TokenOptionsError::Kind),
+            _ => return Err(TokenOptionsError::UnknownKind),
         };
 
         let mut options = BTreeMap::new();
         for (number, word) in (1..).zip(words).filter(|(_, word)| !word.trim().is_empty()) {
             let (name, value) = word
                 .split_once('=')
-                .ok_or(TokenOptionsError::Option(number))?;
-            match known
+                .ok_or(TokenOptionsError::OptionWithoutValue(number))?;
+            match known_options
                 .iter()
-                .find(|known| known.eq_ignore_ascii_case(name.trim()))
+                .find(|option| option.eq_ignore_ascii_case(name.trim()))
             {
                 Some(name) => drop(options.insert(*name, value)),
                 // Only warn, because etcd also starts with unknown options.
                 None => tracing::warn!(
-                    ?known,
+                    known = ?known_options,
                     "--auth-token: option {number} is unknown, and has no effect"
                 ),
             }
@@ -109,9 +109,9 @@ impl TokenKind {
         }
 
         let ttl = match options.get("ttl") {
-            Some(text) => {
-                Some(kv_process::duration::parse(text.trim()).ok_or(TokenOptionsError::Ttl)?)
-            }
+            Some(text) => Some(
+                kv_process::duration::parse(text.trim()).ok_or(TokenOptionsError::InvalidTtl)?,
+            ),
             None => None,
         };
         let path = |name| {

@@ -53,12 +53,14 @@ impl PasswordAttempt {
 
     /// This attempt, attributed to the connection's peer instead of the client that it names.
     fn attributed_to_peer(mut self) -> PasswordAttempt {
+        // `client` is the address from `X-Forwarded-For`.
         self.host.client = None;
         self
     }
 }
 
 fn hash_user_name(user: &str) -> u64 {
+    // Truncates the hash to its first 8 bytes.
     let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(user.as_bytes()).as_bytes();
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
@@ -145,8 +147,8 @@ impl<J> PasswordQueue<J> {
         Some(self.waiting.remove(index).job)
     }
 
-    /// The index of the oldest attempt of the host with the most attempts, of the peer with the
-    /// most.
+    /// The index of the attempt to drop. It chooses the peer with the most waiting attempts, then
+    /// that peer's host with the most, and then that host's oldest attempt.
     fn eviction_index(&self) -> usize {
         let mut peer_counts = HashMap::new();
         let mut host_counts = HashMap::new();
@@ -223,6 +225,8 @@ impl<J> PasswordQueue<J> {
         }
     }
 
+    /// Starts a pause that doubles with each consecutive failure, up to `pause_max`. A full table
+    /// first drops its expired records, and then its oldest one.
     fn record_failure(&mut self, attempt: PasswordAttempt, pause_max: Duration, now: Instant) {
         let is_expired = |failures: &FailureRecord| {
             failures
@@ -260,6 +264,10 @@ mod tests {
 
     use super::*;
 
+    const CORRECT_PASSWORD: bool = true;
+    const WRONG_PASSWORD: bool = false;
+
+    /// The arguments are the last bytes of the peer's address and of the claimed client address.
     fn source(peer: u8, client: Option<u8>) -> Source {
         let address = |last| IpAddr::from(Ipv4Addr::new(10, 0, 0, last));
         Source {
@@ -338,7 +346,7 @@ mod tests {
         let mut time = now;
 
         for _ in 0..8 {
-            queue.record_result(attempt_from(1), false, time);
+            queue.record_result(attempt_from(1), WRONG_PASSWORD, time);
             queue.push(attempt_from(1), "guess");
             let NextAction::WaitUntil(until) = queue.next(time) else {
                 panic!("no pause");
@@ -349,7 +357,7 @@ mod tests {
         }
         assert_eq!(pauses_ms, [50, 100, 200, 400, 800, 1600, 3000, 3000]);
 
-        queue.record_result(attempt_from(1), false, time);
+        queue.record_result(attempt_from(1), WRONG_PASSWORD, time);
         queue.push(attempt_from(1), "guess");
         queue.push(attempt_from(2), "from elsewhere");
         queue.push(
@@ -362,7 +370,7 @@ mod tests {
         );
 
         // The correct password ends the pause.
-        queue.record_result(attempt_from(1), true, time);
+        queue.record_result(attempt_from(1), CORRECT_PASSWORD, time);
         assert_eq!(drain_ready(&mut queue, time), ["guess"]);
         assert_eq!(queue.next(time), NextAction::Idle);
     }
@@ -373,11 +381,11 @@ mod tests {
         let mut queue = PasswordQueue::default();
         let proxied_attempt = |client| PasswordAttempt::new(source(1, Some(client)), Some("root"));
         for client in 0..5 {
-            queue.record_result(proxied_attempt(client), false, time);
+            queue.record_result(proxied_attempt(client), WRONG_PASSWORD, time);
             time += PEER_PAUSE_MAX;
         }
 
-        queue.record_result(proxied_attempt(5), false, time);
+        queue.record_result(proxied_attempt(5), WRONG_PASSWORD, time);
         queue.push(proxied_attempt(6), "guess");
         assert_eq!(
             queue.next(time),
@@ -394,7 +402,7 @@ mod tests {
         let now = Instant::now();
         let mut queue = PasswordQueue::default();
         for _ in 0..10 {
-            queue.record_result(attempt_from(1), false, now);
+            queue.record_result(attempt_from(1), WRONG_PASSWORD, now);
         }
         for _ in 0..2 * WAITING_MAX {
             queue.push(attempt_from(1), "guess");
@@ -413,11 +421,11 @@ mod tests {
         let now = Instant::now();
         let mut queue = PasswordQueue::<()>::default();
         for _ in 0..20 {
-            queue.record_result(attempt_from(1), false, now);
+            queue.record_result(attempt_from(1), WRONG_PASSWORD, now);
         }
 
         let later = now + PAUSE_MAX + FAILURE_RETENTION + Duration::from_millis(1);
-        queue.record_result(attempt_from(1), false, later);
+        queue.record_result(attempt_from(1), WRONG_PASSWORD, later);
         assert_eq!(
             queue.failures[&attempt_from(1)].paused_until,
             Some(later + PAUSE_MIN)
@@ -426,7 +434,7 @@ mod tests {
         for name in 0..2 * FAILURES_MAX {
             queue.record_result(
                 PasswordAttempt::new(source(1, None), Some(&name.to_string())),
-                false,
+                WRONG_PASSWORD,
                 later,
             );
         }
@@ -438,10 +446,10 @@ mod tests {
         /// No matter how many attempts a few hosts make, a host with a single one waits for at most
         /// one turn of each other host, and is never dropped.
         #[test]
-        fn no_client_is_starved(crowd in proptest::collection::vec((1_u8..6, proptest::option::of(0_u8..9)), 0..1300)) {
+        fn no_client_is_starved(other_attempts in proptest::collection::vec((1_u8..6, proptest::option::of(0_u8..9)), 0..1300)) {
             let now = Instant::now();
             let mut queue = PasswordQueue::default();
-            for (peer, client) in crowd {
+            for (peer, client) in other_attempts {
                 queue.push(PasswordAttempt::new(source(peer, client), Some("root")), "guess");
                 prop_assert!(queue.waiting.len() <= WAITING_MAX);
             }

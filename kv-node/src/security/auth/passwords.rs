@@ -24,7 +24,7 @@ use super::{
 
 /// Nice value of the thread. It gets about a quarter of a fully loaded core: less than the store
 /// needs, but enough for all clients to log in when they have been moved from etcd.
-const NICE: i32 = 5;
+const WORKER_NICE_VALUE: i32 = 5;
 
 /// bcrypt ignores the rest of a longer password.
 const BCRYPT_PASSWORD_BYTES: usize = 72;
@@ -51,7 +51,7 @@ struct PasswordWorker {
     /// The hash of a random password, for users that do not exist or have no password.
     dummy_hash: OnceLock<PasswordHash>,
     queue: Mutex<WorkerQueue>,
-    changed: Condvar,
+    job_added: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -104,6 +104,7 @@ impl PasswordService {
             PasswordJob::Hash(password, result_sender),
         )?;
 
+        // The channel closes if the job is evicted from a full queue.
         let hashed = hashed.await.map_err(|_| PasswordError::TooMany)?;
         hashed.ok_or(PasswordError::Unavailable)
     }
@@ -141,7 +142,7 @@ impl PasswordService {
 
         // The caller whose work is dropped is notified because its channel closes.
         drop(queue.jobs.push(attempt, job));
-        self.0.changed.notify_one();
+        self.0.job_added.notify_one();
         Ok(())
     }
 }
@@ -151,8 +152,10 @@ impl PasswordWorker {
     fn run(&self) {
         // Only on Linux is the priority that of a thread: elsewhere, this would slow down the whole
         // node. Lowering it is always permitted.
+        let calling_thread = None;
         if cfg!(target_os = "linux")
-            && let Err(error) = rustix::process::setpriority_process(None, NICE)
+            && let Err(error) =
+                rustix::process::setpriority_process(calling_thread, WORKER_NICE_VALUE)
         {
             tracing::debug!(%error, "cannot lower the priority of the thread that hashes passwords");
         }
@@ -166,7 +169,7 @@ impl PasswordWorker {
                     queue = self.queue.lock();
                 }
                 NextAction::WaitUntil(deadline) => {
-                    self.changed.wait_until(&mut queue, deadline);
+                    self.job_added.wait_until(&mut queue, deadline);
                 }
                 NextAction::Idle => {
                     queue.worker = None;
@@ -300,8 +303,9 @@ mod tests {
 
     #[tokio::test]
     async fn bcrypt_is_used_if_it_distinguishes_the_password() {
-        let passwords = PasswordService::new(Some(4));
-        let long = "x".repeat(73);
+        let bcrypt_cost = 4;
+        let passwords = PasswordService::new(Some(bcrypt_cost));
+        let long = "x".repeat(BCRYPT_PASSWORD_BYTES + 1);
         for (password, prefix) in [
             ("secret", "$2a$04$"),
             (&long, "$argon2id$"),

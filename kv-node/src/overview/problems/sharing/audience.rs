@@ -16,14 +16,15 @@ pub(in crate::overview) enum Audience {
 }
 
 impl Audience {
-    pub(super) fn prefix(self, prefix: &[u8]) -> String {
+    pub(super) fn describe_prefix(self, prefix: &[u8]) -> String {
         match self {
             Audience::Public => "one prefix".to_owned(),
             Audience::Admin => format!("the prefix {:?}", String::from_utf8_lossy(prefix)),
         }
     }
 
-    pub(super) fn holder(self, holder: &Holder) -> String {
+    /// Describes a client that holds leases or watches.
+    pub(super) fn describe_client(self, holder: &Holder) -> String {
         match (self, holder.kind.as_str()) {
             (_, "unknown") => "unknown clients".to_owned(),
             (Audience::Public, _) => "one client".to_owned(),
@@ -36,14 +37,21 @@ impl Audience {
     pub(super) fn holder_lines(self, resource: &str, holders: &[Holder]) -> Vec<String> {
         let largest = holders.iter().take(HOLDERS_MAX);
         largest
-            .map(|holder| format!("{resource} of {}: {}", self.holder(holder), holder.count))
+            .map(|holder| {
+                format!(
+                    "{resource} of {}: {}",
+                    self.describe_client(holder),
+                    holder.count
+                )
+            })
             .collect()
     }
 
     /// A name as an argument of a command; `None` if it is hidden or would not survive pasting.
-    pub(super) fn argument(self, name: &[u8]) -> Option<String> {
+    pub(super) fn shell_argument(self, name: &[u8]) -> Option<String> {
         let name = String::from_utf8_lossy(name);
-        // Clients split a command at ` && ` and append their flags, which also rules out `--`.
+        // Clients split a command at ` && ` and append their own flags to each part. So `--` cannot
+        // be used to protect a name that starts with a dash. Hidden characters are invisible.
         let is_unusable = name.is_empty()
             || name.starts_with('-')
             || name.contains(" && ")
@@ -59,10 +67,13 @@ mod tests {
 
     #[test]
     fn arguments_are_quoted_or_omitted() {
-        assert_eq!(Audience::Admin.argument(b"$(a) b/").unwrap(), "'$(a) b/'");
-        assert_eq!(Audience::Public.argument(b"jobs/"), None);
+        assert_eq!(
+            Audience::Admin.shell_argument(b"$(a) b/").unwrap(),
+            "'$(a) b/'"
+        );
+        assert_eq!(Audience::Public.shell_argument(b"jobs/"), None);
         for name in [&b""[..], b"--yes", b"a && b", b"a\n", b"a\0", b"\xff"] {
-            assert_eq!(Audience::Admin.argument(name), None, "{name:?}");
+            assert_eq!(Audience::Admin.shell_argument(name), None, "{name:?}");
         }
     }
 }

@@ -22,7 +22,7 @@ struct Cause {
 }
 
 /// Adds the cause to a finding, and replaces its general remedy.
-pub(super) fn explain(finding: &mut Finding, attribution: &Attribution, audience: Audience) {
+pub(super) fn add_cause(finding: &mut Finding, attribution: &Attribution, audience: Audience) {
     let Some(sizes) = &attribution.sizes else {
         return;
     };
@@ -68,23 +68,23 @@ fn lease_cause(attribution: &Attribution, audience: Audience) -> Cause {
 }
 
 fn history_cause(sizes: &KeySizes, revision: i64, audience: Audience) -> Cause {
-    let main = main_prefix(sizes, sizes.all.history_bytes, |size| size.history_bytes);
+    let dominant = dominant_prefix(sizes, sizes.all.history_bytes, |size| size.history_bytes);
     Cause {
-        text: format!("history{}", describe_share(main, audience)),
+        text: format!("history{}", describe_share(dominant, audience)),
         fix: "Set or shorten --auto-compaction-retention. To free the space now, discard old revisions:",
         command: format!("quorate compact {revision}"),
     }
 }
 
-/// Only the operator knows which keys can go, so the command deletes nothing.
+/// Only the operator knows which keys may be deleted, so the command deletes nothing.
 fn data_cause(sizes: &KeySizes, audience: Audience) -> Cause {
-    let main = main_prefix(sizes, sizes.all.current_bytes(), |size| {
+    let dominant = dominant_prefix(sizes, sizes.all.current_bytes(), |size| {
         size.total_bytes - size.history_bytes
     });
-    let argument = main.and_then(|(prefix, _)| audience.argument(prefix.as_bytes()));
+    let argument = dominant.and_then(|(prefix, _)| audience.shell_argument(prefix.as_bytes()));
 
     Cause {
-        text: format!("current data{}", describe_share(main, audience)),
+        text: format!("current data{}", describe_share(dominant, audience)),
         fix: "Raise --quota-backend-bytes on all members, or delete keys and then compact. To find the keys, run as root:",
         command: match argument {
             Some(prefix) => format!("quorate get {prefix} --prefix --keys-only --limit 100"),
@@ -95,7 +95,11 @@ fn data_cause(sizes: &KeySizes, audience: Audience) -> Cause {
 
 /// The prefix with the most bytes by `measure`, or a longer one that holds most of them, and its
 /// percentage of `all_bytes`. `None` if no prefix has a large enough share to be the cause.
-fn main_prefix(sizes: &KeySizes, all_bytes: u64, measure: fn(&Size) -> u64) -> Option<(&str, u64)> {
+fn dominant_prefix(
+    sizes: &KeySizes,
+    all_bytes: u64,
+    measure: fn(&Size) -> u64,
+) -> Option<(&str, u64)> {
     let parent = sizes.largest.iter().max_by_key(|size| measure(size))?;
     let candidates = sizes.largest.iter().filter(|size| {
         size.prefix.starts_with(&parent.prefix)
@@ -107,11 +111,11 @@ fn main_prefix(sizes: &KeySizes, all_bytes: u64, measure: fn(&Size) -> u64) -> O
     (share >= CAUSE_PERCENT_MIN).then_some((longest.prefix.as_str(), share))
 }
 
-fn describe_share(main_prefix: Option<(&str, u64)>, audience: Audience) -> String {
-    main_prefix.map_or_else(String::new, |(prefix, share)| {
+fn describe_share(dominant_prefix: Option<(&str, u64)>, audience: Audience) -> String {
+    dominant_prefix.map_or_else(String::new, |(prefix, share)| {
         format!(
             ", {share} % of it under {}",
-            audience.prefix(prefix.as_bytes())
+            audience.describe_prefix(prefix.as_bytes())
         )
     })
 }

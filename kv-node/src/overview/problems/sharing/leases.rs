@@ -16,17 +16,17 @@ const PREVIEW_ADVICE: &str = "Fix the application that leaks leases. As root, ch
 
 /// A finding if the leases without keys are near their limit.
 pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Option<Finding> {
-    let keyless = attribution.leases.without_keys;
+    let keyless_count = attribution.leases.without_keys;
     let limit = attribution.keyless_leases_max;
-    let used = percent(keyless, limit);
-    if keyless == 0 || used < limits::QUOTA_PERCENT_MAX {
+    let used_percent = percent(keyless_count, limit);
+    if keyless_count == 0 || used_percent < limits::QUOTA_PERCENT_MAX {
         return None;
     }
 
     let holders = &attribution.lease_holders.without_keys;
-    let holder = majority_holder(holders, keyless);
+    let holder = majority_holder(holders, keyless_count);
     let granted_by = describe_holder(holder, audience);
-    let text = format!("Leases without keys are at {used} % of their limit{granted_by}");
+    let text = format!("Leases without keys are at {used_percent} % of their limit{granted_by}");
     let (fix, flags) = match holder_flag(holder, audience) {
         Some(flag) => ("Fix that application, and revoke its idle leases:", flag),
         None => (PREVIEW_ADVICE, " --dry-run".to_owned()),
@@ -34,7 +34,7 @@ pub(super) fn diagnose(attribution: &Attribution, audience: Audience) -> Option<
 
     let finding = Finding::warning(Code::LeakedLeases, text, fix)
         .with_command(format!("quorate lease prune{flags}"))
-        .with_evidence([format!("leases without keys: {keyless} of {limit}")])
+        .with_evidence([format!("leases without keys: {keyless_count} of {limit}")])
         .with_evidence(audience.holder_lines("those", holders));
     Some(finding)
 }
@@ -48,13 +48,13 @@ pub(super) fn majority_holder(holders: &[Holder], total: u64) -> Option<&Holder>
 /// The flag that restricts `quorate lease prune` to one client. `None` without a holder, or if its
 /// name cannot be shown to this audience as an argument.
 pub(super) fn holder_flag(holder: Option<&Holder>, audience: Audience) -> Option<String> {
-    let name = audience.argument(holder?.name.as_bytes())?;
+    let name = audience.shell_argument(holder?.name.as_bytes())?;
     Some(format!(" --granted-by {name}"))
 }
 
 pub(super) fn describe_holder(holder: Option<&Holder>, audience: Audience) -> String {
     holder.map_or_else(String::new, |holder| {
-        format!(", mostly granted by {}", audience.holder(holder))
+        format!(", mostly granted by {}", audience.describe_client(holder))
     })
 }
 

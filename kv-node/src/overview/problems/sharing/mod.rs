@@ -13,14 +13,14 @@ use crate::overview::{attribution::Attribution, messages::StateResponse};
 
 pub(in crate::overview) use audience::Audience;
 
-pub(in crate::overview) struct SharingInput<'a> {
+pub(in crate::overview) struct SharedResourceInput<'a> {
     pub attribution: &'a Attribution,
     /// The name and the response of each member that has just responded.
     pub responses: Vec<(&'a str, &'a StateResponse)>,
     pub is_standby: bool,
 }
 
-impl SharingInput<'_> {
+impl SharedResourceInput<'_> {
     /// Adds the cause to the findings about a full store, and appends those about applications.
     pub(in crate::overview) fn extend_findings(
         &self,
@@ -28,7 +28,7 @@ impl SharingInput<'_> {
         audience: Audience,
     ) {
         for finding in findings.iter_mut().filter(|finding| is_full_store(finding)) {
-            full_store::explain(finding, self.attribution, audience);
+            full_store::add_cause(finding, self.attribution, audience);
         }
 
         // A standby would reject the remedies, and its source has the same findings.
@@ -40,7 +40,7 @@ impl SharingInput<'_> {
     }
 }
 
-/// Whether it takes a scan of the keys to find the cause of a finding. For a full store, and for a
+/// Whether the keys must be scanned to find the cause of a finding. For a full store, and for a
 /// prefix quota that is limited by size, only a scan can tell current data from history.
 pub(in crate::overview) fn needs_key_sizes(
     findings: &[Finding],

@@ -16,15 +16,14 @@ use crate::{
 const FINDINGS_MAX: usize = 5;
 const LIST_COMMAND: &str = "quorate quota list";
 
-/// Why a quota is reported. `Keys` is the limit on their number, while `Values` and `History` name
-/// what takes up most of the size.
+/// Why a quota is reported.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    Keys,
-    Values,
-    History,
+    KeyCount,
+    SizeOfValues,
+    SizeOfHistory,
     /// Values or history: the keys have not been scanned.
-    Size,
+    SizeOfUnknownData,
     /// There is room, so the write was large, or the usage has fallen since.
     RejectedWrite,
 }
@@ -65,17 +64,17 @@ pub(super) fn nearly_full_quotas(attribution: &Attribution) -> impl Iterator<Ite
 fn quota_finding(report: &QuotaReport, attribution: &Attribution, audience: Audience) -> Finding {
     let cause = find_cause(report, attribution);
     let (reason, advice) = match cause {
-        Cause::Keys => (" by the number of keys", "Delete keys, or"),
-        Cause::Values => (", mostly by current values", "Delete keys and compact, or"),
-        Cause::History => (
+        Cause::KeyCount => (" by the number of keys", "Delete keys, or"),
+        Cause::SizeOfValues => (", mostly by current values", "Delete keys and compact, or"),
+        Cause::SizeOfHistory => (
             ", mostly by history",
             "Shorten --auto-compaction-retention, or",
         ),
-        Cause::Size => (" by values and history", "Delete keys and compact, or"),
+        Cause::SizeOfUnknownData => (" by values and history", "Delete keys and compact, or"),
         Cause::RejectedWrite => ("", "If writes still do not fit,"),
     };
 
-    let prefix = audience.prefix(&report.status.quota.prefix);
+    let prefix = audience.describe_prefix(&report.status.quota.prefix);
     let mut text = format!(
         "The quota of {prefix} is {} % used{reason}",
         report.percent()
@@ -84,7 +83,7 @@ fn quota_finding(report: &QuotaReport, attribution: &Attribution, audience: Audi
         text += ". It has rejected writes in the last minute";
     }
 
-    let (action, command) = if cause == Cause::History {
+    let (action, command) = if cause == Cause::SizeOfHistory {
         let command = format!("quorate compact {}", attribution.revision);
         (
             "discard the old revisions of all prefixes as root:",
@@ -109,21 +108,24 @@ fn find_cause(report: &QuotaReport, attribution: &Attribution) -> Cause {
     let totals = sizes.and_then(|sizes| sizes.by_quota.get(&report.status.quota.prefix));
 
     match totals {
-        _ if report.is_limited_by_keys() => Cause::Keys,
+        _ if report.is_limited_by_keys() => Cause::KeyCount,
         // A compaction makes room even if the quota has only rejected one large write, so this
         // comes before `RejectedWrite`.
-        Some(totals) if totals.is_mostly_history() => Cause::History,
+        Some(totals) if totals.is_mostly_history() => Cause::SizeOfHistory,
         _ if report.percent() < limits::QUOTA_PERCENT_MAX => Cause::RejectedWrite,
-        Some(_) => Cause::Values,
-        None => Cause::Size,
+        Some(_) => Cause::SizeOfValues,
+        None => Cause::SizeOfUnknownData,
     }
 }
 
-/// The command that doubles the limit that is in the way. It repeats the other limit, which would
+/// The command that doubles the more heavily used limit. It repeats the other limit, which would
 /// otherwise be removed. `None` if the prefix cannot be shown to this audience as an argument.
 fn raise_command(report: &QuotaReport, audience: Audience) -> Option<String> {
     let QuotaStatus { quota, usage, .. } = &report.status;
-    let mut command = format!("quorate quota set {}", audience.argument(&quota.prefix)?);
+    let mut command = format!(
+        "quorate quota set {}",
+        audience.shell_argument(&quota.prefix)?
+    );
 
     let raises_keys = report.is_limited_by_keys();
     for (flag, limit, used, is_raised) in [

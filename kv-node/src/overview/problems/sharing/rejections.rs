@@ -11,17 +11,17 @@ use crate::overview::{
 
 /// One finding for each limit. `responses` has the name and the response of each member.
 pub(super) fn diagnose(responses: &[(&str, &StateResponse)], audience: Audience) -> Vec<Finding> {
-    let mut reached = Vec::new();
+    let mut reached_limits = Vec::new();
     for (member, response) in responses {
         for limit in &response.reached_limits {
-            reached.push((limit, member, &response.usage.watch_holders));
+            reached_limits.push((limit, member, &response.usage.watch_holders));
         }
     }
     // The member with the most rejections determines which client is named.
-    reached.sort_by_key(|(limit, ..)| Reverse(limit.rejected_requests));
+    reached_limits.sort_by_key(|(limit, ..)| Reverse(limit.rejected_requests));
 
     let mut findings = BTreeMap::new();
-    for (limit, member, watch_holders) in reached {
+    for (limit, member, watch_holders) in reached_limits {
         let finding = findings
             .entry(&limit.description)
             .or_insert_with(|| limit_finding(limit, audience));

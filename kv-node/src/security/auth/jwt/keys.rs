@@ -43,6 +43,7 @@ pub(super) fn read_private_key(algorithm: Algorithm, path: &Path) -> io::Result<
 /// The key that verifies tokens.
 pub(super) fn read_public_key(algorithm: Algorithm, path: &Path) -> io::Result<DecodingKey> {
     let text = match pem::public_key(path)? {
+        // An X.509 `SubjectPublicKeyInfo`, which can hold any kind of key.
         PublicKey::Info(der) => encode_pem("PUBLIC KEY", &der),
         PublicKey::Rsa(der) => encode_pem("RSA PUBLIC KEY", &der),
     };
