@@ -50,7 +50,8 @@ use crate::common::{
 /// With this count, `put_keys` writes the keys `k0` to `k399`.
 const WRITES_TO_PURGE_LOG: usize = 400;
 
-/// Runs a node that must not create a cluster, until it waits because it has found another one.
+/// Runs a node that must not create a cluster. Stops it once `/readyz` reports that one of its
+/// peers belongs to another cluster.
 async fn run_until_foreign_cluster_is_detected(machine: &Machine, config: Config) {
     let detected = wait_for_readyz_message("belongs to another cluster", &machine.client_address);
     kv_node::run_node(config, Env::real(), detected)
@@ -172,7 +173,7 @@ async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
     })
     .await;
     nodes.pop().unwrap().stop().await;
-    corrupt_index(&machines[2].dir.join("store"));
+    corrupt_sled_and_manifest(&machines[2].dir.join("store"));
     nodes.push(start(machines[2].config("n2", static_bootstrap(&machines))).await);
     assert_eq!(nodes[2].get("k399").await.unwrap(), "w");
     wait_for_equal_hashes(&nodes).await;
@@ -202,7 +203,7 @@ async fn single_node_with_corrupt_store_exits_with_restore_hint() {
     wait_until("the log is purged", || node.node.wal().purged().is_some()).await;
     node.stop().await;
 
-    corrupt_index(&machine.dir.join("store"));
+    corrupt_sled_and_manifest(&machine.dir.join("store"));
     // The first failed start must not leave a state that the second one accepts.
     for _ in 0..2 {
         let config = machine.config("n0", bootstrap());
@@ -214,11 +215,11 @@ async fn single_node_with_corrupt_store_exits_with_restore_hint() {
 
 /// Overwrites the first half of the two files in which a store records where its values are: sled's
 /// `db` and the `MANIFEST`.
-fn corrupt_index(dir: &Path) {
+fn corrupt_sled_and_manifest(dir: &Path) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            corrupt_index(&path);
+            corrupt_sled_and_manifest(&path);
         } else if path
             .file_name()
             .is_some_and(|name| name == "db" || name == "MANIFEST")
@@ -287,6 +288,7 @@ async fn member_that_lost_its_data_cannot_rejoin_with_its_old_id() {
     let machines = create_machines(root.path(), 3);
     let mut nodes = start_static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
+    // The other two nodes must have saved in their identity files that all members have started.
     wait_until("all members announced and remembered", || {
         machines[..2].iter().all(|machine| {
             let identity = std::fs::read_to_string(machine.dir.join("identity.json")).unwrap();
@@ -300,9 +302,9 @@ async fn member_that_lost_its_data_cannot_rejoin_with_its_old_id() {
     })
     .await;
 
-    let lost = nodes.pop().unwrap();
-    let lost_id = lost.node.identity().member_id;
-    lost.stop().await;
+    let wiped_node = nodes.pop().unwrap();
+    let old_id = wiped_node.node.identity().member_id;
+    wiped_node.stop().await;
     std::fs::remove_dir_all(&machines[2].dir).unwrap();
 
     let error = run_until_error(machines[2].config("n2", static_bootstrap(&machines))).await;
@@ -310,14 +312,14 @@ async fn member_that_lost_its_data_cannot_rejoin_with_its_old_id() {
 
     // With `--join`, the node can use the same directory to join as a new member.
     nodes.push(start(machines[2].config("n2", dynamic_bootstrap(&machines, 3))).await);
-    assert_ne!(nodes[2].node.identity().member_id, lost_id);
+    assert_ne!(nodes[2].node.identity().member_id, old_id);
     stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn extended_initial_cluster_does_not_create_a_second_cluster() {
-    // After a static bootstrap, the first node has the ID that the longer list gives it too. After
-    // a dynamic bootstrap, it has another ID.
+    // After a static bootstrap, the first node has the member ID that the new nodes derive for it
+    // from their longer `--initial-cluster`. After a dynamic bootstrap, it has a different ID.
     Box::pin(extend_with_new_initial_cluster(static_bootstrap)).await;
     Box::pin(extend_with_new_initial_cluster(|machines| {
         dynamic_bootstrap(machines, 1)
@@ -354,15 +356,15 @@ async fn a_node_that_was_stopped_before_it_found_a_cluster_starts_again() {
     let machines = create_machines(root.path(), 3);
     let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic_bootstrap(&machines, 3));
 
-    let (shutdown, stopped) = tokio::sync::oneshot::channel();
+    let (shutdown_tx, shutdown_rx) = tokio::sync::oneshot::channel();
     let node_task = tokio::spawn(kv_node::run_node(config(0), Env::real(), async {
-        drop(stopped.await)
+        drop(shutdown_rx.await)
     }));
     wait_until("its identity is created", || {
         machines[0].dir.join("identity.json").exists()
     })
     .await;
-    shutdown.send(()).unwrap();
+    shutdown_tx.send(()).unwrap();
     node_task.await.unwrap().unwrap();
 
     // A thread may still be opening the log. A real node's process would have ended.
@@ -431,8 +433,8 @@ async fn a_stopped_node_has_unlocked_its_data_directory() {
     let root = tempfile::tempdir().unwrap();
     let machines: Vec<Machine> = vec![Machine::new(root.path(), "n0")];
     let test_node = start_static_cluster(&machines).await.remove(0);
-    // Stands for a call of a peer that has not ended yet.
-    let _outlives_the_node = test_node.running.peers();
+    // A request from a peer that is still in progress would hold this service after the node stops.
+    let _peer_service = test_node.running.peers();
     test_node.stop().await;
     kv_node::internals::DataDir::open(&machines[0].dir).unwrap();
 }
@@ -444,7 +446,7 @@ async fn data_dir_overrides_cluster_flags_but_must_match_member_name() {
     let mut nodes = start_static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
 
-    // A data directory of another cluster, which is started with the flags of a member of this one.
+    // Create a data directory of another cluster, and start it with the flags of member `n2`.
     nodes.pop().unwrap().stop().await;
     let mut foreign_machine = Machine::new(root.path(), "stranger");
     let members: BTreeMap<_, _> = [(
@@ -464,6 +466,7 @@ async fn data_dir_overrides_cluster_flags_but_must_match_member_name() {
 
     foreign_machine.peer_address = machines[2].peer_address.clone();
     foreign_machine.client_address = machines[2].client_address.clone();
+    // The node stays in the cluster that its data directory records.
     let foreign_node = start(foreign_machine.config("n2", static_bootstrap(&machines))).await;
     assert_ne!(
         foreign_node.node.identity().cluster_id,
@@ -482,12 +485,12 @@ async fn data_dir_overrides_cluster_flags_but_must_match_member_name() {
     stop_all(nodes).await;
 }
 
-/// Bytes that do not compress.
-fn incompressible_bytes(bytes: usize) -> Bytes {
+/// Pseudo-random bytes that do not compress. Every call starts the same sequence.
+fn incompressible_bytes(length: usize) -> Bytes {
     // A linear congruential generator, of which the highest byte is used.
     let mut state: u64 = 1;
-    let mut output = Vec::with_capacity(bytes);
-    for _ in 0..bytes {
+    let mut output = Vec::with_capacity(length);
+    for _ in 0..length {
         output.push((state >> 56) as u8);
         state = state
             .wrapping_mul(6_364_136_223_846_793_005)

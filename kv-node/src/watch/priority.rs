@@ -1,10 +1,10 @@
 //! Prioritizes late watch events over new writes.
 //!
 //! A write is one request, but can cause thousands of responses. If the processor is the limit and
-//! all tasks took turns alike, watches would fall ever further behind. So a client's write first
-//! yields to the other tasks, for as long as they use their turns to send late events. It never
-//! sleeps: a watch that waits for its client sends nothing, and the write goes on at once. Raft
-//! does not come here, and neither do writes that other nodes have accepted.
+//! all tasks were scheduled equally, watches would fall ever further behind. So a client's write
+//! first yields to the other tasks, for as long as they keep sending late events. It never sleeps:
+//! a watch that waits for its client sends nothing, and the write proceeds at once. Raft's own work
+//! does not yield, and neither do writes that other nodes have accepted.
 //!
 //! Events are late if their watch lags behind the writes: they come from the history, or from a
 //! queue that is filling up.
@@ -18,10 +18,10 @@ use tokio::time::Instant;
 
 use crate::runtime::batch::yield_to_senders;
 
-/// How often a write yields at most, so that a watch that reads a long history leaves writers their
-/// share.
+/// Maximum number of times that a write yields, so that a watch that reads a long history cannot
+/// starve writers.
 const YIELDS_MAX: usize = 16;
-/// A write does not yield again after this time. With many watches, each of their turns is long.
+/// A write does not yield again after this time. With many watches, a single yield takes long.
 const YIELD_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// Tracks whether late events are being sent.
@@ -38,9 +38,11 @@ impl WatchPriority {
         self.late_sends.fetch_add(1, Relaxed);
     }
 
-    /// Called before a client's write is proposed.
+    /// Lets other tasks run until they stop sending late events or a limit is reached. Called
+    /// before a client's write is proposed.
     pub(crate) async fn yield_to_watches(&self) {
         let mut late_sends = self.late_sends.load(Relaxed);
+        // No late event has been sent since the watches were last found idle.
         if late_sends == self.late_sends_when_idle.load(Relaxed) {
             return;
         }
@@ -48,8 +50,9 @@ impl WatchPriority {
         let deadline = Instant::now() + YIELD_TIME_MAX;
         for _ in 0..YIELDS_MAX {
             yield_to_senders().await;
-            let before = std::mem::replace(&mut late_sends, self.late_sends.load(Relaxed));
-            if late_sends == before {
+            let late_sends_before_yield = late_sends;
+            late_sends = self.late_sends.load(Relaxed);
+            if late_sends == late_sends_before_yield {
                 self.late_sends_when_idle.store(late_sends, Relaxed);
                 return;
             }
@@ -68,14 +71,14 @@ mod tests {
 
     use super::*;
 
-    /// How many times a watch has sent late events when a write proceeds, if its client accepts
-    /// this many.
-    async fn late_sends_before_write(accepted: u64) -> u64 {
+    /// Runs a watch that sends late events `planned_sends` times, and returns how many of these
+    /// sends happen before a concurrent write proceeds.
+    async fn late_sends_before_write(planned_sends: u64) -> u64 {
         let priority = Arc::new(WatchPriority::default());
         priority.record_late_send();
         let watch_priority = priority.clone();
         let watch = tokio::spawn(async move {
-            for _ in 1..accepted {
+            for _ in 1..planned_sends {
                 watch_priority.record_late_send();
                 tokio::task::yield_now().await;
             }

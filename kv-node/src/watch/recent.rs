@@ -1,10 +1,9 @@
 //! The latest events, for watches that are behind.
 //!
 //! Watches often fall behind together, and each would read and decode the same part of the store.
-//! Keeping events costs memory and time too, so they are only kept while somebody needs them: from
-//! when an inbox overflows, until the whole space has been filled without a read.
-//!
-//! An *inbox* is the bounded queue through which a watch receives new events.
+//! Keeping events costs memory and time too, so they are only kept while a watch needs them: from
+//! when a watch's queue of new events overflows, until `RECENT_BYTES_MAX` bytes of events have been
+//! added without a read.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -40,8 +39,8 @@ impl RecentEvents {
         self.budget_bytes = RECENT_BYTES_MAX;
     }
 
-    /// Adds newly applied records. `delivered` has the events that exist already for some of them,
-    /// in the same order.
+    /// Adds newly applied records. `delivered` holds the events that were already created for some
+    /// of them and sent to watches, in the same order. These are shared rather than created again.
     pub(super) fn add(&mut self, records: &[(Revision, Record)], delivered: Vec<Arc<Event>>) {
         let bytes = records.iter().map(|(_, record)| event_bytes(record)).sum();
         // Events that exceed the budget are not kept; it is renewed only when a watch is behind.
@@ -72,7 +71,8 @@ impl RecentEvents {
         self.bytes -= dropped.map(|event| event.bytes()).sum::<usize>();
     }
 
-    /// Some whole revisions from `from` on; `None` if that revision is not here.
+    /// Returns about `BATCH_BYTES` of events, in whole revisions, starting at revision `from`.
+    /// Returns `None` if that revision is not kept.
     pub(super) fn read(&mut self, from: i64) -> Option<EventBatch> {
         let oldest = self.events.front()?.at.main;
         let newest = self.events.back()?.at.main;
@@ -86,7 +86,8 @@ impl RecentEvents {
         let mut bytes = 0;
         let mut through = from;
         for event in self.events.range(first..) {
-            if event.at.main != through && bytes >= BATCH_BYTES {
+            let starts_new_revision = event.at.main != through;
+            if starts_new_revision && bytes >= BATCH_BYTES {
                 break;
             }
             through = event.at.main;
@@ -103,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// Publishes revisions of three events, of which 16 fill the space.
+    /// Publishes revisions of three events each. 16 such revisions fit in `RECENT_BYTES_MAX`.
     fn publish(recent: &mut RecentEvents, revisions: impl IntoIterator<Item = i64>) {
         let key = Bytes::from(vec![0; RECENT_BYTES_MAX / 50]);
         for main in revisions {
@@ -123,6 +124,7 @@ mod tests {
         assert!(recent.read(2).is_none() && recent.read(19).is_none());
         assert_eq!(recent.read(3).unwrap().events[0].at.main, 3);
 
+        // 17 revisions without a read exceed the budget.
         publish(&mut recent, 19..=35);
         assert!(recent.events.is_empty());
     }
@@ -135,6 +137,7 @@ mod tests {
             publish(&mut recent, [main]);
         }
 
+        // The last 16 revisions are kept. A read reaches `BATCH_BYTES` in its second revision.
         assert!(recent.read(4).is_none());
         let batch = recent.read(5).unwrap();
         let read: Vec<_> = batch.events.iter().map(|event| event.at.main).collect();

@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 use crate::api_server::harness::TestServer;
 use crate::common::{TEST_TIMEOUT, wait_until};
 
-const UNKNOWN_ID: u64 = 77;
+const UNKNOWN_MEMBER_ID: u64 = 77;
 
 fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
@@ -67,13 +67,13 @@ async fn membership_changes_and_their_errors_match_etcd() {
         not_enough_members
     );
     assert_eq!(
-        grpc_error(cluster.member_remove(remove(UNKNOWN_ID)).await),
+        grpc_error(cluster.member_remove(remove(UNKNOWN_MEMBER_ID)).await),
         not_found
     );
 
     let promote = |id| pb::MemberPromoteRequest { id };
     assert_eq!(
-        grpc_error(cluster.member_promote(promote(UNKNOWN_ID)).await),
+        grpc_error(cluster.member_promote(promote(UNKNOWN_MEMBER_ID)).await),
         not_found
     );
     assert_eq!(
@@ -81,20 +81,21 @@ async fn membership_changes_and_their_errors_match_etcd() {
         failed_precondition("etcdserver: can only promote a learner member")
     );
 
-    let learner = cluster
+    // A learner that never starts has no name, cannot be promoted, and uses up the learner limit.
+    let added = cluster
         .member_add(add_learner_request("http://127.0.0.1:1"))
         .await
         .unwrap()
         .into_inner();
-    let member = learner.member.unwrap();
-    assert_eq!((member.name.as_str(), member.is_learner), ("", true));
+    let learner = added.member.unwrap();
+    assert_eq!((learner.name.as_str(), learner.is_learner), ("", true));
     assert_eq!(
-        (member.peer_ur_ls.as_slice(), learner.members.len()),
+        (learner.peer_ur_ls.as_slice(), added.members.len()),
         (&["http://127.0.0.1:1".to_owned()][..], 2)
     );
 
     assert_eq!(
-        grpc_error(cluster.member_promote(promote(member.id)).await),
+        grpc_error(cluster.member_promote(promote(learner.id)).await),
         failed_precondition(
             "etcdserver: can only promote a learner member which is in sync with leader"
         )
@@ -108,6 +109,7 @@ async fn membership_changes_and_their_errors_match_etcd() {
         failed_precondition("etcdserver: too many learner members in cluster")
     );
 
+    // Updating peer URLs requires an existing member, and valid URLs that are not in use.
     let update = |id, url: &str| pb::MemberUpdateRequest {
         id,
         peer_ur_ls: vec![url.to_owned()],
@@ -115,7 +117,7 @@ async fn membership_changes_and_their_errors_match_etcd() {
     assert_eq!(
         grpc_error(
             cluster
-                .member_update(update(UNKNOWN_ID, "http://127.0.0.1:3"))
+                .member_update(update(UNKNOWN_MEMBER_ID, "http://127.0.0.1:3"))
                 .await
         ),
         not_found
@@ -123,30 +125,30 @@ async fn membership_changes_and_their_errors_match_etcd() {
     assert_eq!(
         grpc_error(
             cluster
-                .member_update(update(member.id, &local_member.peer_urls[0]))
+                .member_update(update(learner.id, &local_member.peer_urls[0]))
                 .await
         ),
         urls_exist
     );
     assert_eq!(
-        grpc_error(cluster.member_update(update(member.id, "bla")).await),
+        grpc_error(cluster.member_update(update(learner.id, "bla")).await),
         invalid_urls
     );
 
     let updated = cluster
-        .member_update(update(member.id, "http://127.0.0.1:3"))
+        .member_update(update(learner.id, "http://127.0.0.1:3"))
         .await
         .unwrap()
         .into_inner();
-    let moved = updated
+    let updated_member = updated
         .members
         .iter()
-        .find(|other| other.id == member.id)
+        .find(|other| other.id == learner.id)
         .unwrap();
-    assert_eq!(moved.peer_ur_ls, ["http://127.0.0.1:3"]);
+    assert_eq!(updated_member.peer_ur_ls, ["http://127.0.0.1:3"]);
 
     let after_removal = cluster
-        .member_remove(remove(member.id))
+        .member_remove(remove(learner.id))
         .await
         .unwrap()
         .into_inner();
@@ -221,7 +223,11 @@ async fn maintenance_requests_match_etcd() {
         .await
         .unwrap();
     assert_eq!(
-        grpc_error(maintenance.move_leader(transfer_to(UNKNOWN_ID)).await),
+        grpc_error(
+            maintenance
+                .move_leader(transfer_to(UNKNOWN_MEMBER_ID))
+                .await
+        ),
         failed_precondition("etcdserver: bad leader transferee")
     );
 
@@ -279,8 +285,8 @@ async fn maintenance_requests_match_etcd() {
         error,
         failed_precondition("etcdserver: no inflight downgrade job")
     );
-    // There is no action with the number 9.
-    let error = grpc_error(maintenance.downgrade(downgrade(9, "")).await);
+    let unknown_action = 9;
+    let error = grpc_error(maintenance.downgrade(downgrade(unknown_action, "")).await);
     assert_eq!(
         error,
         (Code::Unknown, "etcdserver: unknown method".to_owned())
@@ -331,6 +337,7 @@ async fn alarms_reject_the_same_requests_as_in_etcd() {
     let server = TestServer::start().await;
     let mut maintenance = server.maintenance();
     let member_id = server.node.identity().member_id;
+    // Below, `None` is `AlarmType::None`, which `Get` takes to mean all types.
     use pb::{AlarmType::*, alarm_request::AlarmAction::*};
     let put = || pb::PutRequest {
         key: "a".into(),
@@ -340,7 +347,8 @@ async fn alarms_reject_the_same_requests_as_in_etcd() {
         key: "a".into(),
         ..Default::default()
     };
-    let mut alarm = async |action: pb::alarm_request::AlarmAction, kind: pb::AlarmType| {
+    let mut send_alarm_request = async |action: pb::alarm_request::AlarmAction,
+                                        kind: pb::AlarmType| {
         let request = pb::AlarmRequest {
             action: action.into(),
             member_id,
@@ -353,20 +361,26 @@ async fn alarms_reject_the_same_requests_as_in_etcd() {
             .into_inner()
             .alarms
     };
-    let member = |kind: pb::AlarmType| pb::AlarmMember {
+    let raised_alarm = |kind: pb::AlarmType| pb::AlarmMember {
         member_id,
         alarm: kind.into(),
     };
 
-    assert_eq!(alarm(Get, None).await, []);
+    assert_eq!(send_alarm_request(Get, None).await, []);
     assert_eq!(
-        alarm(Deactivate, Nospace).await,
+        send_alarm_request(Deactivate, Nospace).await,
         [],
         "clearing an alarm that is not raised is no error"
     );
     // Raising an alarm twice is no error. NOSPACE rejects puts, but allows deletions.
-    assert_eq!(alarm(Activate, Nospace).await, [member(Nospace)]);
-    assert_eq!(alarm(Activate, Nospace).await, [member(Nospace)]);
+    assert_eq!(
+        send_alarm_request(Activate, Nospace).await,
+        [raised_alarm(Nospace)]
+    );
+    assert_eq!(
+        send_alarm_request(Activate, Nospace).await,
+        [raised_alarm(Nospace)]
+    );
     let no_space = (
         Code::ResourceExhausted,
         "etcdserver: mvcc: database space exceeded".to_owned(),
@@ -402,9 +416,18 @@ async fn alarms_reject_the_same_requests_as_in_etcd() {
     );
 
     // CORRUPT rejects deletions too, but allows reads.
-    assert_eq!(alarm(Activate, Corrupt).await, [member(Corrupt)]);
-    assert_eq!(alarm(Get, None).await, [member(Nospace), member(Corrupt)]);
-    assert_eq!(alarm(Get, Corrupt).await, [member(Corrupt)]);
+    assert_eq!(
+        send_alarm_request(Activate, Corrupt).await,
+        [raised_alarm(Corrupt)]
+    );
+    assert_eq!(
+        send_alarm_request(Get, None).await,
+        [raised_alarm(Nospace), raised_alarm(Corrupt)]
+    );
+    assert_eq!(
+        send_alarm_request(Get, Corrupt).await,
+        [raised_alarm(Corrupt)]
+    );
     let corrupt = (Code::DataLoss, "etcdserver: corrupt cluster".to_owned());
     assert_eq!(grpc_error(server.kv().put(put()).await), corrupt);
     assert_eq!(
@@ -417,10 +440,20 @@ async fn alarms_reject_the_same_requests_as_in_etcd() {
     };
     server.kv().range(range).await.unwrap();
 
-    assert_eq!(alarm(Activate, None).await, [], "no kind of alarm is given");
-    assert_eq!(alarm(Deactivate, Corrupt).await, [member(Corrupt)]);
-    assert_eq!(alarm(Deactivate, Nospace).await, [member(Nospace)]);
-    assert_eq!(alarm(Get, None).await, []);
+    assert_eq!(
+        send_alarm_request(Activate, None).await,
+        [],
+        "no kind of alarm is given"
+    );
+    assert_eq!(
+        send_alarm_request(Deactivate, Corrupt).await,
+        [raised_alarm(Corrupt)]
+    );
+    assert_eq!(
+        send_alarm_request(Deactivate, Nospace).await,
+        [raised_alarm(Nospace)]
+    );
+    assert_eq!(send_alarm_request(Get, None).await, []);
     server.kv().put(put()).await.unwrap();
     server.stop().await;
 }
@@ -433,7 +466,8 @@ async fn membership_changes_are_rejected_while_a_member_is_down() {
     let stopped_follower = servers.pop().unwrap();
     let running_follower = servers.pop().unwrap();
 
-    // Both followers have to be started members, or the refusal has another reason.
+    // Both followers must have published their client URLs. Until then they count as not started,
+    // and the change would be rejected for that reason.
     wait_until("all announced", || {
         leader
             .node
@@ -485,7 +519,7 @@ async fn membership_changes_are_rejected_while_a_member_is_down() {
     TestServer::stop_all(vec![leader, running_follower]).await;
 }
 
-/// The responses of a leader without followers, before it notices that it no longer leads.
+/// Checks the responses of a leader whose followers have stopped, before it steps down.
 #[tokio::test]
 async fn leader_without_followers_times_out_writes_and_transfers() {
     let mut servers = TestServer::start_three_with_short_timeout().await;
@@ -498,7 +532,7 @@ async fn leader_without_followers_times_out_writes_and_transfers() {
         ..Default::default()
     };
 
-    // A new cluster may need longer than these requests wait.
+    // Wait until the cluster is fully up, which can take longer than the short request timeout.
     wait_until("all announced", || {
         leader
             .node

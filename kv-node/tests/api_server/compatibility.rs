@@ -7,7 +7,7 @@ use prost_reflect::DescriptorPool;
 
 const DOCUMENT: &str = include_str!("../../../docs/reference/etcd-compatibility.md");
 /// The flags that have no effect, or are rejected.
-const UNSUPPORTED_FLAGS: &str = include_str!("../../../docs/reference/etcd-flags.md");
+const UNSUPPORTED_FLAGS_DOCUMENT: &str = include_str!("../../../docs/reference/etcd-flags.md");
 
 /// The table row with this first cell.
 fn find_row(first_cell: &str) -> Option<&'static str> {
@@ -49,11 +49,15 @@ fn every_field_and_method_is_in_the_document() {
         .services()
         .filter(|service| is_etcd_package(service.package_name()));
     for method in services.flat_map(|service| service.methods().collect::<Vec<_>>()) {
-        let mut words = DOCUMENT
+        let mut first_cell_words = DOCUMENT
             .lines()
             .filter_map(|line| line.split('|').nth(1))
             .flat_map(|first_cell| first_cell.split([' ', ',']));
-        assert!(words.any(|word| word == method.name()), "{}", method.name());
+        assert!(
+            first_cell_words.any(|word| word == method.name()),
+            "{}",
+            method.name()
+        );
     }
 }
 
@@ -78,20 +82,21 @@ fn every_flag_of_etcd_is_known() {
         .collect();
     assert!(flags.len() > 80, "{help}");
 
-    let node = kv_node::cli::Args::augment_args(clap::Command::new("kv-node"));
+    let node_command = kv_node::cli::Args::augment_args(clap::Command::new("kv-node"));
     for flag in flags {
-        let argument = node.get_arguments().find(|arg| {
+        let argument = node_command.get_arguments().find(|arg| {
             let aliases = arg.get_all_aliases().unwrap_or_default();
             arg.get_long() == Some(flag) || aliases.contains(&flag)
         });
         let argument = argument.unwrap_or_else(|| panic!("--{flag} is not known"));
+        // Flags that are hidden from the help, or are only aliases, must be documented.
         let is_supported = !argument.is_hide_set() && argument.get_long() == Some(flag);
 
-        // Most of these flags lost their prefix in etcd 3.6.
+        // etcd 3.6 dropped this prefix from most flags, so either spelling may be documented.
         let unprefixed = flag.strip_prefix("experimental-").unwrap_or(flag);
         let is_listed = |flag: &str| {
             let quoted = format!("`--{flag}`");
-            DOCUMENT.contains(&quoted) || UNSUPPORTED_FLAGS.contains(&quoted)
+            DOCUMENT.contains(&quoted) || UNSUPPORTED_FLAGS_DOCUMENT.contains(&quoted)
         };
         assert!(
             is_supported || is_listed(flag) || is_listed(unprefixed),

@@ -51,7 +51,7 @@ async fn cluster_api_serves_report_events_trace_and_revisions() {
     let events = server.http.get(server.url("/v1/cluster/events"));
     let mut events = events.send().await.unwrap();
     assert_eq!(events.headers()["content-type"], "text/event-stream");
-    // A report, and then a comment that shows that the node is alive.
+    // The stream sends a cluster report, and then an empty SSE comment as a heartbeat.
     for expected in ["\"cluster_id\":", ":\n\n"] {
         while !String::from_utf8_lossy(&events.chunk().await.unwrap().unwrap()).contains(expected) {
         }
@@ -78,6 +78,7 @@ async fn cluster_api_serves_report_events_trace_and_revisions() {
     let leftover_keys = server.get("/v1/kv/?prefix=quorate/trace/").await.json();
     assert_eq!(leftover_keys["items"], json!([]));
 
+    // The list of revisions and their ages eventually includes the latest revision.
     let latest = server.node.store().revision();
     let poll_ages = async {
         loop {
@@ -95,8 +96,8 @@ async fn cluster_api_serves_report_events_trace_and_revisions() {
     server.stop().await;
 }
 
-/// The history of a deleted key begins with its deletions. One request finds them, and says when it
-/// has found all of them.
+/// To show the history of a deleted key, the console needs the revisions of its deletions. One
+/// watch returns them, and the response to a progress request marks the end of the list.
 #[tokio::test]
 async fn deletions_can_be_listed() {
     let server = TestServer::start().await;
@@ -112,6 +113,7 @@ async fn deletions_can_be_listed() {
     let mut buffer = Vec::<u8>::new();
     let mut deletion_revisions = Vec::new();
     loop {
+        // Each response is one line of JSON, which can span several chunks.
         let Some(end) = buffer.iter().position(|byte| *byte == b'\n') else {
             buffer.extend(
                 responses

@@ -29,11 +29,12 @@ async fn cross_origin_requests_are_rejected() {
     server.kv().put(put).await.unwrap();
 
     let json_body = r#"{"key": "AA==", "range_end": "AA=="}"#;
-    // Repeat the request as gRPC over HTTP/1.1.
+    // The same request, which deletes all keys, as gRPC over HTTP/1.1.
     // A frame begins with a compression flag and a big-endian length of four bytes.
-    let mut grpc_frame = vec![0; 5];
+    let header_bytes = 5;
+    let mut grpc_frame = vec![0; header_bytes];
     delete_all_request().encode(&mut grpc_frame).unwrap();
-    grpc_frame[4] = u8::try_from(grpc_frame.len() - 5).unwrap();
+    grpc_frame[header_bytes - 1] = u8::try_from(grpc_frame.len() - header_bytes).unwrap();
 
     let dns_rebinding = [
         ("host", "evil.example"),
@@ -76,18 +77,19 @@ async fn cross_origin_requests_are_rejected() {
         .unwrap();
     assert_eq!(remaining.into_inner().count, 1);
 
-    // The peer port rejects such requests too. `look-again` is one of its control calls.
+    // The peer port rejects such requests too. `look-again` asks a node to recheck its membership.
     let peer_url = &server.node.members()[0].peer_urls[0];
     let request = server.http.post(format!("{peer_url}/quorate/look-again"));
+    let (header_name, header_value) = FOREIGN_ORIGIN;
     let rejected = request
-        .header(FOREIGN_ORIGIN.0, FOREIGN_ORIGIN.1)
+        .header(header_name, header_value)
         .send()
         .await
         .unwrap();
     assert_eq!(rejected.status(), 403);
 
-    // Other clients send no such headers and are not restricted, whatever the content type of the
-    // body.
+    // Clients other than browsers send no such headers and are not restricted, whatever the content
+    // type of the body.
     let response = server
         .request("POST", "/v3/kv/deleterange", &[TEXT_PLAIN], json_body)
         .await;

@@ -1,14 +1,15 @@
-//! Checks that each error text in the tables of the API is returned to a client in some test, or is
-//! listed here with the reason why not.
+//! Checks that each error text of the API is returned to a client in some test, or is listed here
+//! with the reason why not. It does so by searching the source code of the API and of the tests.
 
 use std::{fs, path::Path};
 
-/// The error tables. Texts in attributes are for the log and do not count.
+/// The source of the tables that map each error to its status code and text. Texts in attributes
+/// are for the log and do not count.
 const TABLE_SOURCES: [&str; 2] = [
     include_str!("../../src/api/errors.rs"),
     include_str!("../../src/api/errors/cluster.rs"),
 ];
-/// The texts that the tables share with clients.
+/// The source of the text constants that both the tables and the client library use.
 const MESSAGES_SOURCE: &str = include_str!("../../../crates/proto/src/internals/messages.rs");
 /// The errors of watches, whose texts are in attributes.
 const WATCH_SOURCE: &str = include_str!("../../src/api/etcd/watch/stream.rs");
@@ -51,7 +52,7 @@ const NOT_TESTED: [(&str, &str); 8] = [
 
 /// The error texts: all string literals that contain a space.
 fn error_texts() -> Vec<&'static str> {
-    let rows = TABLE_SOURCES.into_iter().flat_map(|source| {
+    let table_lines = TABLE_SOURCES.into_iter().flat_map(|source| {
         let lines = non_test_lines(source);
         lines.filter(|line| {
             !["#[", "//", "tracing::"]
@@ -59,23 +60,28 @@ fn error_texts() -> Vec<&'static str> {
                 .any(|prefix| line.starts_with(prefix))
         })
     });
-    let watches = non_test_lines(WATCH_SOURCE).filter(|line| line.starts_with("#[error("));
+    let watch_error_lines =
+        non_test_lines(WATCH_SOURCE).filter(|line| line.starts_with("#[error("));
 
-    let mut texts: Vec<&str> = rows.chain(watches).flat_map(string_literals).collect();
-    texts.extend(shared_texts());
+    let mut texts: Vec<&str> = table_lines
+        .chain(watch_error_lines)
+        .flat_map(string_literals)
+        .collect();
+    texts.extend(referenced_constant_texts());
     texts.retain(|text| text.contains(' '));
     texts.sort_unstable();
     texts.dedup();
     texts
 }
 
-/// The shared texts to which the tables refer.
-fn shared_texts() -> impl Iterator<Item = &'static str> {
+/// The values of those constants in `MESSAGES_SOURCE` that the tables refer to.
+fn referenced_constant_texts() -> impl Iterator<Item = &'static str> {
     MESSAGES_SOURCE
         .split("pub const ")
         .skip(1)
         .filter_map(|definition| {
-            let reference = format!("messages::{}", definition.split_once(':')?.0);
+            let (constant_name, _) = definition.split_once(':')?;
+            let reference = format!("messages::{constant_name}");
             let is_used = TABLE_SOURCES
                 .iter()
                 .any(|source| source.contains(&reference));
@@ -106,8 +112,8 @@ fn string_literals(line: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The sources of all tests in a directory, except this file and `side.rs`, which only replaces one
-/// of etcd's texts by another.
+/// The sources of all tests in a directory, except two files that mention error texts without
+/// testing them: this one and `differential/side.rs`.
 fn read_test_sources(dir: &Path) -> String {
     let mut contents = String::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -139,12 +145,12 @@ fn every_error_message_is_covered_by_a_test() {
 
     for text in &texts {
         // Some tests omit the common prefix, and some contain the text in a transcript.
-        let forms = [
+        let spellings = [
             format!("\"{text}\""),
             format!("\"{}\"", text.trim_start_matches("etcdserver: ")),
             format!("({text})"),
         ];
-        let is_tested = forms.iter().any(|form| tests.contains(form));
+        let is_tested = spellings.iter().any(|spelling| tests.contains(spelling));
         let reason = NOT_TESTED.iter().find(|(untested, _)| untested == text);
         match reason {
             None => assert!(is_tested, "no test receives {text:?}"),

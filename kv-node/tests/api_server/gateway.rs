@@ -39,14 +39,17 @@ fn mask_ids(json: &mut Value) {
     }
 }
 
-fn header(revision: &str) -> Value {
+fn masked_header(revision: &str) -> Value {
     json!({"cluster_id": "_", "member_id": "_", "raft_term": "_", "revision": revision})
 }
 
-/// An error response with this message.
+fn error_body(code: Code, message: &str) -> Value {
+    json!({"error": message, "code": code as i32, "message": message})
+}
+
+/// The HTTP status and body of an error response.
 fn error_response(status: u16, code: Code, message: &str) -> (u16, Value) {
-    let json = json!({"error": message, "code": code as i32, "message": message});
-    (status, json)
+    (status, error_body(code, message))
 }
 
 impl TestServer {
@@ -64,12 +67,15 @@ async fn kv_responses_match_etcd() {
     let put = server
         .post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#)
         .await;
-    assert_eq!(masked_response(&put), (200, json!({"header": header("3")})));
+    assert_eq!(
+        masked_response(&put),
+        (200, json!({"header": masked_header("3")}))
+    );
 
     let kv = json!({"key": "Zm9v", "create_revision": "3", "mod_revision": "3", "version": "1", "value": "YmFy"});
     let expected_range = (
         200,
-        json!({"header": header("3"), "kvs": [kv], "count": "1"}),
+        json!({"header": masked_header("3"), "kvs": [kv], "count": "1"}),
     );
     for path in ["/v3/kv/range", "/v3beta/kv/range"] {
         let range = server
@@ -97,7 +103,7 @@ async fn kv_responses_match_etcd() {
         {"response_txn": {"header": {}, "succeeded": true}},
         {"response_delete_range": {"header": inner_header}},
     ]);
-    let expected = json!({"header": header("4"), "succeeded": true, "responses": responses});
+    let expected = json!({"header": masked_header("4"), "succeeded": true, "responses": responses});
     assert_eq!(masked_response(&txn), (200, expected));
 
     // `AA==` is a zero byte, so the range covers all keys: "foo" and the harness's "started".
@@ -115,7 +121,7 @@ async fn kv_responses_match_etcd() {
     let compaction = server.post("/v3/kv/compaction", r#"{"revision":4}"#).await;
     assert_eq!(
         masked_response(&compaction),
-        (200, json!({"header": header("5")}))
+        (200, json!({"header": masked_header("5")}))
     );
     let old_range = server
         .post("/v3/kv/range", r#"{"key":"Zm9v","revision":3}"#)
@@ -190,8 +196,8 @@ async fn invalid_requests_return_gateway_errors() {
     );
     assert_eq!(masked_response(&large), too_large);
 
-    let larger_than_a_message = [2 * MAX_REQUEST_BYTES, 20 * MAX_REQUEST_BYTES];
-    for bytes in larger_than_a_message {
+    let sizes_above_grpc_limit = [2 * MAX_REQUEST_BYTES, 20 * MAX_REQUEST_BYTES];
+    for bytes in sizes_above_grpc_limit {
         let response = server.post("/v3/kv/put", put_with_size(bytes)).await;
         let expected = error_response(
             429,
@@ -224,7 +230,7 @@ async fn streamed_requests_get_one_response_each() {
         .await;
     assert_eq!(grant.status, 200);
 
-    // One response for each request, and the stream ends after the last one.
+    // Each request gets one response, and then the stream ends. Lease 99 does not exist.
     let keepalive = server
         .post("/v3/lease/keepalive", r#"{"ID":77}{"ID":"99"}"#)
         .await;
@@ -251,6 +257,7 @@ async fn streamed_requests_get_one_response_each() {
         (400, &json!(Code::InvalidArgument as i32))
     );
 
+    // If a later request is malformed, the error is the last message of the stream.
     let url = server.url("/v3/watch");
     let (body_tx, body_rx) = tokio::sync::mpsc::channel::<&'static str>(1);
     body_tx
@@ -272,7 +279,7 @@ async fn streamed_requests_get_one_response_each() {
     let error = &error["error"];
     assert_eq!(
         (&error["grpc_code"], &error["http_code"]),
-        (&json!(3), &json!(400))
+        (&json!(Code::InvalidArgument as i32), &json!(400))
     );
     assert_eq!(error["http_status"], "Bad Request");
     assert_eq!(stream.chunk().await.unwrap(), None);
@@ -286,14 +293,16 @@ const CASES: usize = 200;
 /// include invalid ones on both sides of the valid range.
 fn read_only_txns() -> impl Strategy<Value = pb::TxnRequest> {
     let key = || prop_oneof![Just(""), Just("a"), Just("b"), Just("c"), Just("\0")];
+    let (revisions, limits) = (0i64..8, 0i64..3);
+    let (sort_orders, sort_targets) = (-1i32..6, -1i32..6);
     let range = (
         key(),
         key(),
         any::<bool>(),
-        0i64..8,
-        0i64..3,
-        -1i32..6,
-        -1i32..6,
+        revisions,
+        limits,
+        sort_orders,
+        sort_targets,
     )
         .prop_map(|(key, end, serializable, revision, limit, order, target)| {
             pb::RangeRequest {
@@ -308,16 +317,16 @@ fn read_only_txns() -> impl Strategy<Value = pb::TxnRequest> {
             }
         });
 
-    let compare =
-        (key(), -1i32..5, -1i32..6, 0i64..6).prop_map(|(key, result, target, operand)| {
-            pb::Compare {
-                key: key.into(),
-                result,
-                target,
-                target_union: Some(pb::compare::TargetUnion::ModRevision(operand)),
-                ..Default::default()
-            }
-        });
+    let (results, targets, operands) = (-1i32..5, -1i32..6, 0i64..6);
+    let compare = (key(), results, targets, operands).prop_map(|(key, result, target, operand)| {
+        pb::Compare {
+            key: key.into(),
+            result,
+            target,
+            target_union: Some(pb::compare::TargetUnion::ModRevision(operand)),
+            ..Default::default()
+        }
+    });
 
     let op = prop_oneof![
         9 => range.prop_map(pb::request_op::Request::RequestRange).prop_map(Some),
@@ -354,17 +363,16 @@ fn to_json(pool: &DescriptorPool, name: &str, message: &impl Message) -> Value {
 fn expected_response(response: Result<Value, tonic::Status>) -> (bool, Value) {
     match response {
         Ok(json) => (true, json),
-        Err(status) => (false, error_response(0, status.code(), status.message()).1),
+        Err(status) => (false, error_body(status.code(), status.message())),
     }
 }
 
 #[tokio::test]
 async fn json_and_grpc_return_the_same_responses() {
     let server = TestServer::start().await;
-    // The keys are sent in base64. `a` is written twice, so that the keys differ in their versions.
-    for key in ["a", "b", "a", "c"] {
-        let request =
-            json!({"key": key.replace('a', "YQ==").replace('b', "Yg==").replace('c', "Yw==")});
+    // The keys a, b, a and c, in base64. `a` is written twice, so that the versions differ.
+    for key in ["YQ==", "Yg==", "YQ==", "Yw=="] {
+        let request = json!({"key": key});
         assert_eq!(
             server.post("/v3/kv/put", request.to_string()).await.status,
             200
@@ -394,6 +402,7 @@ async fn json_and_grpc_return_the_same_responses() {
             "{txn:?}"
         );
 
+        // Also compare each range of the success branch as a request of its own.
         let ranges = txn.success.iter().filter_map(|op| op.request.clone());
         for op in ranges {
             let pb::request_op::Request::RequestRange(range) = op else {

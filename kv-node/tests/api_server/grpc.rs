@@ -10,6 +10,8 @@ use tonic::{Code, Status, codec::CompressionEncoding};
 
 use crate::api_server::harness::{MAX_REQUEST_BYTES, TestServer};
 
+const UNKNOWN_ENUM_VALUE: i32 = 9;
+
 fn put(key: &'static str, value: &'static str) -> PutRequest {
     PutRequest {
         key: key.into(),
@@ -29,6 +31,10 @@ fn op(request: Request) -> RequestOp {
     RequestOp {
         request: Some(request),
     }
+}
+
+fn error_code<T: std::fmt::Debug>(result: Result<T, Status>) -> Code {
+    result.unwrap_err().code()
 }
 
 fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
@@ -127,14 +133,14 @@ async fn writes_and_reads_with_full_headers() {
 async fn txn_runs_the_branch_selected_by_its_compares() {
     let server = TestServer::start().await;
     let mut kv = server.kv();
-    let absent = Compare {
+    let lock_is_absent = Compare {
         key: "lock".into(),
         target: pb::compare::CompareTarget::Create.into(),
         target_union: Some(TargetUnion::CreateRevision(0)),
         ..Default::default()
     };
     let acquire = TxnRequest {
-        compare: vec![absent],
+        compare: vec![lock_is_absent],
         success: vec![
             op(Request::RequestPut(put("lock", "mine"))),
             op(Request::RequestRange(range("lock"))),
@@ -263,7 +269,7 @@ async fn invalid_requests_return_etcd_errors() {
     assert_eq!(
         grpc_error(
             kv.range(RangeRequest {
-                sort_order: 9,
+                sort_order: UNKNOWN_ENUM_VALUE,
                 ..range("k")
             })
             .await
@@ -272,9 +278,9 @@ async fn invalid_requests_return_etcd_errors() {
     );
 
     // The nodes of these tests allow 128 operations in a transaction.
-    let ops = |count| vec![op(Request::RequestRange(range("k"))); count];
+    let range_ops = |count| vec![op(Request::RequestRange(range("k"))); count];
     kv.txn(TxnRequest {
-        success: ops(128),
+        success: range_ops(128),
         ..Default::default()
     })
     .await
@@ -282,7 +288,7 @@ async fn invalid_requests_return_etcd_errors() {
     assert_eq!(
         grpc_error(
             kv.txn(TxnRequest {
-                success: ops(129),
+                success: range_ops(129),
                 ..Default::default()
             })
             .await
@@ -290,9 +296,8 @@ async fn invalid_requests_return_etcd_errors() {
         invalid("etcdserver: too many operations in txn request")
     );
 
-    // There is no compare result with the number 9.
     let invalid_compare = Compare {
-        result: 9,
+        result: UNKNOWN_ENUM_VALUE,
         key: "k".into(),
         ..Default::default()
     };
@@ -365,15 +370,22 @@ async fn compaction_makes_older_revisions_unreadable() {
         kv.put(put("a", value)).await.unwrap();
     }
 
-    let compact = |revision, physical| CompactionRequest { revision, physical };
-    let response = kv.compact(compact(4, true)).await.unwrap().into_inner();
+    let compact = |revision| CompactionRequest {
+        revision,
+        physical: false,
+    };
+    let physical_compaction = CompactionRequest {
+        revision: 4,
+        physical: true,
+    };
+    let response = kv.compact(physical_compaction).await.unwrap().into_inner();
     assert_eq!(response.header.unwrap().revision, 5);
 
     let compacted = (
         Code::OutOfRange,
         "etcdserver: mvcc: required revision has been compacted".to_owned(),
     );
-    assert_eq!(grpc_error(kv.compact(compact(4, false)).await), compacted);
+    assert_eq!(grpc_error(kv.compact(compact(4)).await), compacted);
     assert_eq!(
         grpc_error(
             kv.range(RangeRequest {
@@ -394,10 +406,7 @@ async fn compaction_makes_older_revisions_unreadable() {
         .unwrap()
         .into_inner();
     assert_eq!(&oldest_read.kvs[0].value[..], b"2");
-    assert_eq!(
-        grpc_error(kv.compact(compact(99, false)).await).0,
-        Code::OutOfRange
-    );
+    assert_eq!(error_code(kv.compact(compact(99)).await), Code::OutOfRange);
 
     // Hashes are subject to compaction too. Revision 0 stands for the latest one.
     let hash = |revision| pb::HashKvRequest { revision };
@@ -427,7 +436,7 @@ async fn compaction_makes_older_revisions_unreadable() {
 #[tokio::test]
 async fn status_and_member_list_describe_the_node() {
     let server = TestServer::start().await;
-    let member = server.node.identity().member_id;
+    let member_id = server.node.identity().member_id;
 
     let status = server
         .maintenance()
@@ -438,11 +447,11 @@ async fn status_and_member_list_describe_the_node() {
     let header = status.header.unwrap();
     assert_eq!(
         (header.member_id, header.revision, header.raft_term),
-        (member, 2, status.raft_term)
+        (member_id, 2, status.raft_term)
     );
     assert_eq!(
         (status.leader, status.is_learner, status.errors.len()),
-        (member, false, 0)
+        (member_id, false, 0)
     );
     assert!(status.raft_applied_index > 0 && status.raft_index >= status.raft_applied_index);
     assert!(status.raft_term > 0 && status.db_size > 0 && status.db_size_in_use > 0);
@@ -462,7 +471,7 @@ async fn status_and_member_list_describe_the_node() {
             .into_inner();
         assert_eq!(
             (list.header.unwrap().member_id, list.members.len()),
-            (member, 1)
+            (member_id, 1)
         );
         let listed_member = &list.members[0];
         assert_eq!(
@@ -471,7 +480,7 @@ async fn status_and_member_list_describe_the_node() {
                 listed_member.name.as_str(),
                 listed_member.is_learner
             ),
-            (member, "n0", false)
+            (member_id, "n0", false)
         );
         assert_eq!(listed_member.client_ur_ls, [server.url("")]);
         assert_eq!(listed_member.peer_ur_ls.len(), 1);
@@ -551,12 +560,12 @@ async fn unknown_methods_return_unimplemented() {
         let codec = tonic_prost::ProstCodec::<RangeRequest, pb::RangeResponse>::default();
         let request = tonic::Request::new(range("a"));
         let response = grpc.unary(request, path.parse().unwrap(), codec).await;
-        assert_eq!(grpc_error(response).0, Code::Unimplemented, "{path}");
+        assert_eq!(error_code(response), Code::Unimplemented, "{path}");
     }
     server.stop().await;
 }
 
-/// The limit applies to what a compressed request contains, or a small one could fill the memory.
+/// The size limit applies after decompression. Otherwise a small request could exhaust the memory.
 #[tokio::test]
 async fn requests_can_be_compressed() {
     let server = TestServer::start().await;
@@ -571,7 +580,7 @@ async fn requests_can_be_compressed() {
     let stored = kv.range(range("zeros")).await.unwrap().into_inner();
     assert_eq!(stored.kvs[0].value.len(), MAX_REQUEST_BYTES / 2);
     assert_eq!(
-        grpc_error(kv.put(zeros(MAX_REQUEST_BYTES * 2)).await).0,
+        error_code(kv.put(zeros(MAX_REQUEST_BYTES * 2)).await),
         Code::ResourceExhausted
     );
     server.stop().await;
@@ -592,7 +601,7 @@ async fn malformed_message_or_oversized_metadata_fails_only_that_request() {
     let malformed = grpc
         .unary(tonic::Request::new(grant), range_path, codec)
         .await;
-    assert_eq!(grpc_error(malformed).0, Code::Internal);
+    assert_eq!(error_code(malformed), Code::Internal);
 
     let mut kv = kv_proto::etcdserverpb::kv_client::KvClient::new(channel);
     let mut oversized = tonic::Request::new(range("a"));

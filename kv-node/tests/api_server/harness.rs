@@ -23,8 +23,11 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running node, and clients for it.
 pub(crate) struct TestServer {
+    /// Owns the running node, and can stop it.
     test_node: TestNode,
+    /// A handle to the same node, for tests that inspect its state.
     pub(crate) node: Node,
+    /// The host and port for clients.
     pub(crate) address: String,
     pub(crate) http: reqwest::Client,
     /// Owns the data directory.
@@ -40,17 +43,17 @@ struct Timeouts {
 
 impl Timeouts {
     /// A single voter never loses its leadership, so it keeps etcd's election timeout, which
-    /// determines the shortest TTL.
-    const SINGLE: Timeouts = Timeouts {
+    /// determines the minimum TTL of a lease.
+    const SINGLE_NODE: Timeouts = Timeouts {
         request: TEST_TIMEOUT,
         election_ms: 1000,
     };
-    /// A busy machine causes neither timeouts nor elections.
+    /// Long enough that a busy machine causes neither request timeouts nor elections.
     const CLUSTER: Timeouts = Timeouts {
         request: TEST_TIMEOUT,
         election_ms: ELECTION_TIMEOUT_MS,
     };
-    /// A lost quorum is noticed soon, and so are requests that need one.
+    /// Short, so that a node soon notices a lost quorum, and requests that need one fail quickly.
     const WITHOUT_QUORUM: Timeouts = Timeouts {
         request: Duration::from_millis(300),
         election_ms: SHORT_ELECTION_TIMEOUT_MS,
@@ -62,7 +65,7 @@ impl Timeouts {
     };
 }
 
-fn launcher(count: usize, timeouts: Timeouts) -> Arc<Launcher> {
+fn new_launcher(count: usize, timeouts: Timeouts) -> Arc<Launcher> {
     Arc::new(Launcher::new(count).with_settings(move |_, settings| {
         settings.autopilot = Policy::default();
         settings.election_timeout_ms = timeouts.election_ms;
@@ -77,19 +80,17 @@ fn launcher(count: usize, timeouts: Timeouts) -> Arc<Launcher> {
 }
 
 impl TestServer {
-    /// Starts a cluster of one node.
+    /// Like [`TestServer::start_with_env`], with the real disk, network and clocks.
     pub(crate) async fn start() -> TestServer {
         TestServer::start_with_env(Env::real()).await
     }
 
     /// Starts a cluster of one node, and writes the key `started` at revision 2.
     pub(crate) async fn start_with_env(env: Env) -> TestServer {
-        let launcher = launcher(1, Timeouts::SINGLE);
-        let server = TestServer::new(
-            start_with_env(env, launcher.settings(0)).await,
-            &launcher,
-            0,
-        );
+        let launcher = new_launcher(1, Timeouts::SINGLE_NODE);
+        let index = 0;
+        let test_node = start_with_env(env, launcher.settings(index)).await;
+        let server = TestServer::new(test_node, &launcher, index);
         wait_until("a leader", || server.is_leader()).await;
 
         let put = kv_proto::etcdserverpb::PutRequest {
@@ -100,8 +101,8 @@ impl TestServer {
         server
     }
 
-    /// Starts a cluster of one node whose leases expire by the clock that is returned.
-    pub(crate) async fn start_with_clock() -> (TestServer, ManualClock) {
+    /// Starts a cluster of one node. Its leases expire only when the returned clock is advanced.
+    pub(crate) async fn start_with_manual_clock() -> (TestServer, ManualClock) {
         let clock = ManualClock::default();
         let env = Env {
             monotonic: clock.monotonic(),
@@ -112,7 +113,9 @@ impl TestServer {
 
     /// Starts a cluster of one node to which nothing has been written.
     pub(crate) async fn start_empty() -> TestServer {
-        TestServer::bootstrap(1, Timeouts::SINGLE).await.remove(0)
+        TestServer::bootstrap(1, Timeouts::SINGLE_NODE)
+            .await
+            .remove(0)
     }
 
     /// Starts two nodes and stops the follower. Returns the other one, once it has noticed that
@@ -123,8 +126,8 @@ impl TestServer {
         let leader = servers.remove(leader_index);
         let follower = servers.remove(0);
 
-        // A node only serves serializable reads without a quorum if it has been ready since its
-        // start.
+        // A node serves serializable reads without a quorum only if it has been ready at some time
+        // since it started.
         wait_until_ready(&leader.address).await;
         follower.stop().await;
         wait_until("no leader", || leader.node.status().leader.is_none()).await;
@@ -145,7 +148,7 @@ impl TestServer {
     /// Like [`TestServer::start_three`], but each node's wall clock is 10 s ahead of the previous
     /// node's.
     pub(crate) async fn start_three_with_skewed_clocks() -> Vec<TestServer> {
-        let launcher = launcher(3, Timeouts::CLUSTER);
+        let launcher = new_launcher(3, Timeouts::CLUSTER);
         let starts = (0..3).map(|index| {
             let skew = Duration::from_secs(10 * index as u64);
             let real_time = Env::real().unix_time;
@@ -162,11 +165,12 @@ impl TestServer {
 
     /// Starts a cluster and waits for a leader.
     async fn bootstrap(count: usize, timeouts: Timeouts) -> Vec<TestServer> {
-        let launcher = launcher(count, timeouts);
+        let launcher = new_launcher(count, timeouts);
         let nodes = launcher.start_cluster().await;
         TestServer::wait_for_leader(nodes, &launcher).await
     }
 
+    /// Wraps the nodes in `TestServer`s, and returns these once one of them is the leader.
     async fn wait_for_leader(nodes: Vec<TestNode>, launcher: &Arc<Launcher>) -> Vec<TestServer> {
         let servers: Vec<TestServer> = nodes
             .into_iter()

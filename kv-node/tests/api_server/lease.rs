@@ -21,16 +21,18 @@ fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
 }
 
 /// Grants a lease, and returns the ID and TTL in the response.
-async fn grant(lease: &mut LeaseClient<Channel>, id: i64, ttl: i64) -> Result<(i64, i64), Status> {
-    let granted = lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await?;
+async fn grant(client: &mut LeaseClient<Channel>, id: i64, ttl: i64) -> Result<(i64, i64), Status> {
+    let granted = client
+        .lease_grant(pb::LeaseGrantRequest { id, ttl })
+        .await?;
     let granted = granted.into_inner();
     assert!(granted.header.unwrap().revision > 0);
     Ok((granted.id, granted.ttl))
 }
 
-async fn time_to_live(lease: &mut LeaseClient<Channel>, id: i64) -> pb::LeaseTimeToLiveResponse {
+async fn time_to_live(client: &mut LeaseClient<Channel>, id: i64) -> pb::LeaseTimeToLiveResponse {
     let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-    lease
+    client
         .lease_time_to_live(request)
         .await
         .unwrap()
@@ -48,23 +50,24 @@ fn put(key: &'static str, lease: i64) -> pb::PutRequest {
 #[tokio::test]
 async fn lease_grant_matches_etcd() {
     let server = TestServer::start().await;
-    let mut lease = server.lease();
+    let mut client = server.lease();
 
-    // A TTL below 2 seconds is raised to that minimum. The maximum is 9,000,000,000 seconds.
-    assert_eq!(grant(&mut lease, 7, 60).await.unwrap(), (7, 60));
-    assert_eq!(grant(&mut lease, 8, 1).await.unwrap(), (8, 2));
-    assert_eq!(grant(&mut lease, 9, 0).await.unwrap(), (9, 2));
-    assert_eq!(grant(&mut lease, -5, -1).await.unwrap(), (-5, 2));
+    // `grant` takes and returns an ID and a TTL. A TTL below 2 seconds is raised to that minimum.
+    // The maximum is 9,000,000,000 seconds.
+    assert_eq!(grant(&mut client, 7, 60).await.unwrap(), (7, 60));
+    assert_eq!(grant(&mut client, 8, 1).await.unwrap(), (8, 2));
+    assert_eq!(grant(&mut client, 9, 0).await.unwrap(), (9, 2));
+    assert_eq!(grant(&mut client, -5, -1).await.unwrap(), (-5, 2));
     assert_eq!(
-        grant(&mut lease, 10, 9_000_000_000).await.unwrap(),
+        grant(&mut client, 10, 9_000_000_000).await.unwrap(),
         (10, 9_000_000_000)
     );
     // With the ID 0, the server chooses one.
-    let (generated_id, ttl) = grant(&mut lease, 0, 100).await.unwrap();
+    let (generated_id, ttl) = grant(&mut client, 0, 100).await.unwrap();
     assert!(generated_id > 0 && ttl == 100);
 
     assert_eq!(
-        grpc_error(grant(&mut lease, 7, 60).await),
+        grpc_error(grant(&mut client, 7, 60).await),
         (
             Code::FailedPrecondition,
             "etcdserver: lease already exists".to_owned()
@@ -73,7 +76,7 @@ async fn lease_grant_matches_etcd() {
     // The TTL is checked first, so the existing lease 7 gets the same error as a new one.
     for id in [11, 7] {
         assert_eq!(
-            grpc_error(grant(&mut lease, id, 9_000_000_001).await),
+            grpc_error(grant(&mut client, id, 9_000_000_001).await),
             (
                 Code::OutOfRange,
                 "etcdserver: too large lease TTL".to_owned()
@@ -81,7 +84,7 @@ async fn lease_grant_matches_etcd() {
         );
     }
 
-    let listing = lease
+    let listing = client
         .lease_leases(pb::LeaseLeasesRequest {})
         .await
         .unwrap()
@@ -97,10 +100,10 @@ async fn lease_grant_matches_etcd() {
 
 #[tokio::test]
 async fn revoking_a_lease_deletes_its_keys() {
-    let (server, _clock) = TestServer::start_with_clock().await;
-    let mut lease = server.lease();
+    let (server, _clock) = TestServer::start_with_manual_clock().await;
+    let mut client = server.lease();
     let mut kv = server.kv();
-    grant(&mut lease, 7, 60).await.unwrap();
+    grant(&mut client, 7, 60).await.unwrap();
     for key in ["b", "a"] {
         kv.put(put(key, 7)).await.unwrap();
     }
@@ -112,12 +115,12 @@ async fn revoking_a_lease_deletes_its_keys() {
         )
     );
 
-    let alive = time_to_live(&mut lease, 7).await;
+    let alive = time_to_live(&mut client, 7).await;
     assert_eq!((alive.id, alive.granted_ttl, alive.ttl), (7, 60, 60));
     assert_eq!(alive.keys, ["a", "b"]);
 
     let revision_before = alive.header.unwrap().revision;
-    let revoked = lease
+    let revoked = client
         .lease_revoke(pb::LeaseRevokeRequest { id: 7 })
         .await
         .unwrap();
@@ -128,11 +131,11 @@ async fn revoking_a_lease_deletes_its_keys() {
 
     // The revoked lease is reported like one that never existed.
     for id in [7, 0] {
-        let missing = time_to_live(&mut lease, id).await;
+        let missing = time_to_live(&mut client, id).await;
         assert_eq!((missing.id, missing.ttl, missing.granted_ttl), (id, -1, 0));
         assert!(missing.keys.is_empty());
         assert_eq!(
-            grpc_error(lease.lease_revoke(pb::LeaseRevokeRequest { id }).await),
+            grpc_error(client.lease_revoke(pb::LeaseRevokeRequest { id }).await),
             (
                 Code::NotFound,
                 "etcdserver: requested lease not found".to_owned()
@@ -152,20 +155,20 @@ async fn revoking_a_lease_deletes_its_keys() {
 #[tokio::test]
 async fn keepalive_responses_are_ordered_and_unknown_leases_have_ttl_0() {
     let server = TestServer::start().await;
-    let mut lease = server.lease();
-    grant(&mut lease, 7, 30).await.unwrap();
-    grant(&mut lease, 8, 40).await.unwrap();
+    let mut client = server.lease();
+    grant(&mut client, 7, 30).await.unwrap();
+    grant(&mut client, 8, 40).await.unwrap();
 
     let ids = [7, 9, 8, 7, 0];
     let requests = ids.map(|id| pb::LeaseKeepAliveRequest { id });
-    let responses = lease
+    let responses = client
         .lease_keep_alive(tokio_stream::iter(requests))
         .await
         .unwrap();
     let mut responses = responses.into_inner();
 
     let mut actual = Vec::new();
-    // The responses end with the requests.
+    // The response stream ends after the request stream has ended.
     while let Some(response) = responses.message().await.unwrap() {
         assert!(response.header.is_some());
         actual.push((response.id, response.ttl));
@@ -176,18 +179,22 @@ async fn keepalive_responses_are_ordered_and_unknown_leases_have_ttl_0() {
 
 #[tokio::test]
 async fn a_lease_expires_but_not_before_its_ttl() {
-    let (server, clock) = TestServer::start_with_clock().await;
-    let mut lease = server.lease();
+    let (server, clock) = TestServer::start_with_manual_clock().await;
+    let mut client = server.lease();
     let mut kv = server.kv();
-    grant(&mut lease, 7, 60).await.unwrap();
-    grant(&mut lease, 8, 61).await.unwrap();
+    grant(&mut client, 7, 60).await.unwrap();
+    grant(&mut client, 8, 61).await.unwrap();
     kv.put(put("a", 7)).await.unwrap();
-    let keys = server.node.store().keys();
+    let key_count_before = server.node.store().keys();
 
     clock.advance(Duration::from_secs(60));
-    wait_until("the key is gone", || server.node.store().keys() < keys).await;
-    assert_eq!(time_to_live(&mut lease, 7).await.ttl, -1);
-    assert_eq!(time_to_live(&mut lease, 8).await.ttl, 1);
+    wait_until("the key is gone", || {
+        server.node.store().keys() < key_count_before
+    })
+    .await;
+    // A TTL of -1 means that the lease no longer exists.
+    assert_eq!(time_to_live(&mut client, 7).await.ttl, -1);
+    assert_eq!(time_to_live(&mut client, 8).await.ttl, 1);
     server.stop().await;
 }
 
@@ -196,16 +203,17 @@ async fn a_lease_expires_but_not_before_its_ttl() {
 #[tokio::test]
 async fn shutdown_ends_keepalive_streams() {
     let server = TestServer::start().await;
-    let mut lease = server.lease();
-    let idle = lease
+    let mut client = server.lease();
+    let idle_stream = client
         .lease_keep_alive(tokio_stream::pending())
         .await
         .unwrap();
-    let result = tokio::spawn(async move { idle.into_inner().message().await });
+    let result = tokio::spawn(async move { idle_stream.into_inner().message().await });
 
     server.stop().await;
     let result = timeout(TEST_TIMEOUT, result).await.unwrap().unwrap();
-    // If the node had waited for the stream, it would have cut it off, without this message.
+    // This message shows that the node ended the stream itself, instead of waiting for it and then
+    // closing the connection.
     assert_eq!(
         grpc_error(result),
         (Code::Unavailable, "etcdserver: server stopped".to_owned())
@@ -215,11 +223,12 @@ async fn shutdown_ends_keepalive_streams() {
 #[tokio::test]
 async fn clients_that_require_a_leader_get_an_error_without_one() {
     let server = TestServer::start_without_quorum().await;
-    let keepalive_request = |has_leader: &str| {
+    // With etcd's `hasleader` metadata, a client asks for an error if the node has no leader.
+    let keepalive_request = |require_leader: &str| {
         let mut request = Request::new(tokio_stream::pending::<pb::LeaseKeepAliveRequest>());
         request
             .metadata_mut()
-            .insert("hasleader", has_leader.parse().unwrap());
+            .insert("hasleader", require_leader.parse().unwrap());
         request
     };
 
@@ -267,7 +276,7 @@ async fn leases_are_counted() {
 }
 
 async fn assert_lease_metrics() {
-    let (server, clock) = TestServer::start_with_clock().await;
+    let (server, clock) = TestServer::start_with_manual_clock().await;
     let metric = async |name: &str| -> f64 {
         let page = server.get("/metrics").await;
         let line = page
@@ -278,7 +287,7 @@ async fn assert_lease_metrics() {
             .parse()
             .unwrap()
     };
-    const NAMES: [&str; 5] = [
+    const METRIC_NAMES: [&str; 5] = [
         "etcd_debugging_lease_granted_total",
         "etcd_debugging_lease_revoked_total",
         "etcd_debugging_lease_renewed_total",
@@ -286,13 +295,18 @@ async fn assert_lease_metrics() {
         "etcd_debugging_lease_ttl_total_count",
     ];
 
-    let mut lease = server.lease();
-    grant(&mut lease, 1, 600).await.unwrap();
-    grant(&mut lease, 2, 1).await.unwrap();
+    let mut client = server.lease();
+    // Lease 1 is renewed and then revoked. Lease 2 gets the minimum TTL of 2 s, and expires.
+    grant(&mut client, 1, 600).await.unwrap();
+    grant(&mut client, 2, 1).await.unwrap();
     let renewals = tokio_stream::iter([1, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut responses = lease.lease_keep_alive(renewals).await.unwrap().into_inner();
+    let mut responses = client
+        .lease_keep_alive(renewals)
+        .await
+        .unwrap()
+        .into_inner();
     while responses.message().await.unwrap().is_some() {}
-    lease
+    client
         .lease_revoke(pb::LeaseRevokeRequest { id: 1 })
         .await
         .unwrap();
@@ -307,11 +321,11 @@ async fn assert_lease_metrics() {
     .await;
 
     let mut counts = Vec::new();
-    for name in NAMES {
+    for name in METRIC_NAMES {
         counts.push(metric(name).await);
     }
-    // In the order of `NAMES`. An expiry also counts as a revocation, and the renewal of the
-    // unknown lease 7 does not count.
+    // In the order of `METRIC_NAMES`. An expiry also counts as a revocation, and the renewal of
+    // the unknown lease 7 does not count.
     assert_eq!(counts, [2.0, 2.0, 1.0, 1.0, 2.0]);
     assert_eq!(
         metric("etcd_debugging_lease_ttl_total_bucket{le=\"2\"}").await,
@@ -320,6 +334,7 @@ async fn assert_lease_metrics() {
     server.stop().await;
 }
 
+/// `/v1/leases/prune` lists leases that have not been renewed for a while, or revokes those given.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_prunes_leases_although_their_clocks_differ() {
     let servers = TestServer::start_three_with_skewed_clocks().await;
@@ -337,12 +352,13 @@ async fn every_member_prunes_leases_although_their_clocks_differ() {
 
 #[tokio::test]
 async fn pruning_can_spare_leases_that_are_not_yet_due_for_renewal() {
-    let (server, clock) = TestServer::start_with_clock().await;
+    let (server, clock) = TestServer::start_with_manual_clock().await;
     let (short_lease, long_lease) = (1, 2);
     grant(&mut server.lease(), short_lease, 600).await.unwrap();
     grant(&mut server.lease(), long_lease, 3600).await.unwrap();
     clock.advance(Duration::from_secs(400));
 
+    // Both leases have been idle for 400 s, which is more than half the TTL only for the short one.
     for (idle_for_half_ttl, expected) in [
         (false, vec![short_lease, long_lease]),
         (true, vec![short_lease]),

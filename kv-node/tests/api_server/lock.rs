@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kv_proto::{
     etcdserverpb as pb,
-    v3electionpb::{self as epb, election_client::ElectionClient},
-    v3lockpb::{self as lpb, lock_client::LockClient},
+    v3electionpb::{self as election_pb, election_client::ElectionClient},
+    v3lockpb::{self as lock_pb, lock_client::LockClient},
 };
 use tokio::{task::JoinHandle, time::timeout};
 use tonic::{Code, Status, transport::Channel};
@@ -15,18 +15,20 @@ use tonic::{Code, Status, transport::Channel};
 use crate::api_server::harness::TestServer;
 use crate::common::{TEST_TIMEOUT, wait_until};
 
+const UNKNOWN_LEASE: i64 = 9999;
+
 fn grpc_error<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
 
-/// The error of a call that ends with the node. If the node had waited for the call, it would have
-/// cut it off, without this message.
+/// The error with which a stopping node ends a pending call. It shows that the node did not wait
+/// for the call and then close the connection.
 fn server_stopped_error() -> (Code, String) {
     (Code::Unavailable, "etcdserver: server stopped".to_owned())
 }
 
-fn assert_unknown_error<T: std::fmt::Debug>(result: Result<T, Status>, message: &str) {
+fn assert_fails_with_code_unknown<T: std::fmt::Debug>(result: Result<T, Status>, message: &str) {
     assert_eq!(grpc_error(result), (Code::Unknown, message.to_owned()));
 }
 
@@ -47,10 +49,11 @@ impl TestServer {
             .unwrap();
     }
 
+    /// Requests the lock `l` in a new task, which returns its key `l/<lease>` once it is acquired.
     fn spawn_lock(&self, lease: i64) -> JoinHandle<Result<Vec<u8>, Status>> {
         let mut locks = self.locks();
         tokio::spawn(async move {
-            let request = lpb::LockRequest {
+            let request = lock_pb::LockRequest {
                 name: "l".into(),
                 lease,
             };
@@ -58,9 +61,9 @@ impl TestServer {
         })
     }
 
-    async fn unlock(&self, key: &[u8]) -> Result<tonic::Response<lpb::UnlockResponse>, Status> {
+    async fn unlock(&self, key: &[u8]) -> Result<tonic::Response<lock_pb::UnlockResponse>, Status> {
         let key = key.to_vec().into();
-        self.locks().unlock(lpb::UnlockRequest { key }).await
+        self.locks().unlock(lock_pb::UnlockRequest { key }).await
     }
 
     /// Waits until this many clients hold or wait for the lock or election.
@@ -76,14 +79,15 @@ impl TestServer {
         .await;
     }
 
+    /// Campaigns in the election `e` in a new task, which ends once the candidate is elected.
     fn spawn_campaign(
         &self,
         lease: i64,
         value: &'static str,
-    ) -> JoinHandle<Result<epb::LeaderKey, Status>> {
+    ) -> JoinHandle<Result<election_pb::LeaderKey, Status>> {
         let mut elections = self.elections();
         tokio::spawn(async move {
-            let request = epb::CampaignRequest {
+            let request = election_pb::CampaignRequest {
                 name: "e".into(),
                 lease,
                 value: value.into(),
@@ -129,7 +133,8 @@ async fn lock_is_granted_in_request_order() {
 
 #[tokio::test]
 async fn lease_expiry_releases_the_holder_and_fails_the_waiter() {
-    let (server, clock) = TestServer::start_with_clock().await;
+    let (server, clock) = TestServer::start_with_manual_clock().await;
+    // The holder's lease lasts 3 s, the first waiter's 60 s, and the second waiter's 2 s.
     server.grant_lease(1, 3).await;
     server.grant_lease(2, 60).await;
     server.grant_lease(3, 2).await;
@@ -141,7 +146,7 @@ async fn lease_expiry_releases_the_holder_and_fails_the_waiter() {
     server.wait_for_queue_length("l", 3).await;
 
     clock.advance(Duration::from_secs(2));
-    assert_unknown_error(join_task(third).await, "mutex: session is expired");
+    assert_fails_with_code_unknown(join_task(third).await, "mutex: session is expired");
     assert!(!second.is_finished());
 
     clock.advance(Duration::from_secs(1));
@@ -161,7 +166,7 @@ async fn canceled_waiter_leaves_the_queue() {
     second.abort();
     server.wait_for_queue_length("l", 1).await;
 
-    // A node that stops keeps the places in the queue, and sends an error to the waiting clients.
+    // A node that stops keeps the keys of waiting clients, and sends these clients an error.
     let repeated = server.spawn_lock(2);
     server.wait_for_queue_length("l", 2).await;
     let node = server.node.clone();
@@ -184,18 +189,21 @@ async fn lock_service_matches_etcd() {
     server.unlock(b"l/-14").await.unwrap();
 
     // Without a lease, the server creates one.
-    let key = join_task(server.spawn_lock(0)).await.unwrap();
+    let no_lease = 0;
+    let key = join_task(server.spawn_lock(no_lease)).await.unwrap();
     let leases: Vec<i64> = server
         .node
         .store()
         .with_state(|state| state.leases().collect());
-    assert_eq!(key, format!("l/{:x}", leases[1]).as_bytes());
+    // The first lease is -20.
+    let created_lease = leases[1];
+    assert_eq!(key, format!("l/{created_lease:x}").as_bytes());
 
-    assert_unknown_error(
-        join_task(server.spawn_lock(9999)).await,
+    assert_fails_with_code_unknown(
+        join_task(server.spawn_lock(UNKNOWN_LEASE)).await,
         "etcdserver: requested lease not found",
     );
-    assert_unknown_error(server.unlock(b"").await, "etcdserver: key is not provided");
+    assert_fails_with_code_unknown(server.unlock(b"").await, "etcdserver: key is not provided");
     server.unlock(b"nothing").await.unwrap();
     server.stop().await;
 }
@@ -207,12 +215,12 @@ async fn election_service_matches_etcd() {
     server.grant_lease(1, 60).await;
     server.grant_lease(2, 60).await;
 
-    let leader_request = || epb::LeaderRequest { name: "e".into() };
-    assert_unknown_error(
+    let leader_request = || election_pb::LeaderRequest { name: "e".into() };
+    assert_fails_with_code_unknown(
         elections.leader(leader_request()).await,
         "election: no leader",
     );
-    let mut observed = elections
+    let mut observer = elections
         .observe(leader_request())
         .await
         .unwrap()
@@ -242,31 +250,38 @@ async fn election_service_matches_etcd() {
         (first.rev, &b"uno"[..])
     );
 
-    let proclaim = |leader: Option<epb::LeaderKey>, value: &'static str| epb::ProclaimRequest {
-        leader,
-        value: value.into(),
+    let proclaim = |leader: Option<election_pb::LeaderKey>, value: &'static str| {
+        election_pb::ProclaimRequest {
+            leader,
+            value: value.into(),
+        }
     };
-    let missing = "\"leader\" field must be provided";
-    assert_unknown_error(elections.proclaim(proclaim(None, "x")).await, missing);
-    assert_unknown_error(
-        elections.resign(epb::ResignRequest { leader: None }).await,
-        missing,
+    let missing_leader_error = "\"leader\" field must be provided";
+    assert_fails_with_code_unknown(
+        elections.proclaim(proclaim(None, "x")).await,
+        missing_leader_error,
+    );
+    assert_fails_with_code_unknown(
+        elections
+            .resign(election_pb::ResignRequest { leader: None })
+            .await,
+        missing_leader_error,
     );
 
     // A key with another create revision is not the leader's. Proclaiming with it fails, and
     // resigning with it succeeds without effect.
-    let stale_key = epb::LeaderKey {
+    let stale_key = election_pb::LeaderKey {
         rev: first.rev - 1,
         ..first.clone()
     };
-    assert_unknown_error(
+    assert_fails_with_code_unknown(
         elections
             .proclaim(proclaim(Some(stale_key.clone()), "x"))
             .await,
         "election: not leader",
     );
     elections
-        .resign(epb::ResignRequest {
+        .resign(election_pb::ResignRequest {
             leader: Some(stale_key),
         })
         .await
@@ -277,7 +292,7 @@ async fn election_service_matches_etcd() {
         .await
         .unwrap();
     elections
-        .resign(epb::ResignRequest {
+        .resign(election_pb::ResignRequest {
             leader: Some(first),
         })
         .await
@@ -285,8 +300,8 @@ async fn election_service_matches_etcd() {
     let second = join_task(second).await.unwrap();
     assert_eq!(&second.key[..], b"e/2");
 
-    assert_unknown_error(
-        join_task(server.spawn_campaign(9999, "x")).await,
+    assert_fails_with_code_unknown(
+        join_task(server.spawn_campaign(UNKNOWN_LEASE, "x")).await,
         "etcdserver: requested lease not found",
     );
 
@@ -294,23 +309,25 @@ async fn election_service_matches_etcd() {
     // twice.
     let mut seen = Vec::new();
     while seen.last().is_none_or(|last| last != "two") {
-        let response = timeout(TEST_TIMEOUT, observed.message())
+        let response = timeout(TEST_TIMEOUT, observer.message())
             .await
             .unwrap()
             .unwrap();
         seen.push(String::from_utf8(response.unwrap().kv.unwrap().value.to_vec()).unwrap());
     }
     let all_values = ["one", "uno", "eins", "two"];
+    // `any` consumes the iterator, so this checks that `seen` is a subsequence of `all_values`.
     let mut remaining = all_values.iter();
     assert!(
         seen.iter().all(|seen| remaining.any(|value| value == seen)),
         "{seen:?}"
     );
 
+    // Stopping the node ends the observer's stream.
     let node = server.node.clone();
     server.stop().await;
     assert_eq!(
-        grpc_error(timeout(TEST_TIMEOUT, observed.message()).await.unwrap()),
+        grpc_error(timeout(TEST_TIMEOUT, observer.message()).await.unwrap()),
         server_stopped_error()
     );
     drop(node);

@@ -51,7 +51,7 @@ async fn healthy_node_passes_probes_and_reports_its_version() {
     server.stop().await;
 }
 
-/// What Kubernetes, HAProxy and gRPC clients ask for.
+/// Covers the health checks that Kubernetes, HAProxy (`OPTIONS /`) and gRPC clients send.
 #[tokio::test]
 async fn individual_checks_and_grpc_health_succeed() {
     let server = TestServer::start().await;
@@ -123,6 +123,7 @@ async fn unknown_paths_and_methods_return_descriptive_errors() {
 async fn metrics_count_requests() {
     let server = TestServer::start().await;
     let mut kv = server.kv();
+    // Send one valid and one invalid range, a REST request that gets a 404, and a health check.
     kv.range(RangeRequest {
         key: "a".into(),
         ..Default::default()
@@ -140,7 +141,7 @@ async fn metrics_count_requests() {
     );
     let page = page.text();
 
-    let service = r#"grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+    let service_labels = r#"grpc_service="etcdserverpb.KV",grpc_type="unary""#;
     // The put, the key and revision 2 come from the write that `TestServer::start` makes.
     for line in [
         "etcd_server_has_leader 1".to_owned(),
@@ -152,12 +153,16 @@ async fn metrics_count_requests() {
         "etcd_debugging_mvcc_keys_total 1".to_owned(),
         "etcd_debugging_mvcc_current_revision 2".to_owned(),
         r#"quorate_rest_requests_total{code="4xx"} 1"#.to_owned(),
-        format!(r#"grpc_server_handled_total{{grpc_code="OK",grpc_method="Put",{service}}} 1"#),
-        format!(r#"grpc_server_handled_total{{grpc_code="OK",grpc_method="Range",{service}}} 1"#),
         format!(
-            r#"grpc_server_handled_total{{grpc_code="InvalidArgument",grpc_method="Range",{service}}} 1"#
+            r#"grpc_server_handled_total{{grpc_code="OK",grpc_method="Put",{service_labels}}} 1"#
         ),
-        format!(r#"grpc_server_started_total{{grpc_method="Range",{service}}} 2"#),
+        format!(
+            r#"grpc_server_handled_total{{grpc_code="OK",grpc_method="Range",{service_labels}}} 1"#
+        ),
+        format!(
+            r#"grpc_server_handled_total{{grpc_code="InvalidArgument",grpc_method="Range",{service_labels}}} 1"#
+        ),
+        format!(r#"grpc_server_started_total{{grpc_method="Range",{service_labels}}} 2"#),
         format!(
             r#"etcd_server_id{{server_id="{:x}"}} 1"#,
             server.node.identity().member_id
@@ -202,6 +207,7 @@ async fn metrics_count_requests() {
         assert!(metric(name) >= 1.0, "{name}");
     }
 
+    // No metric family is declared twice.
     for family in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let name = family.split(' ').next().unwrap();
         assert_eq!(
@@ -232,8 +238,8 @@ async fn node_without_quorum_is_unready_and_serves_only_stale_reads() {
         ready.text()
     );
 
-    // A leader without followers keeps trying to reach them. The outcome of writes that it appends
-    // to its log meanwhile is unknown.
+    // A write is either rejected because there is no leader, or is appended to the log and times
+    // out, in which case its outcome is unknown.
     let put = server.request("PUT", "/v1/kv/a", &[], "1").await;
     let (status, error) = put.status_and_error();
     let outcome = put.json()["outcome"].to_string();
@@ -247,12 +253,14 @@ async fn node_without_quorum_is_unready_and_serves_only_stale_reads() {
         other => panic!("{other}"),
     }
 
+    // A linearizable read fails, but a serializable one reaches the store.
     let read = server.get("/v1/kv/a").await;
     assert!(matches!(read.status, 503 | 504), "{read:?}");
     assert_eq!(read.json()["outcome"], "not executed");
     let stale = server.get("/v1/kv/a?consistency=serializable").await;
     assert_eq!(stale.status_and_error(), (404, "key_not_found".to_owned()));
 
+    // The same holds over gRPC.
     let mut kv = server.kv();
     let rejection = kv
         .put(PutRequest {
@@ -272,6 +280,7 @@ async fn node_without_quorum_is_unready_and_serves_only_stale_reads() {
     };
     assert_eq!(kv.range(stale).await.unwrap().into_inner().count, 0);
 
+    // The status and the local member list are still available.
     wait_until("no leader", || server.node.status().leader.is_none()).await;
     let status = server
         .maintenance()

@@ -4,10 +4,11 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use quorate_oracle::Etcd;
 use serde_json::{Value, json};
+use tonic::Code;
 
 use crate::api_server::harness::TestServer;
 
-/// A server, as one member of a Patroni cluster sees it.
+/// A client of the JSON gateway that sends the same requests as a member of a Patroni cluster.
 struct PatroniClient {
     url: String,
     http: reqwest::Client,
@@ -49,13 +50,13 @@ impl PatroniClient {
     /// Parses JSON, removes IDs and terms, and makes revisions relative to the start.
     fn parse_normalized(&self, text: &str) -> Value {
         let mut json = serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"));
-        self.mask(&mut json);
+        self.normalize(&mut json);
         json
     }
 
-    fn mask(&self, json: &mut Value) {
+    fn normalize(&self, json: &mut Value) {
         match json {
-            Value::Array(items) => items.iter_mut().for_each(|item| self.mask(item)),
+            Value::Array(items) => items.iter_mut().for_each(|item| self.normalize(item)),
             Value::Object(fields) => {
                 for name in ["cluster_id", "member_id", "raft_term"] {
                     fields.remove(name);
@@ -68,14 +69,14 @@ impl PatroniClient {
                         );
                     }
                 }
-                fields.values_mut().for_each(|value| self.mask(value));
+                fields.values_mut().for_each(|value| self.normalize(value));
             }
             _ => {}
         }
     }
 
-    /// Takes the leader's key if there is none, or if it is this member's own.
-    async fn acquire(&self, name: &str, lease: &Value) -> (u16, Value) {
+    /// Writes `LEADER_KEY` if it does not exist, or if its value is already `name`.
+    async fn acquire_leader_key(&self, name: &str, lease: &Value) -> (u16, Value) {
         let put = json!({"request_put": {"key": base64(LEADER_KEY), "value": base64(name), "lease": lease}});
         let holds_key = json!({"key": base64(LEADER_KEY), "target": "VALUE", "result": "EQUAL", "value": base64(name)});
         let request = json!({
@@ -134,10 +135,13 @@ async fn run_election_round(address: &str) {
         (&json!("30"), &json!({"revision": "+0"}))
     );
     let lease = &granted["ID"];
-    let put = |revision: &str| json!({"response_put": {"header": {"revision": revision}}});
+    let put_response = |revision: &str| json!({"response_put": {"header": {"revision": revision}}});
     let acquired =
-        json!({"header": {"revision": "+1"}, "succeeded": true, "responses": [put("+1")]});
-    assert_eq!(client.acquire("pg1", lease).await, (200, acquired));
+        json!({"header": {"revision": "+1"}, "succeeded": true, "responses": [put_response("+1")]});
+    assert_eq!(
+        client.acquire_leader_key("pg1", lease).await,
+        (200, acquired)
+    );
 
     let leader = json!({"key": base64(LEADER_KEY), "create_revision": "+1", "mod_revision": "+1",
         "version": "1", "value": base64("pg1"), "lease": lease});
@@ -151,13 +155,18 @@ async fn run_election_round(address: &str) {
     let expected = json!({"result": {"header": {"revision": "+1"}, "ID": lease, "TTL": "30"}});
     assert_eq!(keepalive, (200, expected));
 
-    let reacquired =
-        json!({"response_txn": {"header": {}, "succeeded": true, "responses": [put("+2")]}});
+    let reacquired = json!({"response_txn": {"header": {}, "succeeded": true, "responses": [put_response("+2")]}});
     let reacquired = json!({"header": {"revision": "+2"}, "responses": [reacquired]});
-    assert_eq!(client.acquire("pg1", lease).await, (200, reacquired));
+    assert_eq!(
+        client.acquire_leader_key("pg1", lease).await,
+        (200, reacquired)
+    );
     let rejected =
         json!({"header": {"revision": "+2"}, "responses": [{"response_txn": {"header": {}}}]});
-    assert_eq!(client.acquire("pg2", lease).await, (200, rejected));
+    assert_eq!(
+        client.acquire_leader_key("pg2", lease).await,
+        (200, rejected)
+    );
     let event = client.next_line(&mut watch).await;
     assert_eq!(event["result"]["events"][0]["kv"]["version"], "2");
 
@@ -171,30 +180,39 @@ async fn run_election_round(address: &str) {
     let delete_event = json!({"result": {"header": {"revision": "+3"}, "events": [delete_event]}});
     assert_eq!(client.next_line(&mut watch).await, delete_event);
 
-    let late_keepalive = client
+    let keepalive_after_revoke = client
         .call("/v3/lease/keepalive", json!({"ID": lease}))
         .await;
     assert_eq!(
-        late_keepalive,
+        keepalive_after_revoke,
         (
             200,
             json!({"result": {"header": {"revision": "+3"}, "ID": lease}})
         )
     );
 
-    let late_put = json!({"key": base64(LEADER_KEY), "value": base64("pg1"), "lease": lease});
-    let failure = |code: u32, text: &str| json!({"error": text, "code": code, "message": text});
-    let not_found = failure(5, "etcdserver: requested lease not found");
-    assert_eq!(client.call("/v3/kv/put", late_put).await, (404, not_found));
+    let put_after_revoke =
+        json!({"key": base64(LEADER_KEY), "value": base64("pg1"), "lease": lease});
+    let error_body =
+        |code: Code, text: &str| json!({"error": text, "code": code as i32, "message": text});
+    let not_found = error_body(Code::NotFound, "etcdserver: requested lease not found");
+    assert_eq!(
+        client.call("/v3/kv/put", put_after_revoke).await,
+        (404, not_found)
+    );
 
-    // Authentication is not enabled. Finally, the cluster's keys are removed.
+    // A login fails, because authentication is not enabled.
     let credentials = json!({"name": "patroni", "password": "secret"});
-    let not_enabled = failure(9, "etcdserver: authentication is not enabled");
+    let not_enabled = error_body(
+        Code::FailedPrecondition,
+        "etcdserver: authentication is not enabled",
+    );
     assert_eq!(
         client.call("/v3/auth/authenticate", credentials).await,
         (400, not_enabled)
     );
 
+    // Finally, the cluster's keys are removed.
     let config = json!({"key": base64("/service/batman/config"), "value": base64("{}")});
     client.call("/v3/kv/put", config).await;
     let removed = client.call("/v3/kv/deleterange", cluster_range).await;

@@ -11,8 +11,8 @@ use tonic::Code;
 use super::harness::{HttpResponse, TestServer};
 use crate::common::wait_until;
 
-const EXCEEDED: &str = "quorate: prefix quota exceeded";
-const ONE_KEY: &str = r#"{"keys_max": 1}"#;
+const QUOTA_EXCEEDED: &str = "quorate: prefix quota exceeded";
+const ONE_KEY_LIMIT: &str = r#"{"keys_max": 1}"#;
 
 async fn send(server: &TestServer, method: &str, path: &str, body: &str) -> HttpResponse {
     server.request(method, path, &[], body.to_owned()).await
@@ -30,12 +30,12 @@ async fn exceeded_quota_is_a_definite_rejection_on_every_route() {
     // Prepare a deletion whose undo would exceed the quota, once the key `a/1` has used it up.
     send_ok(&server, "PUT", "/v1/kv/a/old", "").await;
     send_ok(&server, "DELETE", "/v1/kv/a/old", "").await;
-    let undo = format!("/v1/undo?revision={}", server.node.store().revision());
-    send_ok(&server, "PUT", "/v1/quotas?prefix=a/", ONE_KEY).await;
+    let undo_path = format!("/v1/undo?revision={}", server.node.store().revision());
+    send_ok(&server, "PUT", "/v1/quotas?prefix=a/", ONE_KEY_LIMIT).await;
     send_ok(&server, "PUT", "/v1/kv/a/1", "").await;
     let revision = server.node.store().revision();
     let message = format!(
-        "{EXCEEDED}: \"a/\" has a key limit of 1; delete keys, or raise the limit with \
+        "{QUOTA_EXCEEDED}: \"a/\" has a key limit of 1; delete keys, or raise the limit with \
          `quorate quota set`"
     );
 
@@ -69,7 +69,7 @@ async fn exceeded_quota_is_a_definite_rejection_on_every_route() {
         ("PUT", "/v1/kv/a/2", ""),
         ("PUT", "/v1/kv/a/2?ttl=1h", ""),
         ("POST", "/v1/import", import),
-        ("POST", undo.as_str(), ""),
+        ("POST", undo_path.as_str(), ""),
     ] {
         let response = send(&server, method, path, body).await;
         assert_eq!(response.json(), expected, "{path}");
@@ -96,7 +96,8 @@ async fn every_member_names_the_current_limit() {
     })
     .await;
 
-    // Each member sees a different limit, and every limit is too small for a put.
+    // The limit is changed through the first member, and each member in turn must name the new
+    // value in its error. Every limit is too small for a put.
     for (bytes_max, server) in servers.iter().enumerate() {
         let limits = json!({"bytes_max": bytes_max}).to_string();
         send_ok(&servers[0], "PUT", "/v1/quotas?prefix=a/", &limits).await;
@@ -112,20 +113,20 @@ async fn every_member_names_the_current_limit() {
 #[tokio::test]
 async fn invalid_quota_changes_are_rejected_with_their_reason() {
     let server = TestServer::start().await;
-    let quota = send_ok(&server, "PUT", "/v1/quotas?prefix=a/", ONE_KEY).await;
+    let quota = send_ok(&server, "PUT", "/v1/quotas?prefix=a/", ONE_KEY_LIMIT).await;
 
     let too_long = format!("prefix={}", "b".repeat(PREFIX_BYTES_MAX + 1));
-    let typo = r#"{"keys_max": 1, "bytes": 1}"#;
+    let unknown_field = r#"{"keys_max": 1, "bytes": 1}"#;
     for (method, query, body, status, error) in [
-        ("PUT", "", ONE_KEY, 400, "bad_query"),
-        ("PUT", "prefix=", ONE_KEY, 400, "bad_quota"),
-        ("PUT", "prefix=%FF", ONE_KEY, 400, "bad_quota"),
-        ("PUT", too_long.as_str(), ONE_KEY, 400, "bad_quota"),
+        ("PUT", "", ONE_KEY_LIMIT, 400, "bad_query"),
+        ("PUT", "prefix=", ONE_KEY_LIMIT, 400, "bad_quota"),
+        ("PUT", "prefix=%FF", ONE_KEY_LIMIT, 400, "bad_quota"),
+        ("PUT", too_long.as_str(), ONE_KEY_LIMIT, 400, "bad_quota"),
         ("PUT", "prefix=b", "{}", 400, "bad_quota"),
         ("PUT", "prefix=b", "[1, 1]", 400, "bad_quota"),
-        ("PUT", "prefix=b", typo, 400, "bad_quota"),
-        ("PUT", "prefix=a", ONE_KEY, 409, "nested_quota"),
-        ("PUT", "prefix=a/b", ONE_KEY, 409, "nested_quota"),
+        ("PUT", "prefix=b", unknown_field, 400, "bad_quota"),
+        ("PUT", "prefix=a", ONE_KEY_LIMIT, 409, "nested_quota"),
+        ("PUT", "prefix=a/b", ONE_KEY_LIMIT, 409, "nested_quota"),
         ("DELETE", "prefix=a", "", 409, "quota_not_found"),
         ("DELETE", "prefix=a/&dry_run", "", 400, "not_supported"),
     ] {
@@ -150,12 +151,12 @@ async fn quota_metrics_are_escaped_and_disappear_with_their_quota() {
     let server = TestServer::start().await;
     // The prefix ends with a quote, a backslash and a newline, which are special in a label.
     let path = "/v1/quotas?prefix=a/%22%5C%0A";
-    send_ok(&server, "PUT", path, ONE_KEY).await;
+    send_ok(&server, "PUT", path, ONE_KEY_LIMIT).await;
     send_ok(&server, "PUT", "/v1/kv/a/%22%5C%0A1", "").await;
     send(&server, "PUT", "/v1/kv/a/%22%5C%0A2", "").await;
 
     let page = server.get("/metrics").await;
-    // The stored key has 6 bytes, and each write counts 120 more.
+    // The stored key has 6 bytes, and a quota charges an overhead of 120 bytes for each write.
     for line in [
         r#"quorate_prefix_quota_used{prefix="a/%22%5C%0A",resource="bytes"} 126"#,
         r#"quorate_prefix_quota_limit{prefix="a/%22%5C%0A",resource="keys"} 1"#,
@@ -164,20 +165,22 @@ async fn quota_metrics_are_escaped_and_disappear_with_their_quota() {
         assert!(page.text().contains(line), "{line}");
     }
 
-    send_ok(&server, "PUT", "/v1/quotas?prefix=b/", ONE_KEY).await;
+    send_ok(&server, "PUT", "/v1/quotas?prefix=b/", ONE_KEY_LIMIT).await;
     send_ok(&server, "DELETE", path, "").await;
     assert!(!server.get("/metrics").await.text().contains("a/%22"));
     server.stop().await;
 }
 
+/// Quotas are stored as the permissions of the reserved role `QUOTA_ROLE`.
 #[tokio::test]
 async fn quota_role_is_hidden_and_cannot_be_changed() {
     let server = TestServer::start().await;
-    send_ok(&server, "PUT", "/v1/quotas?prefix=a/", ONE_KEY).await;
+    send_ok(&server, "PUT", "/v1/quotas?prefix=a/", ONE_KEY_LIMIT).await;
 
     let roles = send_ok(&server, "POST", "/v3/auth/role/list", "{}").await;
     assert!(!roles.text().contains(QUOTA_ROLE));
 
+    // One body has the fields of all the calls below.
     let body = json!({"name": QUOTA_ROLE, "role": QUOTA_ROLE, "user": "ada", "key": "YS8="});
     let reserved = "quorate: this role name is reserved for prefix quotas";
     for (call, expected) in [

@@ -1,4 +1,4 @@
-//! RangeStream: a large range in pieces.
+//! RangeStream: a large range in chunks.
 
 use futures::StreamExt;
 use kv_proto::etcdserverpb::{
@@ -9,15 +9,15 @@ use tonic::{Code, Status};
 
 use crate::api_server::harness::TestServer;
 
-fn put(key: String, bytes: usize) -> pb::PutRequest {
+fn put(key: String, value_bytes: usize) -> pb::PutRequest {
     pb::PutRequest {
         key: key.into(),
-        value: vec![7; bytes].into(),
+        value: vec![7; value_bytes].into(),
         ..Default::default()
     }
 }
 
-fn full_range() -> pb::RangeRequest {
+fn range_of_test_keys() -> pb::RangeRequest {
     pb::RangeRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -25,23 +25,23 @@ fn full_range() -> pb::RangeRequest {
     }
 }
 
-/// Merges the pieces of a range, and returns how many there were.
+/// Streams a range. Returns the merged response and the number of chunks.
 async fn collect_stream(
     server: &TestServer,
     request: pb::RangeRequest,
 ) -> Result<(pb::RangeResponse, usize), Status> {
     let mut stream = server.kv().range_stream(request).await?.into_inner();
     let mut merged = pb::RangeResponse::default();
-    let mut count = 0;
+    let mut chunk_count = 0;
     while let Some(chunk) = stream.next().await {
         let chunk = chunk?.range_response.unwrap();
         merged.kvs.extend(chunk.kvs);
         merged.header = chunk.header.or(merged.header);
         merged.more |= chunk.more;
         merged.count = merged.count.max(chunk.count);
-        count += 1;
+        chunk_count += 1;
     }
-    Ok((merged, count))
+    Ok((merged, chunk_count))
 }
 
 #[tokio::test]
@@ -67,41 +67,46 @@ async fn merged_stream_equals_range_response() {
         .revision;
     server.kv().put(put("k01".to_owned(), 1)).await.unwrap();
 
-    let (whole, chunks) = collect_stream(&server, full_range()).await.unwrap();
+    let (whole, chunks) = collect_stream(&server, range_of_test_keys()).await.unwrap();
     assert_eq!(
         whole,
-        server.kv().range(full_range()).await.unwrap().into_inner()
+        server
+            .kv()
+            .range(range_of_test_keys())
+            .await
+            .unwrap()
+            .into_inner()
     );
     assert!(chunks > 5, "{chunks} pieces of 4 MB");
 
     for request in [
         pb::RangeRequest {
             limit: 7,
-            ..full_range()
+            ..range_of_test_keys()
         },
         pb::RangeRequest {
             keys_only: true,
-            ..full_range()
+            ..range_of_test_keys()
         },
         pb::RangeRequest {
             count_only: true,
-            ..full_range()
+            ..range_of_test_keys()
         },
         pb::RangeRequest {
             revision: old_revision,
-            ..full_range()
+            ..range_of_test_keys()
         },
         pb::RangeRequest {
             min_mod_revision: old_revision,
-            ..full_range()
+            ..range_of_test_keys()
         },
         pb::RangeRequest {
             sort_order: SortOrder::Ascend.into(),
-            ..full_range()
+            ..range_of_test_keys()
         },
         pb::RangeRequest {
             serializable: true,
-            ..full_range()
+            ..range_of_test_keys()
         },
         pb::RangeRequest {
             key: "nothing".into(),
@@ -133,7 +138,7 @@ async fn unsupported_sort_orders_and_invalid_ranges_are_rejected() {
     let sorted_by = |order: SortOrder, target: SortTarget| pb::RangeRequest {
         sort_order: order.into(),
         sort_target: target.into(),
-        ..full_range()
+        ..range_of_test_keys()
     };
 
     let unsupported_sort = (
@@ -159,19 +164,23 @@ async fn unsupported_sort_orders_and_invalid_ranges_are_rejected() {
     );
     assert_eq!(stream_error(pb::RangeRequest::default()).await, empty_key);
 
-    let future = pb::RangeRequest {
+    let at_future_revision = pb::RangeRequest {
         revision: 99,
-        ..full_range()
+        ..range_of_test_keys()
     };
     let text = "etcdserver: mvcc: required revision is a future revision".to_owned();
-    assert_eq!(stream_error(future).await, (Code::OutOfRange, text));
+    assert_eq!(
+        stream_error(at_future_revision).await,
+        (Code::OutOfRange, text)
+    );
     server.stop().await;
 }
 
 #[tokio::test]
 async fn stream_fails_when_its_revision_is_compacted() {
     let server = TestServer::start().await;
-    // More data than the transport buffers.
+    // Write more data than the transport can buffer, so that the stream is still reading from the
+    // store when the compaction happens.
     for number in 0..60 {
         server
             .kv()
@@ -182,7 +191,7 @@ async fn stream_fails_when_its_revision_is_compacted() {
 
     let mut stream = server
         .kv()
-        .range_stream(full_range())
+        .range_stream(range_of_test_keys())
         .await
         .unwrap()
         .into_inner();

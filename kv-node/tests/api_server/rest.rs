@@ -50,6 +50,7 @@ async fn arbitrary_keys_and_values_round_trip() {
 
     // Percent-encoded paths name the same key.
     assert_eq!(server.get("/v1/kv/app%2Fconfig%2Fx").await.status, 200);
+    // A listing returns a key that is not UTF-8, here `%00%ff%2f%25`, in base64.
     let list = server.get("/v1/kv/?prefix=%00&keys_only").await.json();
     assert_eq!(list["items"][0]["key_base64"], "AP8vJQ==");
     server.stop().await;
@@ -62,6 +63,7 @@ async fn get_supports_revisions_consistency_and_etags() {
         server.request("PUT", "/v1/kv/k", &[], value).await;
     }
 
+    // `rev` selects an old value, while the header still has the current revision of the store.
     assert_eq!(server.get("/v1/kv/k?rev=3").await.text(), "one");
     assert_eq!(
         server
@@ -95,6 +97,7 @@ async fn get_supports_revisions_consistency_and_etags() {
         404
     );
 
+    // The ETag is the key's mod revision.
     let not_modified = server
         .request("GET", "/v1/kv/k", &[("if-none-match", "\"4\"")], "")
         .await;
@@ -125,6 +128,7 @@ async fn get_supports_revisions_consistency_and_etags() {
         (404, expected, "4")
     );
 
+    // Future and compacted revisions cannot be read.
     assert_eq!(
         server.get("/v1/kv/k?rev=5").await.status_and_error(),
         (400, "future_revision".to_owned())
@@ -244,7 +248,7 @@ async fn writes_return_the_previous_state() {
 
 /// Follows the cursors of a listing, and returns the keys of all pages. Writes a new key with the
 /// prefix `app/` between any two pages.
-async fn list_all_pages(server: &TestServer, first_path: &str) -> Vec<String> {
+async fn list_all_pages_while_writing(server: &TestServer, first_path: &str) -> Vec<String> {
     let mut keys = Vec::new();
     let mut path = first_path.to_owned();
     loop {
@@ -269,8 +273,9 @@ async fn list_all_pages(server: &TestServer, first_path: &str) -> Vec<String> {
             Some(cursor) => {
                 assert_eq!(page["more"], true);
                 // Writes between two pages do not appear in the listing.
-                let name = format!("/v1/kv/app/{:03}", 500 + keys.len());
-                server.request("PUT", &name, &[], "later").await;
+                // The new key sorts after all others, so a later page would otherwise include it.
+                let new_key_path = format!("/v1/kv/app/{:03}", 500 + keys.len());
+                server.request("PUT", &new_key_path, &[], "later").await;
                 path = format!("/v1/kv/?limit=7&cursor={cursor}");
             }
         }
@@ -288,13 +293,13 @@ async fn listings_show_one_revision() {
     }
     server.request("PUT", "/v1/kv/apple", &[], "v").await;
 
-    let first = server.get("/v1/kv/?prefix=app/&limit=7").await.json();
+    let first_page = server.get("/v1/kv/?prefix=app/&limit=7").await.json();
     assert_eq!(
-        (&first["items"][0]["value"], &first["remaining"]),
+        (&first_page["items"][0]["value"], &first_page["remaining"]),
         (&json!("v"), &json!(143))
     );
     assert_eq!(
-        list_all_pages(&server, "/v1/kv/?prefix=app/&limit=7").await,
+        list_all_pages_while_writing(&server, "/v1/kv/?prefix=app/&limit=7").await,
         names
     );
 
@@ -313,14 +318,15 @@ async fn listings_show_one_revision() {
 
     let everything = server.get("/v1/kv?limit=1000&keys_only").await.json();
     let items = everything["items"].as_array().unwrap();
+    // 152 keys existed before the paged listing added more.
     assert!(items.len() > 152 && items.iter().all(|item| item.get("value").is_none()));
     assert_eq!(
         server.get("/v1/kv/?prefix=nothing").await.json()["items"],
         json!([])
     );
 
-    let cursor = first["cursor"].as_str().unwrap();
-    // The cursor reads at revision 153, and `list_all_pages` has written later ones.
+    let cursor = first_page["cursor"].as_str().unwrap();
+    // The cursor reads at revision 153, which this compaction removes.
     let compact = kv_proto::etcdserverpb::CompactionRequest {
         revision: 155,
         physical: false,
@@ -430,14 +436,11 @@ async fn bad_input_gets_a_clear_error() {
     }
 
     let header = [("quorate-consistency", "none")];
-    assert_eq!(
-        server
-            .request("GET", "/v1/kv/a", &header, "")
-            .await
-            .status_and_error()
-            .0,
-        400
-    );
+    let (status, _) = server
+        .request("GET", "/v1/kv/a", &header, "")
+        .await
+        .status_and_error();
+    assert_eq!(status, 400);
     assert_eq!(
         server.get("/v1/kv/a").await.header("quorate-revision"),
         "2",
@@ -449,6 +452,7 @@ async fn bad_input_gets_a_clear_error() {
 #[tokio::test]
 async fn bodies_are_bounded() {
     let server = TestServer::start().await;
+    // The key's one byte also counts towards the limit.
     assert_eq!(
         server
             .request("PUT", "/v1/kv/k", &[], vec![7; MAX_REQUEST_BYTES - 1])

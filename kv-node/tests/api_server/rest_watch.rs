@@ -10,6 +10,9 @@ use serde_json::{Value, json};
 
 use crate::api_server::harness::TestServer;
 
+/// The `last_id` of a watch that does not resume an earlier one.
+const NO_LAST_ID: &str = "";
+
 /// A client's side of a stream of server-sent events.
 struct EventStream {
     response: reqwest::Response,
@@ -17,7 +20,7 @@ struct EventStream {
 }
 
 impl EventStream {
-    /// Opens a watch that resumes after the event `last_id`, or a new one if that is empty.
+    /// Opens a watch that resumes after the event `last_id`.
     async fn open(server: &TestServer, target: &str, last_id: &str) -> EventStream {
         let request = server
             .http
@@ -31,7 +34,7 @@ impl EventStream {
         }
     }
 
-    /// The ID and data of the next message; null if it has none.
+    /// The ID and data of the next message. The data is null if the message has none.
     async fn next_message(&mut self) -> (String, Value) {
         while !self.buffer.contains("\n\n") {
             self.buffer += str::from_utf8(&self.response.chunk().await.unwrap().unwrap()).unwrap();
@@ -44,6 +47,12 @@ impl EventStream {
         let field = |name| message.lines().find_map(|line| line.strip_prefix(name));
         let data = serde_json::from_str(field("data: ").unwrap_or("null")).unwrap();
         (field("id: ").unwrap().to_owned(), data)
+    }
+
+    /// The ID of the next message.
+    async fn next_id(&mut self) -> String {
+        let (id, _) = self.next_message().await;
+        id
     }
 
     /// The next change, as its ID, type and key.
@@ -63,7 +72,7 @@ impl EventStream {
 #[tokio::test]
 async fn watch_resumes_after_any_event_id() {
     let server = TestServer::start_empty().await;
-    let mut events = EventStream::open(&server, "/v1/kv/?prefix=app/&watch", "").await;
+    let mut events = EventStream::open(&server, "/v1/kv/?prefix=app/&watch", NO_LAST_ID).await;
     assert_eq!(events.next_message().await, ("1".to_owned(), Value::Null));
 
     let keys = ["app/a", "app/b", "app/c", "other"].map(|key| json!({"key": key, "value": "1"}));
@@ -91,7 +100,7 @@ async fn watch_resumes_after_any_event_id() {
     for (seen_count, last_id) in ["1", "2.0", "2.1", "2"].into_iter().enumerate() {
         let mut events =
             EventStream::open(&server, "/v1/kv/?prefix=app/&watch&rev=1", last_id).await;
-        assert_eq!(events.next_message().await.0, last_id);
+        assert_eq!(events.next_id().await, last_id);
         for expected in &all_changes[seen_count..] {
             assert_eq!(events.next_change().await, *expected);
         }
@@ -108,8 +117,10 @@ async fn events_carry_values_and_idle_watch_reports_its_revision() {
     server.request("PUT", "/v1/kv/a", &[], vec![0xff]).await;
     server.request("PUT", "/v1/kv/other", &[], "").await;
 
-    let mut events = EventStream::open(&server, "/v1/kv/a?watch&rev=3&prev", "").await;
-    assert_eq!(events.next_message().await.0, "2");
+    // The first message reports the revision before the start. A value that is not UTF-8 is sent in
+    // base64, and line breaks in a value do not end the message.
+    let mut events = EventStream::open(&server, "/v1/kv/a?watch&rev=3&prev", NO_LAST_ID).await;
+    assert_eq!(events.next_id().await, "2");
     let (id, data) = events.next_message().await;
     assert_eq!((id.as_str(), &data["value_base64"]), ("3", &json!("/w==")));
     assert_eq!(data["prev"]["value"], "one\n\ndata: two");
@@ -128,6 +139,7 @@ async fn events_carry_values_and_idle_watch_reports_its_revision() {
         })
         .await
         .unwrap();
+    // A watch cannot resume at a compacted revision, or after a malformed ID.
     for (last_id, status) in [("2", 410), ("soon", 400), ("-1", 400)] {
         let rejected = server
             .request("GET", "/v1/kv/a?watch", &[("last-event-id", last_id)], "")
@@ -141,8 +153,8 @@ async fn events_carry_values_and_idle_watch_reports_its_revision() {
 #[tokio::test]
 async fn an_idle_watch_gets_its_revision_before_the_node_stops() {
     let server = TestServer::start_empty().await;
-    let mut events = EventStream::open(&server, "/v1/kv/a?watch", "").await;
-    assert_eq!(events.next_message().await.0, "1");
+    let mut events = EventStream::open(&server, "/v1/kv/a?watch", NO_LAST_ID).await;
+    assert_eq!(events.next_id().await, "1");
     server.request("PUT", "/v1/kv/other", &[], "").await;
     server.stop().await;
     assert_eq!(events.next_message().await, ("2".to_owned(), Value::Null));

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::api_server::harness::{HttpResponse, TestServer};
 
+/// Returns the revision of the put.
 async fn put(server: &TestServer, target: &str, value: &'static str) -> i64 {
     let response = server
         .request("PUT", &format!("/v1/kv/{target}"), &[], value)
@@ -35,17 +36,14 @@ fn expect_revision(response: &HttpResponse) -> i64 {
     response.json()["revision"].as_i64().unwrap()
 }
 
-/// The status and message of a request that must not have been executed.
-fn rejection(response: &HttpResponse) -> String {
-    let problem = response.json();
-    assert_eq!(problem["outcome"], "not executed");
-    format!(
-        "{} {}",
-        response.status,
-        problem["message"].as_str().unwrap()
-    )
+/// Asserts that the request was not executed, and returns its status and message.
+fn expect_rejection(response: &HttpResponse) -> String {
+    let error = response.json();
+    assert_eq!(error["outcome"], "not executed");
+    format!("{} {}", response.status, error["message"].as_str().unwrap())
 }
 
+/// Deletes the keys below `app/`, and returns the revision of the deletion.
 async fn delete_app_keys(server: &TestServer) -> i64 {
     let delete = DeleteRangeRequest {
         key: "app/".into(),
@@ -84,16 +82,16 @@ async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
     let keys: Vec<_> = (0..10_000)
         .map(|n| json!({"key": format!("app/{n:06}"), "value": n.to_string()}))
         .collect();
-    let imported = expect_revision(&post(follower, "import", json!({ "keys": keys })).await);
-    let deleted = delete_app_keys(follower).await;
-    assert_eq!(deleted, imported + 1);
+    let import_revision = expect_revision(&post(follower, "import", json!({ "keys": keys })).await);
+    let delete_revision = delete_app_keys(follower).await;
+    assert_eq!(delete_revision, import_revision + 1);
 
-    let report = post_without_body(follower, format!("undo?revision={deleted}"))
+    let report = post_without_body(follower, format!("undo?revision={delete_revision}"))
         .await
         .json();
     assert_eq!(
         (&report["revision"], &report["created"]),
-        (&json!(deleted + 1), &json!(10_000))
+        (&json!(delete_revision + 1), &json!(10_000))
     );
     // A report lists at most 100 keys.
     assert_eq!(report["changes"].as_array().unwrap().len(), 100);
@@ -102,7 +100,7 @@ async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
         let page = server.get("/v1/kv/?prefix=app/&limit=1").await.json();
         assert_eq!(
             (&page["revision"], &page["remaining"]),
-            (&json!(deleted + 1), &json!(9_999))
+            (&json!(delete_revision + 1), &json!(9_999))
         );
         assert_eq!(
             server
@@ -120,21 +118,26 @@ async fn later_changes_conflict_with_undo_and_previewed_revert() {
     let server = TestServer::start().await;
     put(&server, "app/a", "1").await;
     let before_delete = put(&server, "app/b", "2").await;
-    let deleted = delete_app_keys(&server).await;
-    let later = put(&server, "app/b", "3").await;
+    let delete_revision = delete_app_keys(&server).await;
+    let later_revision = put(&server, "app/b", "3").await;
 
-    let rejected = post_without_body(&server, format!("undo?revision={deleted}")).await;
+    let rejected = post_without_body(&server, format!("undo?revision={delete_revision}")).await;
     assert_eq!(
-        rejection(&rejected),
-        format!(r#"409 key "app/b" has changed since the revision to undo, at revision {later}"#)
+        expect_rejection(&rejected),
+        format!(
+            r#"409 key "app/b" has changed since the revision to undo, at revision {later_revision}"#
+        )
     );
 
     // With `force`, the undo would overwrite the later change, which the dry run points out.
-    let preview = post_without_body(&server, format!("undo?revision={deleted}&force&dry_run"))
-        .await
-        .json();
+    let preview = post_without_body(
+        &server,
+        format!("undo?revision={delete_revision}&force&dry_run"),
+    )
+    .await
+    .json();
     let changes = json!([
-        {"action": "update", "key": "app/b", "before": "3", "after": "2", "later": later},
+        {"action": "update", "key": "app/b", "before": "3", "after": "2", "later": later_revision},
         {"action": "create", "key": "app/a", "after": "1"},
     ]);
     assert_eq!(
@@ -144,15 +147,15 @@ async fn later_changes_conflict_with_undo_and_previewed_revert() {
 
     // `previewed` rejects a request if a key that it would write has changed since that revision.
     // The revert would delete the new key.
-    let newest = put(&server, "app/c", "4").await;
+    let newest_revision = put(&server, "app/c", "4").await;
     let rejected = post_without_body(
         &server,
-        format!("revert?prefix=app/&to={before_delete}&previewed={later}"),
+        format!("revert?prefix=app/&to={before_delete}&previewed={later_revision}"),
     )
     .await;
     assert_eq!(
-        rejection(&rejected),
-        format!(r#"409 key "app/c" has changed since the preview, at revision {newest}"#)
+        expect_rejection(&rejected),
+        format!(r#"409 key "app/c" has changed since the preview, at revision {newest_revision}"#)
     );
     assert_eq!(list_app_keys(&server).await, ["app/b=3", "app/c=4"]);
 
@@ -160,7 +163,7 @@ async fn later_changes_conflict_with_undo_and_previewed_revert() {
     expect_revision(
         &post_without_body(
             &server,
-            format!("undo?revision={deleted}&force&previewed={later}"),
+            format!("undo?revision={delete_revision}&force&previewed={later_revision}"),
         )
         .await,
     );
@@ -174,30 +177,30 @@ async fn later_changes_conflict_with_undo_and_previewed_revert() {
 #[tokio::test]
 async fn undo_of_compacted_history_reports_the_oldest_revision() {
     let server = TestServer::start().await;
-    let old = put(&server, "app/a", "1").await;
-    let oldest = put(&server, "app/a", "2").await;
+    let compacted = put(&server, "app/a", "1").await;
+    let oldest_readable = put(&server, "app/a", "2").await;
     let newest = put(&server, "app/a", "3").await;
     server
         .kv()
         .compact(CompactionRequest {
-            revision: oldest,
+            revision: oldest_readable,
             physical: true,
         })
         .await
         .unwrap();
 
-    // Undoing a revision needs the state before it, so even `oldest` cannot be undone.
+    // Undoing a revision needs the state before it, so even `oldest_readable` cannot be undone.
     for target in [
-        format!("undo?revision={old}"),
-        format!("undo?revision={oldest}"),
-        format!("undo?revision={oldest}&force"),
-        format!("revert?key=app/a&to={old}"),
+        format!("undo?revision={compacted}"),
+        format!("undo?revision={oldest_readable}"),
+        format!("undo?revision={oldest_readable}&force"),
+        format!("revert?key=app/a&to={compacted}"),
     ] {
         let expected = format!(
-            "410 the history that this needs has been compacted: the oldest revision left is {oldest}"
+            "410 the history that this needs has been compacted: the oldest revision left is {oldest_readable}"
         );
         assert_eq!(
-            rejection(&post_without_body(&server, target).await),
+            expect_rejection(&post_without_body(&server, target).await),
             expected
         );
     }
@@ -217,10 +220,10 @@ async fn undo_of_compacted_history_reports_the_oldest_revision() {
         );
     }
 
-    // The revision after `oldest` can be undone, but only once.
+    // The revision after `oldest_readable` can be undone, but only once.
     expect_revision(&post_without_body(&server, format!("undo?revision={newest}")).await);
     assert!(
-        rejection(&post_without_body(&server, format!("undo?revision={newest}")).await)
+        expect_rejection(&post_without_body(&server, format!("undo?revision={newest}")).await)
             .ends_with("which is the same undo")
     );
     assert_eq!(list_app_keys(&server).await, ["app/a=2"]);
@@ -233,10 +236,10 @@ async fn leased_keys_are_not_pruned_or_restored_after_revocation() {
     let mut leases = LeaseClient::new(server.channel());
     put(&server, "app/old", "1").await;
     // A put with `ttl` creates a lease for its key. The 60.5 seconds are rounded up.
-    let written = server
+    let lock_put = server
         .request("PUT", "/v1/kv/app/lock?ttl=1m0.5s", &[], "me")
         .await;
-    let id = written.header("quorate-lease").parse().unwrap();
+    let id = lock_put.header("quorate-lease").parse().unwrap();
     let lease = leases
         .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true })
         .await
@@ -270,13 +273,14 @@ async fn leased_keys_are_not_pruned_or_restored_after_revocation() {
     expect_revision(&post(&server, "import?prune", dump).await);
     assert_eq!(list_app_keys(&server).await, ["app/lock=me", "app/new=2"]);
 
+    // Once its lease is revoked, a revert does not restore the key, and reports it as `leave_out`.
     leases
         .lease_revoke(LeaseRevokeRequest { id })
         .await
         .unwrap();
     let report = post_without_body(
         &server,
-        format!("revert?prefix=app/&to={}", expect_revision(&written)),
+        format!("revert?prefix=app/&to={}", expect_revision(&lock_put)),
     )
     .await
     .json();
@@ -307,7 +311,7 @@ async fn a_bad_import_changes_nothing() {
             "413 ",
         ),
     ] {
-        let rejected = rejection(&post(&server, "import?prune", dump).await);
+        let rejected = expect_rejection(&post(&server, "import?prune", dump).await);
         assert!(rejected.starts_with(expected), "{rejected}");
     }
 
@@ -325,12 +329,12 @@ async fn glob_revert_restores_only_matching_keys_and_appears_in_history() {
     ] {
         put(&server, key, "1").await;
     }
-    let before = delete_app_keys(&server).await - 1;
+    let before_delete = delete_app_keys(&server).await - 1;
 
     expect_revision(
         &post_without_body(
             &server,
-            format!("revert?prefix=app/*/shop/&glob&to={before}"),
+            format!("revert?prefix=app/*/shop/&glob&to={before_delete}"),
         )
         .await,
     );
@@ -339,12 +343,13 @@ async fn glob_revert_restores_only_matching_keys_and_appears_in_history() {
         ["app/pods/shop/a=1", "app/services/specs/shop/b=1"]
     );
 
+    // The history lists the newest revision first. Its field `rewrite` marks the revert.
     let history = server.get("/v1/history?prefix=app/&limit=2").await.json();
     let [reverted, deleted] = [0, 1].map(|index| &history["revisions"][index]);
     assert_eq!(
         (&reverted["rewrite"], &deleted["rewrite"]),
         (
-            &json!({"action": "revert", "revision": before}),
+            &json!({"action": "revert", "revision": before_delete}),
             &Value::Null
         )
     );
@@ -355,8 +360,8 @@ async fn glob_revert_restores_only_matching_keys_and_appears_in_history() {
 #[tokio::test]
 async fn writes_reject_unsupported_conditions_and_dry_runs() {
     let server = TestServer::start().await;
-    let written = put(&server, "app/a", "whole").await;
-    let undo = format!("/v1/undo?revision={written}");
+    let put_revision = put(&server, "app/a", "whole").await;
+    let undo = format!("/v1/undo?revision={put_revision}");
     // `YXBwL2E=` is "app/a" in base64.
     let deletion = r#"{"key": "YXBwL2E="}"#;
 
@@ -409,7 +414,10 @@ async fn writes_reject_unsupported_conditions_and_dry_runs() {
         );
     }
 
-    assert_eq!(expect_revision(&server.get("/v1/revision").await), written);
+    assert_eq!(
+        expect_revision(&server.get("/v1/revision").await),
+        put_revision
+    );
     server.stop().await;
 }
 
@@ -418,7 +426,7 @@ async fn future_revisions_return_descriptive_errors() {
     let server = TestServer::start().await;
     // The number is a Unix time without its `@`, so it is taken for a revision.
     for bound in ["until", "since"] {
-        let rejected = rejection(
+        let rejected = expect_rejection(
             &server
                 .get(&format!("/v1/history?key=a&{bound}=1772375400"))
                 .await,

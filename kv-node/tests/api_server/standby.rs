@@ -8,18 +8,20 @@ use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
 
 use crate::api_server::harness::TestServer;
 
-const PATH: &str = "/v1/cluster/standby";
-const SOURCE: Source = Source {
+const STANDBY_PATH: &str = "/v1/cluster/standby";
+const NO_CUTOVER: u64 = 0;
+/// The cluster being copied. The copy begins with its backup at revision 2.
+const SOURCE_CLUSTER: Source = Source {
     cluster_id: 0xc1,
     backup_revision: 2,
-    cutover: 0,
+    cutover: NO_CUTOVER,
 };
 
 impl TestServer {
-    /// The status, and the message if the change was rejected.
+    /// Sends a change. Returns the HTTP status and the error message, which is empty on success.
     async fn change_standby(&self, change: StandbyChange) -> (u16, String) {
         let response = self
-            .request("POST", PATH, &[], change.to_bytes().unwrap())
+            .request("POST", STANDBY_PATH, &[], change.to_bytes().unwrap())
             .await;
         let message = response.json()["message"]
             .as_str()
@@ -71,7 +73,9 @@ async fn a_cluster_is_copied_and_promoted() {
     );
 
     assert_eq!(
-        server.change_standby(StandbyChange::Begin(SOURCE)).await,
+        server
+            .change_standby(StandbyChange::Begin(SOURCE_CLUSTER))
+            .await,
         success()
     );
     assert_eq!(server.change_standby(copy_put(7, "a")).await, success());
@@ -81,22 +85,25 @@ async fn a_cluster_is_copied_and_promoted() {
         (400, "quorate: the copied data is invalid".to_owned())
     );
 
-    // Until the promotion, only reads that may be outdated are possible.
+    // Until the promotion, only serializable reads are possible.
     let standby_error =
         "quorate: this cluster is a standby: it can be used once it has been promoted";
     let mut kv = server.kv();
-    let read = |serializable| RangeRequest {
+    let linearizable_read = RangeRequest {
         key: "a".into(),
-        serializable,
         ..RangeRequest::default()
+    };
+    let serializable_read = RangeRequest {
+        serializable: true,
+        ..linearizable_read.clone()
     };
     assert_eq!(kv.put(put("b")).await.unwrap_err().message(), standby_error);
     assert_eq!(
-        kv.range(read(false)).await.unwrap_err().message(),
+        kv.range(linearizable_read).await.unwrap_err().message(),
         standby_error
     );
     assert_eq!(
-        kv.range(read(true)).await.unwrap().into_inner().kvs[0].mod_revision,
+        kv.range(serializable_read).await.unwrap().into_inner().kvs[0].mod_revision,
         7
     );
     assert_eq!(server.get("/readyz").await.status, 503);
@@ -117,12 +124,13 @@ async fn a_cluster_is_copied_and_promoted() {
         conflict("quorate: the standby is at another revision")
     );
 
-    let status = server.get(PATH).await.json();
+    let status = server.get(STANDBY_PATH).await.json();
     assert_eq!(
         (&status["source"], &status["has_cutover"]),
         (&"c1".into(), &true.into())
     );
 
+    // After the promotion, the cluster accepts writes, and continues the copied revisions.
     assert_eq!(server.change_standby(promote(5, 7)).await, success());
     assert_eq!(
         kv.put(put("b"))
@@ -137,10 +145,12 @@ async fn a_cluster_is_copied_and_promoted() {
     assert_eq!(server.get("/readyz").await.status, 200);
 
     assert_eq!(
-        server.change_standby(StandbyChange::Begin(SOURCE)).await,
+        server
+            .change_standby(StandbyChange::Begin(SOURCE_CLUSTER))
+            .await,
         conflict("quorate: this cluster already contains data, so it cannot become a standby")
     );
-    let malformed = server.request("POST", PATH, &[], "nonsense").await;
+    let malformed = server.request("POST", STANDBY_PATH, &[], "nonsense").await;
     assert_eq!(
         malformed.status_and_error(),
         (400, "not_understood".to_owned())

@@ -14,11 +14,15 @@ use tonic::{Code, Status, transport::Channel};
 use crate::api_server::harness::TestServer;
 use crate::common::TEST_TIMEOUT;
 
-/// The key of the last put.
+/// The key of the last put. A watcher stops when it sees it.
 const LAST_KEY: &[u8] = b"end";
+/// The revision of the first write to a new cluster.
+const FIRST_WRITE_REVISION: i64 = 2;
 
-/// Revision, key and value of events, and the error that ended them, if one did.
-type WatchOutcome = (Vec<(i64, Bytes, Bytes)>, Option<Status>);
+/// The revision, key and value of an event.
+type ReceivedEvent = (i64, Bytes, Bytes);
+/// The events that a watch has received, and the error that ended it, if any.
+type WatchOutcome = (Vec<ReceivedEvent>, Option<Status>);
 
 /// Watches all keys from a revision on, until the last put or an error.
 async fn spawn_watcher(server: &TestServer, start_revision: i64) -> JoinHandle<WatchOutcome> {
@@ -43,6 +47,7 @@ async fn spawn_watcher(server: &TestServer, start_revision: i64) -> JoinHandle<W
     assert!(responses.message().await.unwrap().unwrap().created);
 
     tokio::spawn(async move {
+        // Keeps the request stream open.
         let _requests = requests;
         let mut received = Vec::new();
         loop {
@@ -83,13 +88,14 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
     let mut servers = Box::pin(TestServer::start_three()).await;
     let mut watchers = Vec::new();
     for server in &servers {
-        watchers.push(spawn_watcher(server, 2).await);
+        watchers.push(spawn_watcher(server, FIRST_WRITE_REVISION).await);
     }
 
     let leader_index = servers.iter().position(TestServer::is_leader).unwrap();
     let leader = servers.swap_remove(leader_index);
     let leader_watcher = watchers.swap_remove(leader_index);
 
+    // Write through a follower, before and while the leader stops. Record each value by revision.
     let mut kv = servers[0].kv();
     let mut acknowledged = BTreeMap::new();
     for n in 0..60 {
@@ -104,14 +110,14 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
 
     // A late watcher starts at the oldest revision that the compaction leaves, and must get the
     // same events from there on. The write of `LAST_KEY` ends the watchers.
-    let revision = *acknowledged.keys().last().unwrap() - 20;
+    let compact_revision = *acknowledged.keys().last().unwrap() - 20;
     kv.compact(CompactionRequest {
-        revision,
+        revision: compact_revision,
         physical: true,
     })
     .await
     .unwrap();
-    let late_watcher = spawn_watcher(&servers[1], revision).await;
+    let late_watcher = spawn_watcher(&servers[1], compact_revision).await;
     let last_revision = put(&mut kv, LAST_KEY, String::new()).await;
 
     let mut received = Vec::new();
@@ -124,19 +130,19 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
         received.push(events);
     }
 
-    let first = &received[0];
-    let second = &received[1];
-    assert_eq!(first, second);
+    // Both remaining nodes have delivered the same events.
+    let events = &received[0];
+    assert_eq!(events, &received[1]);
     assert!(
-        first
+        events
             .iter()
             .map(|(revision, ..)| *revision)
-            .eq(2..=last_revision),
+            .eq(FIRST_WRITE_REVISION..=last_revision),
         "each revision once"
     );
-    for (revision, _, value) in first {
-        if let Some(acknowledged) = acknowledged.remove(revision) {
-            assert_eq!(*value, acknowledged);
+    for (revision, _, value) in events {
+        if let Some(acknowledged_value) = acknowledged.remove(revision) {
+            assert_eq!(*value, acknowledged_value);
         }
     }
     assert_eq!(
@@ -148,13 +154,14 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
     // The watch on the stopped leader ended early, but has no gaps up to there.
     let (leader_events, error) = leader_watcher.await.unwrap();
     assert_eq!(error.unwrap().message(), "etcdserver: server stopped");
-    assert_eq!(leader_events, first[..leader_events.len()]);
+    assert_eq!(leader_events, events[..leader_events.len()]);
 
     let (late_events, _) = tokio::time::timeout(TEST_TIMEOUT, late_watcher)
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(late_events, first[first.len() - late_events.len()..]);
-    assert_eq!(late_events[0].0, revision);
+    assert_eq!(late_events, events[events.len() - late_events.len()..]);
+    let (first_late_revision, ..) = late_events[0];
+    assert_eq!(first_late_revision, compact_revision);
     TestServer::stop_all(servers).await;
 }

@@ -13,6 +13,7 @@ use tokio_tungstenite::{
 use crate::api_server::harness::{MAX_REQUEST_BYTES, TestServer};
 use crate::common::TEST_TIMEOUT;
 
+/// Watches the key `a`, which is `YQ==` in base64.
 const WATCH_REQUEST: &str = r#"{"create_request": {"key": "YQ=="}}"#;
 
 struct Socket(WebSocketStream<TcpStream>);
@@ -126,6 +127,7 @@ async fn assert_watch_and_keepalive_streams(address: &str) {
     watch.send(Message::Close(None)).await;
     assert!(watch.next().await.is_close());
 
+    // Lease 7 is renewed. Lease 8 does not exist, so its response has no TTL.
     post(address, "lease/grant", json!({"ID": 7, "TTL": 600})).await;
     let mut lease = Socket::open(address, "/v3/lease/keepalive").await;
     assert_eq!(
@@ -197,6 +199,7 @@ async fn the_token_is_in_the_subprotocols_or_a_cookie() {
         let reason = response["result"]["cancel_reason"]
             .as_str()
             .unwrap_or_default();
+        // The message follows prefixes such as `etcdserver: `. The reason is empty on success.
         assert_eq!(
             reason.rsplit(": ").next(),
             Some(expected_error),
@@ -212,7 +215,7 @@ async fn sockets_enforce_origin_and_size_limits_and_close_on_shutdown() {
     let address = &server.address;
     let same_origin = format!("http://{address}");
     let dns_rebinding = [("host", "evil.example"), ("origin", "http://evil.example")];
-    for (path, headers, rejection) in [
+    for (path, headers, rejection_status) in [
         ("/v3/watch", &[("origin", same_origin.as_str())][..], None),
         ("/v3/watch", &[("origin", "http://evil.example")], Some(403)),
         ("/v3/watch", &dns_rebinding, Some(421)),
@@ -221,7 +224,7 @@ async fn sockets_enforce_origin_and_size_limits_and_close_on_shutdown() {
     ] {
         assert_eq!(
             Socket::try_open(address, path, headers).await.err(),
-            rejection,
+            rejection_status,
             "{headers:?}"
         );
     }
@@ -233,7 +236,9 @@ async fn sockets_enforce_origin_and_size_limits_and_close_on_shutdown() {
         .send(" ".repeat(2 * MAX_REQUEST_BYTES + (2 << 20)))
         .await;
     assert_eq!(large.expect_close().await, CloseCode::Size);
-    // A message may leave at most 32 KiB of an unfinished JSON object behind.
+
+    // Between messages, the node buffers at most 32 KiB of an incomplete JSON request. This one
+    // is an opening brace followed by spaces.
     let mut incomplete = Socket::open(address, "/v3/watch").await;
     let rejection = incomplete
         .request(format!("{{{}", " ".repeat(40_000)))
@@ -243,6 +248,7 @@ async fn sockets_enforce_origin_and_size_limits_and_close_on_shutdown() {
         "grpc: received message larger than max"
     );
 
+    // A node that stops sends an error, and then closes the socket normally.
     let mut watch = Socket::open(address, "/v3/watch").await;
     watch.request(WATCH_REQUEST).await;
     let expect_shutdown_error = async move {

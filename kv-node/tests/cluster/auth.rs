@@ -13,6 +13,9 @@ use tonic::{
 
 use super::*;
 
+/// The code with which a request without a token is rejected, as in etcd.
+const MISSING_TOKEN: Code = Code::InvalidArgument;
+
 /// A client of one node, with the token of the user who logged in.
 #[derive(Clone)]
 pub(super) struct Client {
@@ -159,12 +162,13 @@ async fn token_is_valid_on_all_nodes_and_auth_changes_apply_in_order() {
     let machines = create_machines(root_dir.path(), 3);
     let nodes = start_static_cluster(&machines).await;
     let clients: Vec<Client> = machines.iter().map(Client::new).collect();
-    // The first request waits for the election.
+    // This write waits until a leader is elected.
     nodes[0].put("first", "").await;
     enable_auth(&clients[0]).await;
 
     let root = clients[1].login("root", "root's").await;
     let alice = clients[2].login("alice", "alice's").await;
+    // A grant or revocation through one node applies at once on all nodes.
     for round in 0..6 {
         let admin = clients[round % 3].with_token(&root);
         admin.grant_app_permission().await;
@@ -203,7 +207,7 @@ async fn token_is_valid_on_all_nodes_and_auth_changes_apply_in_order() {
     let alice = clients[1].login("alice", "another").await;
     for client in &clients {
         assert_eq!(client.with_token(&alice).put().await, Ok(()));
-        assert_eq!(client.put().await, Err(Code::InvalidArgument));
+        assert_eq!(client.put().await, Err(MISSING_TOKEN));
     }
 
     // Users and tokens survive a restart of all nodes.
@@ -213,7 +217,7 @@ async fn token_is_valid_on_all_nodes_and_auth_changes_apply_in_order() {
     nodes[2].put("first", "").await;
     for client in &clients {
         assert_eq!(client.with_token(&alice).put().await, Ok(()));
-        assert_eq!(client.get().await, Err(Code::InvalidArgument));
+        assert_eq!(client.get().await, Err(MISSING_TOKEN));
     }
     stop_all(nodes).await;
 }
@@ -246,12 +250,13 @@ async fn joining_node_gets_users_from_the_snapshot() {
     let joiner_client = Client::new(&machines[1]);
     assert_eq!(joiner_client.with_token(&alice).get().await, Ok(()));
     assert_eq!(joiner_client.with_token(&alice).put().await, Ok(()));
-    assert_eq!(joiner_client.get().await, Err(Code::InvalidArgument));
+    assert_eq!(joiner_client.get().await, Err(MISSING_TOKEN));
     stop_all(vec![first, joiner]).await;
 }
 
-/// etcd reports a success and sets no password, and its clients may rely on that. Quorate's own
-/// client, which sends the header `quorate-client`, gets an error instead.
+/// For a user without a password, etcd reports a password change as successful but ignores it, and
+/// its clients may rely on that. Quorate's own client, which sends the header `quorate-client`,
+/// gets an error instead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn password_change_of_passwordless_user_fails_only_for_quorate_client() {
     let launcher = Launcher::new(1);

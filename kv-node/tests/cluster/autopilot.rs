@@ -4,9 +4,9 @@
 
 use super::{membership::existing_cluster_bootstrap, *};
 
-/// How long a member may be unreachable before it is removed. Running voters are not at risk,
-/// because no voter is removed without a replacement.
-const REAP_AFTER: Duration = Duration::from_secs(3);
+/// How long a member may be unreachable before it is removed. A short time is safe here,
+/// because a voter is removed only when there is a replacement.
+const REMOVE_DEAD_MEMBER_AFTER: Duration = Duration::from_secs(3);
 
 /// The names of the members, sorted.
 fn member_names(test_node: &TestNode) -> Vec<String> {
@@ -26,7 +26,7 @@ async fn dead_initial_member_is_replaced_by_a_new_member() {
     let machines = create_machines(root.path(), 4);
     let config = |i: usize, bootstrap| Config {
         autopilot: Policy {
-            reap_after: Some(REAP_AFTER),
+            reap_after: Some(REMOVE_DEAD_MEMBER_AFTER),
             ..Policy::default()
         },
         ..machines[i].config(&format!("n{i}"), bootstrap)
@@ -37,6 +37,7 @@ async fn dead_initial_member_is_replaced_by_a_new_member() {
         futures::future::join_all((0..3).map(|i| start(config(i, initial_cluster.clone())))).await;
     nodes[0].put("a", "1").await;
 
+    // Stop `n2` for good, and start `n3` with `--initial-cluster-state=existing`.
     nodes.pop().unwrap().stop().await;
     nodes.push(start(config(3, existing_cluster_bootstrap(&machines))).await);
 

@@ -16,7 +16,7 @@ use crate::common::{POLL_INTERVAL, wait_until_ready};
 /// How the timeline, a node's list of recent cluster events, mentions a backup.
 const BACKUP_EVENT: &str = "A backup of revision";
 
-/// Fetches a backup like a client. Only the last piece may say that no bytes remain.
+/// Fetches a backup like a client. Only the last part may say that no bytes remain.
 async fn fetch_backup(machine: &Machine) -> Vec<u8> {
     let client = MaintenanceClient::connect(format!("http://{}", machine.client_address))
         .await
@@ -47,7 +47,8 @@ fn place_restore_file(file: &[u8], machine: &Machine) {
     std::fs::write(machine.dir.join(RESTORE_FILE), file).unwrap();
 }
 
-fn summary(file: &[u8]) -> Summary {
+/// Verifies a backup, and returns its summary, such as its revision and hash.
+fn verify_backup(file: &[u8]) -> Summary {
     Database::open(file).unwrap().check().unwrap()
 }
 
@@ -64,6 +65,7 @@ async fn backup_taken_during_writes_restores_a_cluster() {
     test_node.execute(grant).await;
     test_node.put_keys(200, &"v".repeat(2000)).await;
 
+    // Keep writing new keys while the backup is taken.
     let (stop, mut stopped) = tokio::sync::watch::channel(false);
     let node = test_node.node.clone();
     let writer = tokio::spawn(async move {
@@ -88,7 +90,7 @@ async fn backup_taken_during_writes_restores_a_cluster() {
     stop.send_replace(true);
     let written: i64 = writer.await.unwrap();
 
-    let backup_summary = summary(&file);
+    let backup_summary = verify_backup(&file);
     let never_compacted = -1;
     assert_eq!(backup_summary.compacted, never_compacted);
     // An empty store has revision 1, and every further revision adds one key here. The backup must
@@ -105,6 +107,7 @@ async fn backup_taken_during_writes_restores_a_cluster() {
     let old_cluster_id = test_node.node.identity().cluster_id;
     test_node.stop().await;
 
+    // Three new nodes restore the backup, and have the same keys and lease in a new cluster.
     let new_machines = create_machines(&root.path().join("new"), 4);
     for machine in &new_machines[..3] {
         place_restore_file(&file, machine);
@@ -143,10 +146,10 @@ async fn backup_taken_during_writes_restores_a_cluster() {
 /// Returns the backup of a new cluster whose only write, at revision 2, sets the key `a` to
 /// `value`.
 async fn small_backup(root: &Path, value: &str) -> Vec<u8> {
-    let machine = create_machines(root, 1);
-    let test_node = start_static_cluster(&machine).await.remove(0);
+    let machines = create_machines(root, 1);
+    let test_node = start_static_cluster(&machines).await.remove(0);
     test_node.put("a", value).await;
-    let file = fetch_backup(&machine[0]).await;
+    let file = fetch_backup(&machines[0]).await;
     test_node.stop().await;
     file
 }
@@ -168,7 +171,7 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
 
     // The third node starts without a backup, and then with a different one.
-    let hash = summary(&file).hash;
+    let hash = verify_backup(&file).hash;
     let error =
         run_until_error(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
     assert!(
@@ -193,7 +196,7 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     std::fs::remove_dir_all(&new_machines[2].dir).unwrap();
     place_restore_file(&file, &new_machines[2]);
     let third = start(new_machines[2].config("n2", static_bootstrap(&new_machines))).await;
-    // Until a member has announced itself, the others cannot know that it had any data.
+    // Until a member has published its client URLs, the others cannot know that it had any data.
     wait_until_ready(&new_machines[2].client_address).await;
     assert_eq!(third.get("a").await.unwrap(), "1");
     third.stop().await;
@@ -210,20 +213,21 @@ async fn initial_member_without_the_backup_does_not_block_the_majority() {
     let root = tempfile::tempdir().unwrap();
     let file = small_backup(&root.path().join("a"), "1").await;
     let other_file = small_backup(&root.path().join("b"), "2").await;
-    for (case, third) in [("none", None), ("other", Some(&other_file))] {
+    for (case, third_backup) in [("none", None), ("other", Some(&other_file))] {
         let new_machines = create_machines(&root.path().join(case), 3);
         let config =
             |i: usize| new_machines[i].config(&format!("n{i}"), static_bootstrap(&new_machines));
         place_restore_file(&file, &new_machines[0]);
         place_restore_file(&file, &new_machines[1]);
-        if let Some(file) = third {
+        if let Some(file) = third_backup {
             place_restore_file(file, &new_machines[2]);
         }
 
-        // The third member is opened but not started. It answers the others, as if it had not asked
-        // them yet.
+        // The third member is opened but not started: it answers the others' requests, but does not
+        // contact them, so it does not notice the mismatch and exit.
         let _third = Running::open(config(2)).await.unwrap();
-        let second = async {
+        // The second member starts only once the first has noticed the mismatch.
+        let start_second = async {
             wait_for_readyz_message(
                 "has another backup or none",
                 &new_machines[0].client_address,
@@ -231,7 +235,7 @@ async fn initial_member_without_the_backup_does_not_block_the_majority() {
             .await;
             start(config(1)).await
         };
-        let (first, second) = tokio::join!(start(config(0)), second);
+        let (first, second) = tokio::join!(start(config(0)), start_second);
         assert_eq!(first.get("a").await.unwrap(), "1", "{case}");
         stop_all(vec![first, second]).await;
     }
@@ -243,7 +247,7 @@ async fn misplaced_or_corrupt_backup_is_rejected() {
     let file = small_backup(&root.path().join("a"), "1").await;
     let new_machines = create_machines(&root.path().join("new"), 2);
 
-    // On a node that does not create a cluster from a static list.
+    // A backup is rejected on a node that does not create a cluster from a static list.
     place_restore_file(&file, &new_machines[0]);
     let error =
         run_until_error(new_machines[0].config("n0", dynamic_bootstrap(&new_machines, 2))).await;
@@ -252,7 +256,7 @@ async fn misplaced_or_corrupt_backup_is_rejected() {
         "{error}"
     );
 
-    // In a data directory that is already in use.
+    // It is also rejected in a data directory that has been used before.
     start(
         new_machines[1].config(
             "n1",
@@ -275,7 +279,7 @@ async fn misplaced_or_corrupt_backup_is_rejected() {
         run_until_error(new_machines[1].config("n1", static_bootstrap(&new_machines))).await;
     assert!(error.contains("has been used before"), "{error}");
 
-    // A damaged backup.
+    // A backup with one flipped bit is rejected.
     let mut damaged = file.clone();
     damaged[300] ^= 1;
     place_restore_file(&damaged, &new_machines[0]);
@@ -317,18 +321,19 @@ async fn wrong_flag_can_be_corrected_while_waiting_to_bootstrap() {
     stop_all(nodes).await;
 }
 
-/// Clients may have seen revisions that the backup does not contain. They must not wait until those
-/// are reached again.
+/// Clients may have seen revisions that the backup does not contain. A restore can skip past them
+/// and mark them as compacted, so that such clients read everything again instead of waiting.
 #[tokio::test(flavor = "multi_thread")]
 async fn skipped_revisions_count_as_compacted() {
     let root = tempfile::tempdir().unwrap();
     let file = small_backup(&root.path().join("a"), "1").await;
     let new_machines = create_machines(&root.path().join("new"), 1);
     place_restore_file(&file, &new_machines[0]);
-    let changes = Changes {
+    // A file beside the backup tells the node to add 1000 to its revision, which is 2.
+    let restore_options = Changes {
         revisions_skipped: 1000,
     };
-    changes.save(&new_machines[0].dir).unwrap();
+    restore_options.save(&new_machines[0].dir).unwrap();
 
     let test_node = start_static_cluster(&new_machines).await.remove(0);
     assert_eq!(test_node.get("a").await.unwrap(), "1");
@@ -375,11 +380,12 @@ async fn the_timeline_keeps_the_backups_of_a_node_that_is_gone() {
     fetch_backup(&machines[0]).await;
     wait_for_backup_event(&machines[1]).await;
 
-    // A restarted node has an empty timeline.
+    // A restarted node has lost its timeline, and learns of the backup again from its peers.
     nodes.remove(1).stop().await;
     nodes.push(start(machines[1].config("n1", static_bootstrap(&machines))).await);
     wait_for_backup_event(&machines[1]).await;
 
+    // The backup is still reported after the node that made it has stopped.
     nodes.remove(0).stop().await;
     let url = format!("http://{}/v1/cluster", machines[1].client_address);
     let poll_report = async {

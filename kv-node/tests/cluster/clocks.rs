@@ -42,6 +42,7 @@ async fn the_leader_corrects_the_time_of_a_follower() {
         index: store.applied().unwrap().index,
     };
 
+    // The follower, whose clock is a day ahead, receives a put and a lease grant.
     follower.put("second", "").await;
     let grant = LeaseGrant {
         id: 1,
@@ -50,14 +51,15 @@ async fn the_leader_corrects_the_time_of_a_follower() {
     };
     follower.execute(Command::LeaseGrant(grant)).await;
 
+    // Read the changes committed since `start_position`. The put must carry the leader's time.
     let bytes_max = 1 << 20;
     let mut changes = store.changes(start_position, bytes_max).unwrap();
     assert_eq!(
         changes.time_of(start_position.revision + 1),
         Some(LEADER_TIME_MS)
     );
-    // Drop the changes after the leader's time. With the follower's time, the lease would be
-    // dropped from `metadata`, which holds the changes that have no revision.
+    // A lease grant creates no revision, so it is listed in `metadata`. `end_at` drops all changes
+    // later than the given time, and would drop the grant if it carried the follower's time.
     let revision_max = i64::MAX;
     changes.end_at(revision_max, LEADER_TIME_MS);
     assert_eq!(

@@ -17,14 +17,14 @@ fn put(key: &'static str, value: &str) -> Command {
 }
 
 /// The values of the key `a`: `history_mib` values of 1 MiB, and then a small one.
-fn values(history_mib: usize) -> Vec<String> {
+fn values_of_a(history_mib: usize) -> Vec<String> {
     let mut values = vec!["v".repeat(1 << 20); history_mib];
     values.push("1".to_owned());
     values
 }
 
-/// Replaces the store with one that has applied the same number of entries, but whose last value
-/// differs.
+/// An environment that, when the node opens its store, replaces it with one that has applied the
+/// same number of entries, but has a different value for the key `b`.
 fn env_with_forged_store(history_mib: usize) -> Env {
     let open = move |dir: &Path, cluster_id: u64| {
         let original = open_store(dir, cluster_id)?;
@@ -36,18 +36,20 @@ fn env_with_forged_store(history_mib: usize) -> Env {
         // An entry is a log index with an optional command.
         let mut entries: Vec<kv_store::Entry> =
             (0..=applied.index).map(|index| (index, None)).collect();
-        let puts = values(history_mib)
+        let puts = values_of_a(history_mib)
             .into_iter()
             .map(|value| put("a", &value));
         // The puts go into the last entries: the large values, the small one, and the key `b`.
-        let first_put = entries.len() - history_mib - 2;
-        for (entry, put) in entries[first_put..]
+        let put_count = history_mib + 2;
+        let first_put = entries.len() - put_count;
+        for ((_, command), put) in entries[first_put..]
             .iter_mut()
             .zip(puts.chain([put("b", "forged")]))
         {
-            entry.1 = Some(put);
+            *command = Some(put);
         }
 
+        // `applied.raft` is the Raft metadata that the store keeps with its applied index.
         forged.apply(&entries, applied.raft).unwrap();
         forged.sync().unwrap();
         Ok(forged)
@@ -76,7 +78,7 @@ async fn start_with_forged_member(
     let started = (0..3).map(|i| start(config(i, healthy_checks)));
     let mut nodes = futures::future::join_all(started).await;
 
-    for value in values(history_mib) {
+    for value in values_of_a(history_mib) {
         nodes[0].put("a", &value).await;
     }
     nodes[0].put("b", "1").await;
@@ -117,13 +119,19 @@ async fn assert_corruption_detected(nodes: Vec<TestNode>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn diverged_member_raises_alarm_at_startup() {
     let root = tempfile::tempdir().unwrap();
-    let at_start = CorruptionChecks {
+    let check_at_start = CorruptionChecks {
         at_start: true,
         interval: None,
     };
     let history_mib = 0;
     assert_corruption_detected(
-        start_with_forged_member(root.path(), history_mib, CorruptionChecks::OFF, at_start).await,
+        start_with_forged_member(
+            root.path(),
+            history_mib,
+            CorruptionChecks::OFF,
+            check_at_start,
+        )
+        .await,
     )
     .await;
 }
@@ -131,14 +139,20 @@ async fn diverged_member_raises_alarm_at_startup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_difference_is_found_beyond_the_first_slice_of_a_store() {
     let root = tempfile::tempdir().unwrap();
-    let at_start = CorruptionChecks {
+    let check_at_start = CorruptionChecks {
         at_start: true,
         interval: None,
     };
     // Members compare the hashes of their histories in slices of 16 MiB.
     let history_mib = 17;
     assert_corruption_detected(
-        start_with_forged_member(root.path(), history_mib, CorruptionChecks::OFF, at_start).await,
+        start_with_forged_member(
+            root.path(),
+            history_mib,
+            CorruptionChecks::OFF,
+            check_at_start,
+        )
+        .await,
     )
     .await;
 }

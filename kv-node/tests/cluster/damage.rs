@@ -15,11 +15,13 @@ use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_reques
 
 use super::*;
 
-const LARGE_BYTES: usize = 20_000;
+const LARGE_VALUE_BYTES: usize = 20_000;
 
-/// A value that has a block of its own, and does not compress.
+/// A value that has a block of its own, and does not compress. Each number selects a different part
+/// of one pseudo-random sequence.
 fn large_value(number: usize) -> Bytes {
-    incompressible_bytes((number + 1) * LARGE_BYTES).slice(number * LARGE_BYTES..)
+    let start = number * LARGE_VALUE_BYTES;
+    incompressible_bytes(start + LARGE_VALUE_BYTES).slice(start..)
 }
 
 fn large_key(number: usize) -> String {
@@ -62,7 +64,7 @@ fn corrupt_value(machine: &Machine, number: usize) {
     assert!(copies > 0, "the value is in no file");
 }
 
-/// Leaves the store of a stopped node as a crash may: without a saved index.
+/// Removes the saved index from the store of a stopped node, as can happen in a crash.
 fn discard_saved_index(machine: &Machine) {
     let open = || kv_store::Store::open(&machine.dir.join("store"), Default::default()).unwrap();
     // After `distrust`, the next open verifies the whole store, and discards the saved index.
@@ -95,14 +97,18 @@ async fn start_filled_cluster(launcher: &Launcher) -> Vec<TestNode> {
 async fn wait_until_repaired(nodes: &[TestNode]) {
     wait_until("all stores are whole", || {
         nodes.iter().all(|test_node| {
-            test_node.node.store().hash_kv(0).is_ok() && test_node.node.store().damage().is_none()
+            let store = test_node.node.store();
+            // Hashing reads every value, so it fails while one is damaged.
+            let current_revision = 0;
+            store.hash_kv(current_revision).is_ok() && store.damage().is_none()
         })
     })
     .await;
     wait_for_equal_hashes(nodes).await;
 }
 
-/// Runs a node as the program does, with its restarts, until it returns this value for a key.
+/// Runs a node, including the restarts with which it replaces a damaged store, until it returns
+/// `expected` for `key`. Then stops it.
 async fn run_until_it_serves(launcher: &Launcher, index: usize, key: &str, expected: Bytes) {
     let url = format!(
         "http://{}/v1/kv/{key}",
@@ -136,7 +142,7 @@ async fn run_until_it_serves(launcher: &Launcher, index: usize, key: &str, expec
     Box::pin(run).await.unwrap();
 }
 
-/// A write that needs the first large value.
+/// Overwrites the first large value. Because of `prev_kv`, applying this put reads the old value.
 fn put_with_prev_kv() -> Command {
     Command::Put(Put {
         key: large_key(0).into(),
@@ -181,12 +187,12 @@ async fn members_without_saved_index_repair_each_other() {
     for path in value_files(&launcher.machines[0].dir) {
         fs::remove_file(path).unwrap();
     }
-    let first = value_files(&launcher.machines[1].dir)
+    let first_file = value_files(&launcher.machines[1].dir)
         .into_iter()
         .min()
         .unwrap();
-    let file = File::options().write(true).open(first).unwrap();
-    file.set_len(LARGE_BYTES as u64 * 3 / 2).unwrap();
+    let file = File::options().write(true).open(first_file).unwrap();
+    file.set_len(LARGE_VALUE_BYTES as u64 * 3 / 2).unwrap();
     corrupt_value(&launcher.machines[2], 0);
 
     let nodes = launcher.start_cluster().await;
@@ -203,6 +209,7 @@ async fn member_gets_a_snapshot_if_peers_have_discarded_its_corrupt_value() {
     nodes.pop().unwrap().stop().await;
     corrupt_value(&launcher.machines[2], 0);
 
+    // The other two members overwrite the value and remove it, so they cannot supply a copy.
     nodes[0].execute(put_with_prev_kv()).await;
     compact(&nodes[0]).await;
     wait_for_equal_hashes(&nodes).await;
@@ -238,6 +245,7 @@ async fn single_node_serves_despite_corrupt_value_until_it_is_compacted() {
     .await;
     assert_eq!(test_node.get("intact").await.unwrap(), "v");
 
+    // A write that has to read the damaged value fails.
     let url = format!("http://{}/v1/kv/large0?prev=true", machine.client_address);
     let rejected = reqwest::Client::new()
         .put(url)
@@ -248,6 +256,7 @@ async fn single_node_serves_despite_corrupt_value_until_it_is_compacted() {
     let text = rejected.text().await.unwrap();
     assert!(text.contains("store_failed"), "{text}");
 
+    // Deleting the key and compacting its history removes the damage.
     let delete = DeleteRange {
         key: large_key(0).into(),
         ..DeleteRange::default()
@@ -290,8 +299,8 @@ async fn a_single_node_whose_log_has_everything_rebuilds_its_store() {
     assert!(has_quarantined_store(&launcher.machines[0]));
 }
 
-/// Without its progress, the idle watch would resume on another member at a revision that may be
-/// compacted.
+/// Without a final progress notification, the idle watch would resume on another member at an old
+/// revision, which may be compacted.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_watch_gets_its_progress_when_damage_ends_its_stream() {
     let launcher = Launcher::new(1);

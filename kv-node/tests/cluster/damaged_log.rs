@@ -13,12 +13,17 @@ use std::{
 
 use super::*;
 
-const KEYS: usize = 30;
+const KEY_COUNT: usize = 30;
 const VALUE_BYTES: usize = 2500;
+
+// A log segment begins with a header of 4096 bytes, which is followed by records.
+const OFFSET_IN_HEADER: usize = 20;
+const OFFSET_IN_RECORDS: usize = 5000;
+const ALIGNED_OFFSET_IN_RECORDS: u64 = 8192;
 
 /// A launcher for nodes whose logs are not purged, and have three segments of 32 KiB after
 /// [`write_keys`].
-fn launcher(count: usize) -> Launcher {
+fn small_segment_launcher(count: usize) -> Launcher {
     let launcher =
         Launcher::new(count).with_settings(|_, settings| settings.snapshot_count = 100_000);
     launcher.with_env(|_, env| {
@@ -33,7 +38,7 @@ fn launcher(count: usize) -> Launcher {
 }
 
 async fn write_keys(test_node: &TestNode) {
-    for key in 0..KEYS {
+    for key in 0..KEY_COUNT {
         test_node
             .put(&format!("k{key}"), &incompressible_bytes(VALUE_BYTES))
             .await;
@@ -42,7 +47,7 @@ async fn write_keys(test_node: &TestNode) {
 
 async fn assert_writable_and_intact(test_node: &TestNode) {
     test_node.put("later", "v").await;
-    for key in 0..KEYS {
+    for key in 0..KEY_COUNT {
         assert_eq!(
             test_node.get(&format!("k{key}")).await.unwrap(),
             incompressible_bytes(VALUE_BYTES)
@@ -50,8 +55,7 @@ async fn assert_writable_and_intact(test_node: &TestNode) {
     }
 }
 
-/// The path of a log segment, counted from 1. Its first 4096 bytes are a header, so the tests
-/// damage the header at offset 20, and records at the offsets 5000 and 8192.
+/// The path of a log segment, counted from 1.
 fn segment_path(machine: &Machine, number: u32) -> PathBuf {
     machine.dir.join(format!("wal/{number:010}.wal"))
 }
@@ -87,16 +91,22 @@ async fn run_until_failure(launcher: &Launcher, index: usize) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn single_node_recovers_from_log_damage_covered_by_its_store() {
     let faults: [fn(&Machine); 6] = [
-        |machine| flip_bit(&segment_path(machine, 3), 20),
-        |machine| flip_bit(&segment_path(machine, 3), 5000),
-        |machine| overwrite(&segment_path(machine, 3), 8192, &[0; 4096]),
+        |machine| flip_bit(&segment_path(machine, 3), OFFSET_IN_HEADER),
+        |machine| flip_bit(&segment_path(machine, 3), OFFSET_IN_RECORDS),
+        |machine| {
+            overwrite(
+                &segment_path(machine, 3),
+                ALIGNED_OFFSET_IN_RECORDS,
+                &[0; 4096],
+            )
+        },
         |machine| fs::remove_file(segment_path(machine, 1)).unwrap(),
         |machine| fs::write(segment_path(machine, 2), "").unwrap(),
         |machine| fs::remove_file(machine.dir.join("identity.json")).unwrap(),
     ];
 
     let runs = faults.map(|fault| async move {
-        let launcher = launcher(1);
+        let launcher = small_segment_launcher(1);
         let test_node = launcher.start(0).await;
         write_keys(&test_node).await;
         test_node.stop().await;
@@ -115,7 +125,8 @@ async fn single_node_recovers_from_log_damage_covered_by_its_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_with_an_older_log_continues_from_its_store() {
-    let launcher = launcher(1);
+    let launcher = small_segment_launcher(1);
+    // Run the node three times, and keep a copy of its log after the first run.
     let mut older_log = None;
     for _ in 0..3 {
         let test_node = launcher.start(0).await;
@@ -124,6 +135,7 @@ async fn a_single_node_with_an_older_log_continues_from_its_store() {
         older_log.get_or_insert_with(|| read_log_files(&launcher.machines[0]));
     }
 
+    // Replace the log with that copy, so that the store is ahead of it.
     for path in read_log_files(&launcher.machines[0]).keys() {
         fs::remove_file(path).unwrap();
     }
@@ -138,15 +150,22 @@ async fn a_single_node_with_an_older_log_continues_from_its_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unrecoverable_single_node_leaves_its_log_for_salvage() {
-    // The end of the log is lost in two ways, or log and store are both affected, or both copies of
-    // the identity are lost.
     let faults: [fn(&Machine); 4] = [
+        // The end of the log is missing, or zeroed.
         |machine| fs::remove_file(segment_path(machine, 3)).unwrap(),
-        |machine| overwrite(&segment_path(machine, 3), 8192, &[0; 24 << 10]),
         |machine| {
-            flip_bit(&segment_path(machine, 2), 5000);
+            overwrite(
+                &segment_path(machine, 3),
+                ALIGNED_OFFSET_IN_RECORDS,
+                &[0; 24 << 10],
+            )
+        },
+        // The log is damaged, and the store is lost.
+        |machine| {
+            flip_bit(&segment_path(machine, 2), OFFSET_IN_RECORDS);
             fs::remove_dir_all(machine.dir.join("store")).unwrap();
         },
+        // Both copies of the identity are lost.
         |machine| {
             fs::remove_file(machine.dir.join("identity.json")).unwrap();
             fs::remove_file(machine.dir.join("identity.copy")).unwrap();
@@ -154,7 +173,7 @@ async fn unrecoverable_single_node_leaves_its_log_for_salvage() {
     ];
 
     for fault in faults {
-        let launcher = launcher(1).with_discovery(1);
+        let launcher = small_segment_launcher(1).with_discovery(1);
         let test_node = launcher.start(0).await;
         write_keys(&test_node).await;
         test_node.stop().await;
@@ -169,10 +188,10 @@ async fn unrecoverable_single_node_leaves_its_log_for_salvage() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_may_have_lost_its_vote_is_replaced_once_the_others_have_a_quorum() {
-    let launcher = launcher(3).with_discovery(3);
+    let launcher = small_segment_launcher(3).with_discovery(3);
     let mut nodes = launcher.start_cluster().await;
     write_keys(&nodes[2]).await;
-    let id = nodes[2].node.identity().member_id;
+    let old_id = nodes[2].node.identity().member_id;
     // Node 1 stops too, so that node 0 has no quorum with which to replace node 2.
     nodes.pop().unwrap().stop().await;
     nodes.pop().unwrap().stop().await;
@@ -188,14 +207,14 @@ async fn a_member_that_may_have_lost_its_vote_is_replaced_once_the_others_have_a
     // With a quorum, node 2 sets its old data aside and joins as a new member.
     nodes.push(launcher.start(1).await);
     nodes[0].put("with", "a quorum").await;
-    let replaced = wait_until("a new member has replaced the old one", || {
+    let stop_when_replaced = wait_until("a new member has replaced the old one", || {
         let members = nodes[0].node.members();
         members.len() == 3
             && members
                 .iter()
-                .all(|member| member.id != id && !member.is_learner)
+                .all(|member| member.id != old_id && !member.is_learner)
     });
-    let run = kv_node::internals::run(launcher.settings(2), launcher.env(2), replaced);
+    let run = kv_node::internals::run(launcher.settings(2), launcher.env(2), stop_when_replaced);
     Box::pin(run).await.unwrap();
 
     assert!(
@@ -209,18 +228,19 @@ async fn a_member_that_may_have_lost_its_vote_is_replaced_once_the_others_have_a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_sends_a_snapshot_instead_of_a_damaged_entry() {
-    let launcher = launcher(3);
+    let launcher = small_segment_launcher(3);
     let mut nodes = launcher.start_cluster().await;
     nodes[2].put("first", "v").await;
     nodes.pop().unwrap().stop().await;
     write_keys(&nodes[0]).await;
     wait_for_equal_hashes(&nodes).await;
 
-    // After a restart, no entry is in memory.
+    // After a restart, entries are no longer cached in memory, so the leader must read the damaged
+    // one from disk to send it to node 2.
     stop_all(nodes).await;
     let mut nodes = vec![launcher.start(0).await, launcher.start(1).await];
     for machine in &launcher.machines[..2] {
-        flip_bit(&segment_path(machine, 2), 5000);
+        flip_bit(&segment_path(machine, 2), OFFSET_IN_RECORDS);
     }
 
     nodes.push(launcher.start(2).await);

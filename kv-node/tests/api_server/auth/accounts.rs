@@ -65,8 +65,8 @@ async fn non_admin_can_read_only_own_user_and_roles() {
         permission_denied()
     );
 
-    let without_login = auth.auth_status(AuthStatusRequest {}).await.unwrap();
-    assert!(without_login.into_inner().enabled);
+    let anonymous_status = auth.auth_status(AuthStatusRequest {}).await.unwrap();
+    assert!(anonymous_status.into_inner().enabled);
 
     let own_user = auth
         .user_get(with_token(&alice, get_user("alice")))
@@ -210,7 +210,7 @@ async fn auth_changes_apply_to_the_next_request() {
     server.stop().await;
 }
 
-/// Users who were imported from etcd have its hashes.
+/// Users who were imported from etcd have its bcrypt hashes, which a login replaces with Argon2id.
 #[tokio::test]
 async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
     let server = TestServer::start().await;
@@ -245,7 +245,7 @@ async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
     }
 
     login(&server, "ann", "correct horse").await.unwrap();
-    // Her first token is still valid.
+    // Her first token is still valid: the error is that she has no role, not an invalid token.
     assert_eq!(
         grpc_error(server.kv().put(with_token(&token, put("a"))).await),
         permission_denied()
@@ -413,9 +413,8 @@ async fn invalid_user_and_role_requests_return_etcd_errors() {
     server.stop().await;
 }
 
-/// Many guesses from one host: the pause after each delays only later attempts from the same host.
-/// The requests go through the gateway, because a header can name the client there, as the balancer
-/// does.
+/// The pause after a failed login delays only later attempts from the same host. The requests go
+/// through the gateway, where the `x-forwarded-for` header can simulate different hosts.
 #[tokio::test]
 async fn failed_logins_delay_only_the_same_host() {
     let server = TestServer::start().await;

@@ -50,7 +50,7 @@ async fn key_access_requires_valid_token_and_permission() {
         .await
         .unwrap();
 
-    // etcd also accepts the other header.
+    // As in etcd, the token can be in `authorization` metadata instead of `token`.
     let mut request = Request::new(range("a", "b"));
     request
         .metadata_mut()
@@ -215,7 +215,7 @@ async fn rest_and_gateway_check_permissions() {
         "{response:?}"
     );
 
-    // Probes have no user.
+    // Health probes need no authentication.
     assert_eq!(server.get("/health").await.status, 200);
     assert_eq!(server.get("/readyz").await.status, 200);
     server.stop().await;

@@ -32,7 +32,7 @@ use tonic::{Code, Request, Status};
 
 use crate::api_server::harness::TestServer;
 
-/// The request with a token.
+/// Wraps a message in a request that carries an auth token.
 fn with_token<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request
@@ -103,8 +103,8 @@ async fn login(server: &TestServer, name: &str, password: &str) -> Result<String
     Ok(response.into_inner().token)
 }
 
-/// Enables authentication with the users `root` and `alice`, who may read and write `a` to `b`, and
-/// read `r` to `s`. Returns the tokens of root and alice.
+/// Enables authentication with the users `root` and `alice`. Alice may read and write the range
+/// [`a`, `b`), and read [`r`, `s`). Returns the tokens of root and alice.
 async fn enable_auth(server: &TestServer) -> (String, String) {
     let mut auth = server.auth();
     auth.user_add(add_user_request("root", "root's"))

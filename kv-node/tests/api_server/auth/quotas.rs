@@ -16,7 +16,7 @@ async fn only_root_changes_quotas_and_users_see_those_they_can_read() {
         (as_root, "PUT", "secret/", limits, 200),
         (as_alice, "PUT", "a/", limits, 403),
         (as_alice, "DELETE", "a/", "", 403),
-        // The error must not reveal the quota that this one would contain.
+        // The prefix `s` overlaps `secret/`. An error about that would reveal the other quota.
         (as_alice, "PUT", "s", limits, 403),
     ] {
         let path = format!("/v1/quotas?prefix={prefix}");

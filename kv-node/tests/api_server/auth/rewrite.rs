@@ -17,20 +17,22 @@ async fn undo_revert_import_and_watch_require_key_permissions() {
             .await;
         revisions.push(response.json()["revision"].clone());
     }
+    let (revision_of_a, revision_of_r, first_revision_of_secret) =
+        (&revisions[0], &revisions[1], &revisions[2]);
 
     let (_, alice_token) = enable_auth(&server).await;
     let as_alice = [("authorization", alice_token.as_str())];
 
     let import = r#"{"keys": [{"key": "a", "value": "1"}, {"key": "r", "value": "1"}]}"#;
     for (method, target, body) in [
-        // She may only read this one.
+        // Undoing the put of `r` requires permission to write it, even in a dry run.
+        ("POST", format!("undo?revision={revision_of_r}&dry_run"), ""),
+        // The error must not reveal that the key has changed since.
         (
             "POST",
-            format!("undo?revision={}&dry_run", revisions[1]),
+            format!("undo?revision={first_revision_of_secret}"),
             "",
         ),
-        // The error must not reveal that the key has changed since.
-        ("POST", format!("undo?revision={}", revisions[2]), ""),
         ("POST", "revert?prefix=&to=1".to_owned(), ""),
         ("POST", "import".to_owned(), import),
         ("GET", "kv/secret?watch".to_owned(), ""),
@@ -53,7 +55,7 @@ async fn undo_revert_import_and_watch_require_key_permissions() {
     let undo_response = server
         .request(
             "POST",
-            &format!("/v1/undo?revision={}", revisions[0]),
+            &format!("/v1/undo?revision={revision_of_a}"),
             &as_alice,
             "",
         )

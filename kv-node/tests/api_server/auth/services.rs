@@ -191,24 +191,26 @@ async fn lease_requests_require_permission_for_attached_keys() {
     );
 
     // She may read the TTL of lease 2, but not the list of its keys.
-    let ttl_request = |keys| pb::LeaseTimeToLiveRequest { id: 2, keys };
+    let ttl_request = || pb::LeaseTimeToLiveRequest { id: 2, keys: false };
+    let ttl_and_keys_request = pb::LeaseTimeToLiveRequest { id: 2, keys: true };
     assert_eq!(
-        grpc_error(lease.lease_time_to_live(ttl_request(false)).await),
+        grpc_error(lease.lease_time_to_live(ttl_request()).await),
         empty_user_name()
     );
     assert_eq!(
         grpc_error(
             lease
-                .lease_time_to_live(with_token(&alice, ttl_request(true)))
+                .lease_time_to_live(with_token(&alice, ttl_and_keys_request))
                 .await
         ),
         permission_denied()
     );
     lease
-        .lease_time_to_live(with_token(&alice, ttl_request(false)))
+        .lease_time_to_live(with_token(&alice, ttl_request()))
         .await
         .unwrap();
 
+    // Listing the leases requires permission to read the keys of all of them.
     let list_request = || pb::LeaseLeasesRequest {};
     assert_eq!(
         grpc_error(lease.lease_leases(list_request()).await),
@@ -224,6 +226,7 @@ async fn lease_requests_require_permission_for_attached_keys() {
         .unwrap();
     assert_eq!(listing.into_inner().leases.len(), 2);
 
+    // She may renew lease 1, but not lease 2, because of its keys.
     let renew = |id| tokio_stream::once(pb::LeaseKeepAliveRequest { id });
     let mut responses = lease
         .lease_keep_alive(with_token(&alice, renew(1)))
@@ -303,6 +306,7 @@ async fn watch_creation_checks_permissions() {
         outcomes
     };
 
+    // An outcome is the pair of `canceled` and `cancel_reason`.
     let rejection = |code: &str, message: &str| {
         let reason = format!("rpc error: code = {code} desc = etcdserver: {message}");
         (true, reason)
@@ -327,7 +331,7 @@ async fn watch_creation_checks_permissions() {
     server.stop().await;
 }
 
-/// An expired token only prevents new requests. A stream ends when the credentials change.
+/// An expired token only prevents new requests. An open stream ends when its user is deleted.
 #[tokio::test]
 async fn open_stream_survives_token_expiry() {
     let now_s = Arc::new(AtomicU64::new(1_000_000));
@@ -343,10 +347,10 @@ async fn open_stream_survives_token_expiry() {
     let grant = pb::LeaseGrantRequest { id: 1, ttl: 600 };
     lease.lease_grant(with_token(&alice, grant)).await.unwrap();
 
-    let (renew, renewals) = tokio::sync::mpsc::channel(1);
+    let (renewal_sender, renewals) = tokio::sync::mpsc::channel(1);
     let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
     let keepalive = pb::LeaseKeepAliveRequest { id: 1 };
-    renew.send(keepalive).await.unwrap();
+    renewal_sender.send(keepalive).await.unwrap();
     let mut responses = lease
         .lease_keep_alive(with_token(&alice, renewals))
         .await
@@ -369,7 +373,7 @@ async fn open_stream_survives_token_expiry() {
         grpc_error(server.kv().put(with_token(&root, put("a"))).await),
         invalid_token()
     );
-    renew.send(keepalive).await.unwrap();
+    renewal_sender.send(keepalive).await.unwrap();
     assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
 
     let root = login(&server, "root", "root's").await.unwrap();
@@ -381,7 +385,7 @@ async fn open_stream_survives_token_expiry() {
         .user_delete(with_token(&root, delete))
         .await
         .unwrap();
-    renew.send(keepalive).await.unwrap();
+    renewal_sender.send(keepalive).await.unwrap();
     assert_eq!(grpc_error(responses.message().await), permission_denied());
     server.stop().await;
 }
@@ -581,7 +585,7 @@ async fn lock_passes_from_grpc_user_to_gateway_user() {
 
     for (name, role) in [("bob", "app"), ("carol", "none")] {
         let add = AuthRoleAddRequest { name: role.into() };
-        // The first role exists already.
+        // The error is ignored, because the role `app` exists already.
         drop(auth.role_add(with_token(&root, add)).await);
         auth.user_add(with_token(&root, add_user_request(name, "secret")))
             .await
@@ -608,20 +612,20 @@ async fn lock_passes_from_grpc_user_to_gateway_user() {
         name: "a".into(),
         lease: 1,
     };
-    let held = locks
+    let alice_lock = locks
         .lock(with_token(&alice, lock))
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(held.key, "a/1");
+    assert_eq!(alice_lock.key, "a/1");
 
     let mut lease = LeaseClient::new(server.channel());
     let grant = pb::LeaseGrantRequest { id: 2, ttl: 600 };
     lease.lease_grant(with_token(&bob, grant)).await.unwrap();
 
-    let waiting = post(&bob, "lock/lock", r#"{"name": "YQ==", "lease": "2"}"#);
-    let release_lock = async {
-        // Wait until both are in the queue.
+    let bob_acquires_lock = post(&bob, "lock/lock", r#"{"name": "YQ==", "lease": "2"}"#);
+    let alice_releases_lock = async {
+        // Wait until both Alice and Bob have a key below `a/`.
         loop {
             let request = with_token(&root, range("a/", "a0"));
             let queue = server.kv().range(request).await.unwrap().into_inner();
@@ -630,6 +634,7 @@ async fn lock_passes_from_grpc_user_to_gateway_user() {
             }
         }
 
+        // Carol, whose role has no permissions, cannot release Alice's lock a/1 ("YS8x").
         for path in ["lease/revoke", "kv/lease/revoke", "lock/unlock"] {
             let body = if path == "lock/unlock" {
                 r#"{"key": "YS8x"}"#
@@ -646,7 +651,7 @@ async fn lock_passes_from_grpc_user_to_gateway_user() {
         post(&alice, "lease/revoke", r#"{"ID": 1}"#).await;
     };
 
-    let (next_owner, ()) = tokio::join!(waiting, release_lock);
+    let (next_owner, ()) = tokio::join!(bob_acquires_lock, alice_releases_lock);
     // The new owner has the key a/2.
     assert_eq!(next_owner["key"], "YS8y");
     let unlock = UnlockRequest { key: "a/2".into() };

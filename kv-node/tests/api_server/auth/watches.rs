@@ -15,7 +15,7 @@ use crate::common::TEST_TIMEOUT;
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 const LOGIN_REQUIRED: &str = "quorate: authentication has changed, log in and watch again";
 
-async fn next<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
+async fn next_message<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
     let message = timeout(TEST_TIMEOUT, stream.message()).await;
     Ok(message.expect("in time")?.expect("not the end"))
 }
@@ -44,7 +44,12 @@ async fn watch(
         .expect("a stream")
         .into_inner();
     for _ in keys {
-        assert!(!next(&mut stream).await.expect("a response").canceled);
+        assert!(
+            !next_message(&mut stream)
+                .await
+                .expect("a response")
+                .canceled
+        );
     }
     stream
 }
@@ -58,7 +63,7 @@ async fn post(server: &TestServer, token: &str, path: &str, body: Value) {
 }
 
 /// Reads a body until it contains a text. Returns `false` if it ends first.
-async fn receives(response: &mut reqwest::Response, text: &str) -> bool {
+async fn body_contains(response: &mut reqwest::Response, text: &str) -> bool {
     let read = async {
         let mut body = String::new();
         while let Some(chunk) = response.chunk().await.expect("a body") {
@@ -82,7 +87,7 @@ async fn revocation_cancels_only_affected_watches_in_every_protocol() {
     let watch_r = r#"{"create_request": {"key": "cg=="}}"#;
     let request = server.http.post(server.url("/v3/watch")).body(watch_r);
     let mut gateway = request.bearer_auth(&alice).send().await.unwrap();
-    assert!(receives(&mut gateway, "created").await);
+    assert!(body_contains(&mut gateway, "created").await);
 
     let mut request = format!("ws://{}/v3/watch", server.address)
         .into_client_request()
@@ -97,10 +102,10 @@ async fn revocation_cancels_only_affected_watches_in_every_protocol() {
 
     let permission = json!({"role": "app", "key": "cg==", "range_end": "cw=="});
     post(&server, &root, "auth/role/revoke", permission).await;
-    let canceled = next(&mut grpc).await.unwrap();
+    let canceled = next_message(&mut grpc).await.unwrap();
     assert!(canceled.canceled);
     assert_eq!((canceled.watch_id, &*canceled.cancel_reason), (1, DENIED));
-    assert!(receives(&mut gateway, DENIED).await);
+    assert!(body_contains(&mut gateway, DENIED).await);
     let message = timeout(TEST_TIMEOUT, socket.next()).await.unwrap();
     assert!(
         message
@@ -111,10 +116,11 @@ async fn revocation_cancels_only_affected_watches_in_every_protocol() {
             .contains(DENIED)
     );
 
+    // Watch 1, on `r`, was cancelled. Watch 0, on `a`, still receives events.
     for key in ["r", "a"] {
         server.kv().put(with_token(&root, put(key))).await.unwrap();
     }
-    let response = next(&mut grpc).await.unwrap();
+    let response = next_message(&mut grpc).await.unwrap();
     assert_eq!((response.watch_id, response.events.len()), (0, 1));
     drop((gateway, socket));
     server.stop().await;
@@ -144,7 +150,7 @@ async fn watches_survive_token_expiry_and_a_new_password_but_not_deletion() {
     let request = with_token(&alice, LeaderRequest { name: "a".into() });
     let mut elections = ElectionClient::new(server.channel());
     let mut leaders = elections.observe(request).await.unwrap().into_inner();
-    next(&mut leaders).await.unwrap();
+    next_message(&mut leaders).await.unwrap();
 
     // Tokens expire after 300 s by default.
     now_s.fetch_add(1000, Ordering::Relaxed);
@@ -156,21 +162,22 @@ async fn watches_survive_token_expiry_and_a_new_password_but_not_deletion() {
         .put(with_token(&root, put("a/1")))
         .await
         .unwrap();
-    assert_eq!(next(&mut grpc).await.unwrap().events.len(), 1);
-    assert!(receives(&mut rest, "mod_revision").await);
-    next(&mut leaders).await.unwrap();
+    assert_eq!(next_message(&mut grpc).await.unwrap().events.len(), 1);
+    assert!(body_contains(&mut rest, "mod_revision").await);
+    next_message(&mut leaders).await.unwrap();
 
     post(&server, &root, "auth/user/delete", json!({"name": "alice"})).await;
-    assert_eq!(next(&mut grpc).await.unwrap().cancel_reason, DENIED);
-    assert!(!receives(&mut rest, "mod_revision").await);
-    assert_eq!(
-        grpc_error(next(&mut leaders).await).1,
-        permission_denied().1
-    );
+    assert_eq!(next_message(&mut grpc).await.unwrap().cancel_reason, DENIED);
+    assert!(!body_contains(&mut rest, "mod_revision").await);
+    // Only the message is compared, because the election service does not preserve status codes.
+    let (_, message) = grpc_error(next_message(&mut leaders).await);
+    let (_, denied_message) = permission_denied();
+    assert_eq!(message, denied_message);
     server.stop().await;
 }
 
-/// The stream is blocked by flow control, so it never sees the state without the user.
+/// Flow control blocks the stream while Alice is deleted and created again, so the user `alice`
+/// exists whenever the watch checks its permission.
 #[tokio::test]
 async fn slow_watch_does_not_pass_to_a_new_user_of_the_same_name() {
     let server = TestServer::start().await;
@@ -180,7 +187,7 @@ async fn slow_watch_does_not_pass_to_a_new_user_of_the_same_name() {
     let mut client = pb::watch_client::WatchClient::new(channel);
     let request = with_token(&alice, tokio_stream::once(create_request("a")));
     let mut stream = client.watch(request).await.unwrap().into_inner();
-    assert!(next(&mut stream).await.unwrap().created);
+    assert!(next_message(&mut stream).await.unwrap().created);
 
     // These events exceed the stream's small flow-control window.
     for _ in 0..8 {
@@ -200,12 +207,12 @@ async fn slow_watch_does_not_pass_to_a_new_user_of_the_same_name() {
     server.kv().put(with_token(&root, put("a"))).await.unwrap();
 
     // The last put has the value "v". It follows the deletion, so it must not be delivered.
-    let mut response = next(&mut stream).await.unwrap();
+    let mut response = next_message(&mut stream).await.unwrap();
     while !response.canceled {
         for event in response.events {
             assert_ne!(event.kv.unwrap().value, "v");
         }
-        response = next(&mut stream).await.unwrap();
+        response = next_message(&mut stream).await.unwrap();
     }
     assert_eq!(response.cancel_reason, DENIED);
     server.stop().await;
@@ -223,7 +230,7 @@ async fn enabling_authentication_asks_open_streams_to_log_in() {
     requests.send(create_request("a")).await.unwrap();
     for stream in [&mut with_watch, &mut without_watch] {
         assert_eq!(
-            grpc_error(next(stream).await),
+            grpc_error(next_message(stream).await),
             (Code::Unavailable, LOGIN_REQUIRED.to_owned())
         );
     }

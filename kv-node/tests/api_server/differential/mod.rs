@@ -52,8 +52,8 @@ const SEQUENCES_PER_PAIR: u32 = 100;
 const ETCD_TIMEOUT: Duration = Duration::from_secs(15);
 /// If Quorate exceeds this timeout, the test fails.
 const QUORATE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Attempts at watches of past events: etcd 3.5.1 sometimes sends past events before it has noticed
-/// that previous values are requested, and then omits them.
+/// How often watches of past events are tried before a difference counts. etcd 3.5.1 sometimes
+/// sends past events before it has registered the `prev_kv` option, and omits the previous values.
 const HISTORY_ATTEMPTS_MAX: usize = 3;
 /// The users of a sequence whose requests have no token.
 const ANONYMOUS: &[Option<&str>] = &[None];
@@ -84,8 +84,8 @@ fn runner() -> TestRunner {
 /// A sequence of requests, with watches.
 #[derive(Clone, Debug)]
 struct Sequence {
-    /// Fixed steps at the beginning.
-    before: Vec<Step>,
+    /// Fixed steps that run before the random ones.
+    setup_steps: Vec<Step>,
     steps: Vec<Step>,
     /// Watches created before the steps, and watches of past events created after them. `None` if
     /// authentication or changes of members are tested.
@@ -95,23 +95,23 @@ struct Sequence {
 fn sequence() -> impl Strategy<Value = Sequence> {
     let data = (
         steps(data_request(), ANONYMOUS),
-        watches::live(),
-        watches::past(),
+        watches::live_watches(),
+        watches::past_watches(),
     );
     let data = data.prop_map(|(steps, live, past)| Sequence {
-        before: Vec::new(),
+        setup_steps: Vec::new(),
         steps,
         watches: Some((live, past)),
     });
 
     let members = steps(services::member_request(), ANONYMOUS).prop_map(|steps| Sequence {
-        before: Vec::new(),
+        setup_steps: Vec::new(),
         steps,
         watches: None,
     });
 
     let users = steps(services::auth_request(), &services::USERS).prop_map(|steps| Sequence {
-        before: services::auth_setup_steps(),
+        setup_steps: services::auth_setup_steps(),
         steps,
         watches: None,
     });
@@ -123,10 +123,10 @@ fn sequence() -> impl Strategy<Value = Sequence> {
 struct ServerPair {
     etcd: ComparedServer,
     quorate: ComparedServer,
-    /// How many sequences they have run.
-    sequences: u32,
-    server: TestServer,
-    _oracle: Etcd,
+    sequences_run: u32,
+    quorate_node: TestServer,
+    /// Keeps etcd running.
+    _etcd_process: Etcd,
 }
 
 /// Why a sequence was aborted.
@@ -140,14 +140,14 @@ enum AbortReason {
 impl ServerPair {
     /// Starts both servers; `None` if etcd is not installed.
     async fn start() -> Option<ServerPair> {
-        let oracle = Etcd::start().await?;
-        let server = TestServer::start().await;
+        let etcd_process = Etcd::start().await?;
+        let quorate_node = TestServer::start().await;
         Some(ServerPair {
-            etcd: ComparedServer::new(WireClient::new(&oracle.address)),
-            quorate: ComparedServer::new(WireClient::new(&server.address)),
-            sequences: 0,
-            server,
-            _oracle: oracle,
+            etcd: ComparedServer::new(WireClient::new(&etcd_process.address)),
+            quorate: ComparedServer::new(WireClient::new(&quorate_node.address)),
+            sequences_run: 0,
+            quorate_node,
+            _etcd_process: etcd_process,
         })
     }
 
@@ -182,18 +182,20 @@ impl ServerPair {
 
     /// Runs a sequence, starting with empty stores.
     async fn run(&mut self, sequence: &Sequence) -> Result<(), AbortReason> {
-        self.sequences += 1;
+        self.sequences_run += 1;
         self.reset().await?;
         let mut transcript = Transcript::default();
         let Some((live, past)) = &sequence.watches else {
             return self.run_steps(sequence, &mut transcript).await;
         };
 
+        // Watches that are open during the steps must see the same events on both servers.
         let (etcd_watches, quorate_watches) = self
             .run_on_both(async |server| live.open(server).await)
             .await?;
         self.run_steps(sequence, &mut transcript).await?;
 
+        // These writes give every watch a known last event, at which collecting stops.
         let (last_revision, quorate_last_revision) = self
             .run_on_both(async |server| write_final_events(server).await)
             .await?;
@@ -209,6 +211,7 @@ impl ServerPair {
             quorate_watches.collect_until(last_revision).await,
         )?;
 
+        // So must watches that start afterwards, at a past revision.
         self.compare_history(
             &past.clamp_start_revisions(last_revision),
             last_revision,
@@ -246,7 +249,7 @@ impl ServerPair {
         sequence: &Sequence,
         transcript: &mut Transcript,
     ) -> Result<(), AbortReason> {
-        for step in sequence.before.iter().chain(&sequence.steps) {
+        for step in sequence.setup_steps.iter().chain(&sequence.steps) {
             let (etcd, quorate) = self
                 .run_on_both(async |server| server.send(step).await)
                 .await?;
@@ -256,7 +259,7 @@ impl ServerPair {
     }
 }
 
-/// Whether a response from etcd only says that it is stuck.
+/// Whether a response from etcd reports a timeout or a broken connection.
 fn indicates_unresponsive(response: &str) -> bool {
     response.contains("etcdserver: request timed out") || response.contains(CONNECTION_BROKEN)
 }
@@ -289,11 +292,12 @@ impl Transcript {
     }
 }
 
-/// Runs sequences one after another, and sometimes starts new servers.
+/// Runs sequences one after another. Replaces the servers after `SEQUENCES_PER_PAIR` sequences, or
+/// when etcd stops responding.
 struct Comparison {
     runtime: Runtime,
     pair: RefCell<Option<ServerPair>>,
-    compared: Cell<u32>,
+    sequences_compared: Cell<u32>,
 }
 
 impl Comparison {
@@ -301,7 +305,7 @@ impl Comparison {
         let previous_pair = self.pair.borrow_mut().take();
         let (pair, outcome) = self.runtime.block_on(async {
             let mut pair = match previous_pair {
-                Some(pair) if pair.sequences < SEQUENCES_PER_PAIR => pair,
+                Some(pair) if pair.sequences_run < SEQUENCES_PER_PAIR => pair,
                 old_pair => {
                     stop(old_pair).await;
                     ServerPair::start().await.expect("there was an etcd before")
@@ -319,9 +323,13 @@ impl Comparison {
 
         match outcome {
             Ok(()) => {
-                self.compared.set(self.compared.get() + 1);
-                if self.compared.get().is_multiple_of(500) {
-                    eprintln!("{} sequences without a difference", self.compared.get());
+                self.sequences_compared
+                    .set(self.sequences_compared.get() + 1);
+                if self.sequences_compared.get().is_multiple_of(500) {
+                    eprintln!(
+                        "{} sequences without a difference",
+                        self.sequences_compared.get()
+                    );
                 }
                 Ok(())
             }
@@ -338,7 +346,7 @@ impl Comparison {
 
 async fn stop(pair: Option<ServerPair>) {
     if let Some(pair) = pair {
-        pair.server.stop().await;
+        pair.quorate_node.stop().await;
     }
 }
 
@@ -351,7 +359,7 @@ fn the_same_answers_as_etcd() {
     let comparison = Comparison {
         runtime,
         pair: RefCell::new(Some(pair)),
-        compared: Cell::new(0),
+        sequences_compared: Cell::new(0),
     };
 
     let outcome = runner().run(&sequence(), |sequence| comparison.run_sequence(&sequence));

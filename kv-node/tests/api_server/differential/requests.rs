@@ -20,6 +20,8 @@ pub(super) enum Transport {
 
 /// Maximum number of requests in a sequence.
 const STEPS_MAX: usize = 14;
+/// Maximum number of levels of nested transactions.
+const TXN_DEPTH_MAX: u32 = 2;
 
 /// One request.
 #[derive(Clone)]
@@ -81,15 +83,15 @@ pub(super) fn steps(
     vec(step, 1..STEPS_MAX)
 }
 
-/// Any request about data.
+/// A request to the KV, Lease, Lock or Election service.
 pub(super) fn data_request() -> BoxedStrategy<MethodCall> {
     prop_oneof![
         6 => range().prop_map(|request| (Method::Range, request)),
         6 => put().prop_map(|request| (Method::Put, request)),
         3 => delete_range().prop_map(|request| (Method::DeleteRange, request)),
-        6 => txn(2).prop_map(|request| (Method::Txn, request)),
+        6 => txn(TXN_DEPTH_MAX).prop_map(|request| (Method::Txn, request)),
         1 => compaction().prop_map(|request| (Method::Compact, request)),
-        3 => grant().prop_map(|request| (Method::LeaseGrant, request)),
+        3 => lease_grant().prop_map(|request| (Method::LeaseGrant, request)),
         1 => lease_request(vec![]).prop_map(|request| (Method::LeaseRevoke, request)),
         1 => lease_request(vec![]).prop_map(|request| (Method::LeaseKeepAlive, request)),
         1 => lease_request(vec![("keys", 0.6, just_true())]).prop_map(|request| (Method::LeaseTimeToLive, request)),
@@ -99,10 +101,11 @@ pub(super) fn data_request() -> BoxedStrategy<MethodCall> {
     .boxed()
 }
 
+/// The name of a field, the probability that it is present, and the strategy for its value.
+type FieldSpec = (&'static str, f64, BoxedStrategy<Value>);
+
 /// An object whose fields are each present with a given probability.
-pub(super) fn object(
-    fields: Vec<(&'static str, f64, BoxedStrategy<Value>)>,
-) -> BoxedStrategy<Value> {
+pub(super) fn object(fields: Vec<FieldSpec>) -> BoxedStrategy<Value> {
     let names: Vec<_> = fields.iter().map(|(name, ..)| *name).collect();
     let values: Vec<_> = fields
         .into_iter()
@@ -121,6 +124,7 @@ pub(super) fn object(
         .boxed()
 }
 
+/// Picks one of the strings. A string that is repeated is picked more often.
 pub(super) fn one_of(values: &[&'static str]) -> BoxedStrategy<Value> {
     select(values.to_vec()).prop_map(Value::from).boxed()
 }
@@ -137,7 +141,8 @@ pub(super) fn key() -> BoxedStrategy<Value> {
     one_of(&["a", "a", "a", "b", "b", "ab", "c", "d", "\0", "\u{ff}"])
 }
 
-/// Ends of ranges: for prefixes, for all following keys, and before the start of the range.
+/// Range ends. Depending on the key, the range is a prefix, includes all following keys (`\0`), or
+/// is empty.
 pub(super) fn range_end() -> BoxedStrategy<Value> {
     one_of(&["b", "b", "c", "e", "\0", "\0", "ac", "a", "\u{ff}\u{ff}"])
 }
@@ -205,15 +210,13 @@ fn compaction() -> BoxedStrategy<Value> {
 }
 
 /// Leases that outlive the test, or whose TTL is one second above the maximum.
-fn grant() -> BoxedStrategy<Value> {
+fn lease_grant() -> BoxedStrategy<Value> {
     let ttl = prop_oneof![9 => 100_000i64..100_003, 1 => Just(9_000_000_001)];
     lease_request(vec![("TTL", 1.0, ttl.prop_map(Value::from).boxed())])
 }
 
 /// A request that names a lease.
-fn lease_request(
-    mut fields: Vec<(&'static str, f64, BoxedStrategy<Value>)>,
-) -> BoxedStrategy<Value> {
+fn lease_request(mut fields: Vec<FieldSpec>) -> BoxedStrategy<Value> {
     fields.push(("ID", 1.0, number(1..4)));
     object(fields)
 }
@@ -221,30 +224,30 @@ fn lease_request(
 /// A transaction with up to `depth` levels of nested transactions.
 pub(super) fn txn(depth: u32) -> BoxedStrategy<Value> {
     object(vec![
-        ("compare", 0.7, array(compare(), 3)),
-        ("success", 0.8, array(op(depth), 4)),
-        ("failure", 0.6, array(op(depth), 3)),
+        ("compare", 0.7, array_up_to(compare(), 3)),
+        ("success", 0.8, array_up_to(op(depth), 4)),
+        ("failure", 0.6, array_up_to(op(depth), 3)),
     ])
 }
 
-fn array(item: BoxedStrategy<Value>, max: usize) -> BoxedStrategy<Value> {
-    vec(item, 0..=max).prop_map(Value::from).boxed()
+fn array_up_to(item: BoxedStrategy<Value>, max_len: usize) -> BoxedStrategy<Value> {
+    vec(item, 0..=max_len).prop_map(Value::from).boxed()
 }
 
 fn op(depth: u32) -> BoxedStrategy<Value> {
     let wrap_in_field = |name: &'static str, request: BoxedStrategy<Value>| {
         request.prop_map(move |request| Value::Object(Map::from_iter([(name.to_owned(), request)])))
     };
-    let flat = prop_oneof![
+    let single_op = prop_oneof![
         3 => wrap_in_field("request_range", range()),
         4 => wrap_in_field("request_put", put()),
         2 => wrap_in_field("request_delete_range", delete_range()),
     ];
 
     if depth == 0 {
-        flat.boxed()
+        single_op.boxed()
     } else {
-        prop_oneof![6 => flat, 1 => wrap_in_field("request_txn", txn(depth - 1))].boxed()
+        prop_oneof![6 => single_op, 1 => wrap_in_field("request_txn", txn(depth - 1))].boxed()
     }
 }
 

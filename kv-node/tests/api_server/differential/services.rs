@@ -13,7 +13,7 @@ use super::{
         MethodCall, Step, data_request, delete_range, just_true, key, object, one_of, put, range,
         range_end, txn, value,
     },
-    side::{ADDED_MEMBER, ELECTED_LEADER},
+    side::{ADDED_MEMBER, ELECTED_LEADER, UNKNOWN_MEMBER_ID},
 };
 
 /// The passwords of the users.
@@ -30,7 +30,7 @@ pub(super) const USERS: [Option<&str>; 7] = [
     Some("v"),
 ];
 
-fn call(method: Method, request: BoxedStrategy<Value>) -> BoxedStrategy<MethodCall> {
+fn method_call(method: Method, request: BoxedStrategy<Value>) -> BoxedStrategy<MethodCall> {
     request.prop_map(move |request| (method, request)).boxed()
 }
 
@@ -59,8 +59,8 @@ pub(super) fn lock_or_election() -> BoxedStrategy<MethodCall> {
     let leader = one_of(&[ELECTED_LEADER]);
     prop_oneof![
         3 => (1..4i64).prop_flat_map(request_for_lease),
-        1 => call(Method::Proclaim, object(vec![("leader", 0.9, leader.clone()), ("value", 0.9, value())])),
-        1 => call(Method::Resign, object(vec![("leader", 0.9, leader)])),
+        1 => method_call(Method::Proclaim, object(vec![("leader", 0.9, leader.clone()), ("value", 0.9, value())])),
+        1 => method_call(Method::Resign, object(vec![("leader", 0.9, leader)])),
     ]
     .boxed()
 }
@@ -69,8 +69,7 @@ pub(super) fn lock_or_election() -> BoxedStrategy<MethodCall> {
 /// start would cost etcd its quorum. Learners are not updated, because etcd would turn them into
 /// voters.
 pub(super) fn member_request() -> BoxedStrategy<MethodCall> {
-    // No member has the ID 7.
-    let id = one_of(&[ADDED_MEMBER, ADDED_MEMBER, "7"]);
+    let id = one_of(&[ADDED_MEMBER, ADDED_MEMBER, UNKNOWN_MEMBER_ID]);
     let url_lists: &'static [&'static [&'static str]] = &[
         &["http://127.0.0.1:1"],
         &["http://127.0.0.1:1"],
@@ -81,11 +80,11 @@ pub(super) fn member_request() -> BoxedStrategy<MethodCall> {
     let peer_urls = select(url_lists).prop_map(|urls| json!(urls)).boxed();
 
     prop_oneof![
-        4 => call(Method::MemberAdd, object(vec![("peerURLs", 0.95, peer_urls.clone()), ("isLearner", 1.0, just_true())])),
-        3 => call(Method::MemberRemove, object(vec![("ID", 1.0, id.clone())])),
-        2 => call(Method::MemberPromote, object(vec![("ID", 1.0, id)])),
-        1 => call(Method::MemberUpdate, object(vec![("ID", 1.0, one_of(&["7"])), ("peerURLs", 0.9, peer_urls)])),
-        2 => call(Method::MemberList, object(vec![("linearizable", 0.5, just_true())])),
+        4 => method_call(Method::MemberAdd, object(vec![("peerURLs", 0.95, peer_urls.clone()), ("isLearner", 1.0, just_true())])),
+        3 => method_call(Method::MemberRemove, object(vec![("ID", 1.0, id.clone())])),
+        2 => method_call(Method::MemberPromote, object(vec![("ID", 1.0, id)])),
+        1 => method_call(Method::MemberUpdate, object(vec![("ID", 1.0, one_of(&[UNKNOWN_MEMBER_ID])), ("peerURLs", 0.9, peer_urls)])),
+        2 => method_call(Method::MemberList, object(vec![("linearizable", 0.5, just_true())])),
         2 => data_request(),
     ]
     .boxed()
@@ -128,8 +127,8 @@ pub(super) fn auth_setup_steps() -> Vec<Step> {
     .into()
 }
 
-/// Changes users, roles and permissions, and accesses data. `root` always has a password, so that
-/// authentication can be disabled again.
+/// Changes users, roles and permissions, and accesses data. `root` always has one of `PASSWORDS`,
+/// so that the test can log in and disable authentication after the sequence.
 pub(super) fn auth_request() -> BoxedStrategy<MethodCall> {
     let user = || one_of(&["root", "u", "u", "v", ""]);
     let role = || one_of(&["root", "r", "r", "s", ""]);
@@ -138,7 +137,7 @@ pub(super) fn auth_request() -> BoxedStrategy<MethodCall> {
         |user_field: &'static str| object(vec![(user_field, 1.0, user()), ("role", 1.0, role())]);
     let single_field =
         |field: &'static str, name: BoxedStrategy<Value>| object(vec![(field, 1.0, name)]);
-    let with_password = || object(vec![("name", 1.0, user()), ("password", 1.0, password())]);
+    let name_and_password = || object(vec![("name", 1.0, user()), ("password", 1.0, password())]);
     let empty_request = || Just(json!({})).boxed();
     let nonempty_range = || {
         (key(), range_end()).prop_filter("no range", |(key, end)| {
@@ -170,52 +169,52 @@ pub(super) fn auth_request() -> BoxedStrategy<MethodCall> {
     // Before 3.7, etcd gives the auth status only to root, whereas Quorate gives it to everybody.
     // The list of users is requested instead, which both restrict to root.
     let is_etcd_3_7_or_later = quorate_oracle::is_at_least(7);
-    let status = if is_etcd_3_7_or_later {
+    let status_method = if is_etcd_3_7_or_later {
         Method::AuthStatus
     } else {
         Method::UserList
     };
-    let accounts = prop_oneof![
-        1 => call(Method::AuthEnable, empty_request()),
-        1 => call(Method::AuthDisable, empty_request()),
-        1 => call(status, empty_request()),
-        4 => call(Method::Authenticate, with_password()),
-        2 => call(Method::UserAdd, with_password()),
+    let user_calls = prop_oneof![
+        1 => method_call(Method::AuthEnable, empty_request()),
+        1 => method_call(Method::AuthDisable, empty_request()),
+        1 => method_call(status_method, empty_request()),
+        4 => method_call(Method::Authenticate, name_and_password()),
+        2 => method_call(Method::UserAdd, name_and_password()),
         1 => Just((Method::UserAdd, json!({"name": "w", "options": {"no_password": true}}))),
         // Always with a name: etcd allows anonymous callers to get the user with the empty name.
-        1 => call(Method::UserGet, single_field("name", one_of(&["root", "u", "u", "v"]))),
-        1 => call(Method::UserList, empty_request()),
-        1 => call(Method::UserDelete, single_field("name", user())),
-        1 => call(Method::UserChangePassword, with_password()),
-        2 => call(Method::UserGrantRole, user_and_role("user")),
-        1 => call(Method::UserRevokeRole, user_and_role("name")),
+        1 => method_call(Method::UserGet, single_field("name", one_of(&["root", "u", "u", "v"]))),
+        1 => method_call(Method::UserList, empty_request()),
+        1 => method_call(Method::UserDelete, single_field("name", user())),
+        1 => method_call(Method::UserChangePassword, name_and_password()),
+        2 => method_call(Method::UserGrantRole, user_and_role("user")),
+        1 => method_call(Method::UserRevokeRole, user_and_role("name")),
     ];
 
-    let roles = prop_oneof![
-        2 => call(Method::RoleAdd, single_field("name", role())),
-        1 => call(Method::RoleGet, single_field("role", role())),
-        1 => call(Method::RoleList, empty_request()),
-        1 => call(Method::RoleDelete, single_field("role", role())),
-        4 => call(Method::RoleGrantPermission, object(vec![("name", 1.0, role()), ("perm", 1.0, permission.boxed())])),
-        2 => call(Method::RoleRevokePermission, revoke_request.boxed()),
+    let role_calls = prop_oneof![
+        2 => method_call(Method::RoleAdd, single_field("name", role())),
+        1 => method_call(Method::RoleGet, single_field("role", role())),
+        1 => method_call(Method::RoleList, empty_request()),
+        1 => method_call(Method::RoleDelete, single_field("role", role())),
+        4 => method_call(Method::RoleGrantPermission, object(vec![("name", 1.0, role()), ("perm", 1.0, permission.boxed())])),
+        2 => method_call(Method::RoleRevokePermission, revoke_request.boxed()),
     ];
 
-    let data = prop_oneof![
-        3 => call(Method::Range, range()),
-        3 => call(Method::Put, put()),
-        1 => call(Method::DeleteRange, delete_range()),
-        3 => call(Method::Txn, permission_checked_txn()),
+    let data_calls = prop_oneof![
+        3 => method_call(Method::Range, range()),
+        3 => method_call(Method::Put, put()),
+        1 => method_call(Method::DeleteRange, delete_range()),
+        3 => method_call(Method::Txn, permission_checked_txn()),
     ];
-    let data = data.prop_map(|(method, mut request)| {
+    let data_calls = data_calls.prop_map(|(method, mut request)| {
         remove_empty_ranges(&mut request);
         (method, request)
     });
 
-    prop_oneof![3 => accounts, 2 => roles, 4 => data].boxed()
+    prop_oneof![3 => user_calls, 2 => role_calls, 4 => data_calls].boxed()
 }
 
-/// A transaction whose operations are all checked by etcd. It does not check nested transactions
-/// and `prev_kv`, and accepts every transaction without operations.
+/// A transaction for which etcd checks all permissions. Unlike Quorate, etcd skips the check for
+/// nested transactions, for `prev_kv` in puts, and for transactions without operations.
 fn permission_checked_txn() -> BoxedStrategy<Value> {
     let nesting_depth = 0;
     let txn = txn(nesting_depth).prop_map(|mut txn| {

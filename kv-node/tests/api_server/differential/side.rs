@@ -37,19 +37,22 @@ const REVISION_FIELDS: [&str; 10] = [
     "max_create_revision",
     "rev",
 ];
-/// In a request: the ID of the member that the sequence has added. In a response: stands for that
-/// ID.
+/// Placeholder, in requests and responses, for the ID of the member that the sequence has added.
 pub(super) const ADDED_MEMBER: &str = "$member";
-/// Prefix of the URLs of members that a sequence adds. It is followed by 1 or 2.
+/// An ID that no member has.
+pub(super) const UNKNOWN_MEMBER_ID: &str = "7";
+/// Prefix of the peer URLs of members that a sequence adds. In a sequence, it is followed by the
+/// placeholder port 1 or 2.
 const MEMBER_URL_PREFIX: &str = "http://127.0.0.1:";
-/// The ports of those members start here. They are used again after `MEMBERS_MAX` members.
+/// The placeholder ports are mapped to ports above this one. Each new member gets the next two, and
+/// the numbering restarts after `MEMBERS_MAX` members.
 const MEMBER_PORT_BASE: u16 = 40_000;
 const MEMBERS_MAX: u16 = 10_000;
-/// In a request: the key of the last candidate that was elected.
+/// Placeholder in requests for the key of the last candidate that was elected.
 pub(super) const ELECTED_LEADER: &str = "$leader";
 /// Prefix of the names of remembered tokens.
 const TOKEN_PREFIX: &str = "token of ";
-/// In a response: the server itself, as a member.
+/// Placeholder in responses for the server's own entry in the member list.
 const LOCAL_MEMBER: &str = "$self";
 /// Fields that are not compared.
 const MASKED_FIELDS: [&str; 4] = ["cluster_id", "member_id", "raft_term", "token"];
@@ -64,7 +67,7 @@ pub(super) struct ComparedServer {
     removed_members: AtomicU16,
 }
 
-/// Where the sequence began.
+/// The revisions at which the current sequence began.
 #[derive(Clone, Copy, Default)]
 struct BaseRevisions {
     revision: i64,
@@ -143,6 +146,7 @@ impl ComparedServer {
         require_success(&as_root, self.send(&as_root).await).map(|_| ())
     }
 
+    /// Calls a list method, and returns the items in `field` of its response.
     async fn list(&self, method: Method, field: &str) -> Result<Vec<Value>, String> {
         match self.execute(method, json!({})).await?[field].take() {
             Value::Array(items) => Ok(items),
@@ -157,7 +161,9 @@ impl ComparedServer {
         Ok(response["json"][0].take())
     }
 
-    /// The response to a request, which may be an error.
+    /// Sends a request and returns the normalized response, which may be an error. Over gRPC, a
+    /// successful response is an array of messages. Over JSON, that array is in the field `json`,
+    /// and the status code is in `http`.
     pub(super) async fn send(&self, step: &Step) -> Value {
         let request = self.resolve_request(step.method, step.request.clone());
         let token = step
@@ -207,6 +213,7 @@ impl ComparedServer {
 
     /// Remembers values that later requests refer to.
     fn capture_variables(&self, step: &Step, response: &Value) {
+        let succeeded = !response["header"].is_null();
         let (name, value) = match step.method {
             Method::Authenticate => (
                 token_variable(step.request["name"].as_str().unwrap_or_default()),
@@ -215,14 +222,14 @@ impl ComparedServer {
             Method::Campaign => (ELECTED_LEADER.to_owned(), &response["leader"]),
             Method::MemberAdd => (ADDED_MEMBER.to_owned(), &response["member"]["ID"]),
             // While authentication is disabled, etcd rejects tokens.
-            Method::AuthDisable if !response["header"].is_null() => {
+            Method::AuthDisable if succeeded => {
                 self.variables
                     .lock()
                     .unwrap()
                     .retain(|name, _| !name.starts_with(TOKEN_PREFIX));
                 return;
             }
-            Method::MemberRemove if !response["header"].is_null() => {
+            Method::MemberRemove if succeeded => {
                 self.removed_members.fetch_add(1, Ordering::Relaxed);
                 return;
             }
@@ -246,14 +253,14 @@ impl ComparedServer {
             {
                 *text = (self.base.revision + revision.parse::<i64>().unwrap()).to_string();
             } else if name == "peerURLs"
-                && let Some(member) = text.strip_prefix(MEMBER_URL_PREFIX)
+                && let Some(placeholder_port) = text.strip_prefix(MEMBER_URL_PREFIX)
             {
                 // etcd derives member IDs from the URLs and the current second, and rejects the IDs
-                // of removed members.
+                // of removed members. So each removal moves on to two new ports.
                 let generation = self.removed_members.load(Ordering::Relaxed) % MEMBERS_MAX;
                 *text = format!(
                     "{MEMBER_URL_PREFIX}{}",
-                    MEMBER_PORT_BASE + 2 * generation + member.parse::<u16>().unwrap()
+                    MEMBER_PORT_BASE + 2 * generation + placeholder_port.parse::<u16>().unwrap()
                 );
             }
         });
@@ -262,8 +269,9 @@ impl ComparedServer {
             request["leader"] = self.variable(ELECTED_LEADER).unwrap_or_default();
         }
         if request["ID"] == ADDED_MEMBER {
-            // If no member was added yet, the request names an ID that does not exist.
-            request["ID"] = self.variable(ADDED_MEMBER).unwrap_or_else(|| "7".into());
+            request["ID"] = self
+                .variable(ADDED_MEMBER)
+                .unwrap_or_else(|| UNKNOWN_MEMBER_ID.into());
         }
         request
     }
@@ -344,7 +352,8 @@ fn normalize_response(method: Method, mut value: Value, base: BaseRevisions) -> 
     value
 }
 
-/// If a write has several of these errors, etcd 3.7 does not name the same one as 3.5 and Quorate.
+/// If several of these errors apply to a write, etcd 3.7 can report a different one from etcd 3.5
+/// and Quorate.
 const INTERCHANGEABLE_ERRORS: [&str; 4] = [
     "etcdserver: key not found",
     "etcdserver: requested lease not found",
@@ -389,8 +398,9 @@ fn mask_and_sort(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(mask_and_sort),
         Value::Object(fields) => {
+            // In a response to `LeaseTimeToLive`, `TTL` is the remaining time.
             if fields.contains_key("grantedTTL") {
-                fields["TTL"].take();
+                fields["TTL"] = Value::Null;
             }
             for (name, value) in fields {
                 match (name.as_str(), value) {
@@ -410,7 +420,8 @@ fn mask_and_sort(value: &mut Value) {
     }
 }
 
-/// The servers themselves have different names, and IDs are random.
+/// Replaces what differs between the servers by placeholders: the random ID of an added member, and
+/// the whole entry of the server itself.
 fn mask_member(member: &mut Value) {
     if is_added_member(member) {
         member["ID"] = ADDED_MEMBER.into();

@@ -16,7 +16,7 @@ use super::{
     wire::ResponseStream,
 };
 
-/// Watches of one stream.
+/// The requests that create the watches of one stream.
 #[derive(Clone)]
 pub(super) struct Watches {
     transport: Transport,
@@ -35,13 +35,13 @@ impl fmt::Debug for Watches {
 }
 
 /// Watches that see events as they happen.
-pub(super) fn live() -> impl Strategy<Value = Watches> {
+pub(super) fn live_watches() -> impl Strategy<Value = Watches> {
     let start_revision = None;
     watches(create_request(start_revision))
 }
 
 /// Watches that see past events.
-pub(super) fn past() -> impl Strategy<Value = Watches> {
+pub(super) fn past_watches() -> impl Strategy<Value = Watches> {
     let revision = (1..14)
         .prop_map(|revision| Value::from(format!("+{revision}")))
         .boxed();
@@ -105,6 +105,7 @@ pub(super) async fn write_final_events(server: &ComparedServer) -> LastRevision 
         (Method::DeleteRange, json!({"key": "b"})),
     ] {
         let response = server.send(&Step::json(method, request)).await;
+        // `send` returns the messages of a JSON response as a list in the field `json`.
         let header_revision = &response["json"][0]["header"]["revision"];
         revision = header_revision
             .as_str()
@@ -130,13 +131,14 @@ impl LastRevision {
     /// `a`, put `b`, delete `a`, delete `b`.
     fn last_event_revision(self, create: &Value) -> String {
         let create = &create["create_request"];
+        // A watch sees `b` if it starts there or has no upper bound. All others see only `a`.
         let sees_b = create["key"] == "b" || matches!(create["range_end"].as_str(), Some("\0"));
-        let no_delete = create["filters"] == json!(["NODELETE"]);
-        let later_writes = match (sees_b, no_delete) {
-            (true, false) => 0,
-            (false, false) => 1,
-            (true, true) => 2,
-            (false, true) => 3,
+        let skips_deletes = create["filters"] == json!(["NODELETE"]);
+        let later_writes = match (sees_b, skips_deletes) {
+            (true, false) => 0,  // delete `b`
+            (false, false) => 1, // delete `a`
+            (true, true) => 2,   // put `b`
+            (false, true) => 3,  // put `a`
         };
         format!("{:+}", self.0 - later_writes)
     }
@@ -146,11 +148,12 @@ impl Watches {
     /// Makes all watches start at or before the first of the four final writes, so that each of
     /// them has a last event to wait for.
     pub(super) fn clamp_start_revisions(&self, last: LastRevision) -> Watches {
+        let first_final_write = last.0 - 3;
         let mut watches = self.clone();
         for create in &mut watches.create_requests {
             let start = &mut create["create_request"]["start_revision"];
             let revision: i64 = start.as_str().unwrap().parse().unwrap();
-            *start = format!("{:+}", revision.min(last.0 - 3)).into();
+            *start = format!("{:+}", revision.min(first_final_write)).into();
         }
         watches
     }
@@ -172,8 +175,8 @@ impl Watches {
             received: vec![Vec::new(); self.create_requests.len()],
         };
 
-        // Each watch is created before it sees events, but it can see events before the next one is
-        // created.
+        // Wait for the first response of each watch, which confirms its creation. Events of earlier
+        // watches can arrive in between.
         while open.received.iter().any(Vec::is_empty) {
             open.receive().await;
         }
@@ -187,11 +190,12 @@ pub(super) struct OpenWatches {
     /// `None` if there are no watches.
     responses: Option<ResponseStream>,
     create_requests: Vec<Value>,
+    /// For each watch ID: its events, and its responses without events, in order.
     received: Vec<Vec<Value>>,
 }
 
 impl OpenWatches {
-    /// The events that they see up to the last write.
+    /// Waits until each watch has received its last event, and returns everything received.
     pub(super) async fn collect_until(mut self, last: LastRevision) -> Value {
         while !self.has_all_events(last) {
             self.receive().await;
@@ -204,9 +208,9 @@ impl OpenWatches {
             .iter()
             .zip(&self.received)
             .all(|(create, received)| {
-                let last = last.last_event_revision(create);
-                received.last().is_some_and(|received| {
-                    received["canceled"] == true || received["kv"]["mod_revision"] == last
+                let final_revision = last.last_event_revision(create);
+                received.last().is_some_and(|newest| {
+                    newest["canceled"] == true || newest["kv"]["mod_revision"] == final_revision
                 })
             })
     }

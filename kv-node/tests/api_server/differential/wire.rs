@@ -30,16 +30,17 @@ use tonic_prost::ProstEncoder;
 use super::requests::Transport;
 use crate::common::TEST_TIMEOUT;
 
-static POOL: LazyLock<DescriptorPool> =
+static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap());
 
 /// Appears in the response if the connection to the server broke.
 pub(super) const CONNECTION_BROKEN: &str = "broken";
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
+const NO_TOKEN: Option<&str> = None;
 
-/// Returns a new client address each time, because repeated failed logins from one address are
-/// delayed.
+/// Returns a new address for `FORWARDED_FOR` each time, because repeated failed logins from one
+/// address are delayed.
 fn new_client_address() -> String {
     static NEXT_ADDRESS: AtomicU32 = AtomicU32::new(0);
     Ipv4Addr::from_bits(NEXT_ADDRESS.fetch_add(1, Ordering::Relaxed)).to_string()
@@ -57,7 +58,7 @@ pub(super) struct WireClient {
 pub(super) struct ResponseStream {
     responses: BoxStream<'static, Value>,
     /// Dropping this ends the requests. Only needed over gRPC, where the request stream stays open.
-    _requests: Option<oneshot::Sender<()>>,
+    _request_stream_guard: Option<oneshot::Sender<()>>,
 }
 
 impl ResponseStream {
@@ -88,6 +89,8 @@ impl WireClient {
     }
 
     /// The complete response to one request, which is sent with a user's token if there is one.
+    /// Over gRPC, it is an array of messages or an object that describes the error. Over JSON, it
+    /// is an object with the HTTP status, the content type and the messages.
     pub(super) async fn send(
         &self,
         transport: Transport,
@@ -148,31 +151,32 @@ impl WireClient {
                     .map(|request| request_from_json(method, request))
                     .collect();
                 let (close_tx, close_rx) = oneshot::channel();
-                let kept_open = close_rx.into_stream().filter_map(async |_| None);
-                let requests = stream::iter(requests).chain(kept_open).boxed();
+                // This stream yields nothing, and ends when `close_tx` is dropped.
+                let wait_for_close = close_rx.into_stream().filter_map(async |_| None);
+                let requests = stream::iter(requests).chain(wait_for_close).boxed();
 
                 // Use a separate connection, because h2 0.4.20 closes connections on which many
                 // streams were dropped.
                 let channel = self.endpoint.connect_lazy();
                 let responses = self
-                    .call_grpc(channel, method, requests, None)
+                    .call_grpc(channel, method, requests, NO_TOKEN)
                     .await
                     .unwrap();
                 ResponseStream {
                     responses: responses
                         .map(|message| message_to_json(&message.unwrap()))
                         .boxed(),
-                    _requests: Some(close_tx),
+                    _request_stream_guard: Some(close_tx),
                 }
             }
             Transport::Json => {
                 let requests: String = requests.iter().map(Value::to_string).collect();
-                let response = self.post(method, requests, None).await.unwrap();
+                let response = self.post(method, requests, NO_TOKEN).await.unwrap();
                 let responses = lines(response)
                     .map(|line| serde_json::from_str::<Value>(&line).unwrap()["result"].take());
                 ResponseStream {
                     responses: responses.boxed(),
-                    _requests: None,
+                    _request_stream_guard: None,
                 }
             }
         }
@@ -224,7 +228,7 @@ impl WireClient {
 }
 
 fn method_descriptor(method: Method) -> MethodDescriptor {
-    let service = POOL.get_service_by_name(method.service()).unwrap();
+    let service = DESCRIPTORS.get_service_by_name(method.service()).unwrap();
     service
         .methods()
         .find(|descriptor| descriptor.name() == method.name())

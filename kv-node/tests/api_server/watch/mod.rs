@@ -1,5 +1,6 @@
-//! The Watch service, as transcripts. If `ETCD_ENDPOINT` is the URL of an etcd 3.5.24 or later
-//! without other clients, each transcript is also recorded there and must be the same.
+//! Tests the Watch service by comparing transcripts, which are text logs of requests and responses.
+//! If `ETCD_ENDPOINT` is the URL of an etcd 3.5.24 or later without other clients, each transcript
+//! is also recorded there and must be the same.
 
 mod streams;
 mod transcripts;
@@ -11,7 +12,7 @@ use futures::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use kv_node::watch::FEED_WATCHES_MAX;
+use kv_node::watch::FEED_WATCHES_MAX as STREAM_WATCHES_MAX;
 use kv_proto::{
     etcdserverpb::{
         self as pb, CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
@@ -76,6 +77,7 @@ fn watch_all() -> WatchCreateRequest {
 }
 
 impl WatchSession {
+    /// Deletes all keys, and then writes one to establish `base_revision`.
     async fn connect(url: String) -> WatchSession {
         let channel = Endpoint::from_shared(url).unwrap().connect_lazy();
         let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
@@ -91,7 +93,8 @@ impl WatchSession {
         kv.delete_range(everything).await.unwrap();
         let first = kv.put(put("began", "")).await.unwrap().into_inner();
 
-        // etcd sends nothing, not even headers, before the first response.
+        // The call is not awaited here, because etcd sends nothing, not even headers, before the
+        // first response.
         let call = async move {
             watch
                 .watch(ReceiverStream::new(queue))
@@ -116,27 +119,31 @@ impl WatchSession {
     }
 
     /// Creates a watch and records the response. `start_revision` is relative to `base_revision`,
-    /// except for 0, which still starts after the current revision.
-    async fn create(&mut self, request: WatchCreateRequest) {
-        let id = match request.watch_id {
+    /// except for 0, which keeps its usual meaning: after the current revision.
+    async fn create_watch(&mut self, request: WatchCreateRequest) {
+        let id_suffix = match request.watch_id {
             0 => String::new(),
             id => format!(" as {id}"),
         };
-        let from = match request.start_revision {
+        let start_suffix = match request.start_revision {
             0 => String::new(),
             revision => format!(" from {revision:+}"),
         };
         let request = WatchCreateRequest {
             start_revision: match request.start_revision {
                 0 => 0,
-                from => self.base_revision + from,
+                relative => self.base_revision + relative,
             },
             ..request
         };
 
         let key = text(&request.key);
         let end = text(&request.range_end);
-        writeln!(self.transcript, "> watch {key:?} {end:?}{id}{from}").unwrap();
+        writeln!(
+            self.transcript,
+            "> watch {key:?} {end:?}{id_suffix}{start_suffix}"
+        )
+        .unwrap();
         self.send(RequestUnion::CreateRequest(request)).await;
         self.record_response().await;
     }
@@ -189,6 +196,8 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
 
+/// Formats a response as `<watch ID> at <revision>` with its flags, and then one indented line for
+/// each event.
 fn format_response(response: &WatchResponse, base_revision: i64) -> String {
     let header = response.header.as_ref().unwrap();
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term > 0);
@@ -197,28 +206,28 @@ fn format_response(response: &WatchResponse, base_revision: i64) -> String {
         0 => "NONE".to_owned(),
         revision => format!("{:+}", revision - base_revision),
     };
-    let mut line = format!("{} at {revision}", response.watch_id);
+    let mut output = format!("{} at {revision}", response.watch_id);
     for (flag, name) in [
         (response.created, "created"),
         (response.canceled, "canceled"),
         (response.fragment, "fragment"),
     ] {
         if flag {
-            write!(line, " {name}").unwrap();
+            write!(output, " {name}").unwrap();
         }
     }
     if response.compact_revision != 0 {
         write!(
-            line,
+            output,
             " compacted {:+}",
             response.compact_revision - base_revision
         )
         .unwrap();
     }
     if !response.cancel_reason.is_empty() {
-        write!(line, " ({})", response.cancel_reason).unwrap();
+        write!(output, " ({})", response.cancel_reason).unwrap();
     }
-    line.push('\n');
+    output.push('\n');
 
     for event in &response.events {
         let kv = event.kv.as_ref().unwrap();
@@ -227,7 +236,7 @@ fn format_response(response: &WatchResponse, base_revision: i64) -> String {
             EventType::Delete => "delete",
         };
         write!(
-            line,
+            output,
             "    {kind} {} {:+}",
             text(&kv.key),
             kv.mod_revision - base_revision
@@ -235,14 +244,11 @@ fn format_response(response: &WatchResponse, base_revision: i64) -> String {
         .unwrap();
 
         // These fields must be empty in a deletion. If they are not, the transcript shows them.
-        if event.r#type() == EventType::Put
-            || kv.version != 0
-            || kv.create_revision != 0
-            || !kv.value.is_empty()
-        {
+        let has_put_fields = kv.version != 0 || kv.create_revision != 0 || !kv.value.is_empty();
+        if event.r#type() == EventType::Put || has_put_fields {
             let created = kv.create_revision - base_revision;
             write!(
-                line,
+                output,
                 " = {:?} created {created:+} version {}",
                 text(&kv.value),
                 kv.version
@@ -252,15 +258,15 @@ fn format_response(response: &WatchResponse, base_revision: i64) -> String {
         if let Some(previous) = &event.prev_kv {
             let previous_revision = previous.mod_revision - base_revision;
             write!(
-                line,
+                output,
                 " was {:?} of {previous_revision:+}",
                 text(&previous.value)
             )
             .unwrap();
         }
-        line.push('\n');
+        output.push('\n');
     }
-    line
+    output
 }
 
 /// Runs `scenario` on a Quorate node, and on etcd if there is one, and compares the transcripts

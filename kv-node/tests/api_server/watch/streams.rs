@@ -2,7 +2,7 @@
 //!
 //! `assert_transcript` runs a scenario on a node, and on etcd if it is available. In a transcript,
 //! `>` marks a request, and `1 at +2` is a response for watch 1, two revisions after the session's
-//! `base_revision`. The node's hub distributes events to feeds, one for each stream.
+//! `base_revision`.
 
 use super::*;
 
@@ -10,22 +10,22 @@ use super::*;
 async fn oversized_responses_are_fragmented() {
     let scenario = async |mut session: WatchSession| {
         session
-            .create(WatchCreateRequest {
+            .create_watch(WatchCreateRequest {
                 fragment: true,
                 ..watch_all()
             })
             .await;
         // Previous values make a response larger than the maximum size of a request.
         session
-            .create(WatchCreateRequest {
+            .create_watch(WatchCreateRequest {
                 prev_kv: true,
                 fragment: true,
                 ..watch_all()
             })
             .await;
 
-        for letter in ["1", "2"] {
-            let puts = ["a", "b", "c", "d", "e"].map(|key| put(key, letter.repeat(300_000)));
+        for digit in ["1", "2"] {
+            let puts = ["a", "b", "c", "d", "e"].map(|key| put(key, digit.repeat(300_000)));
             session.kv.txn(txn(puts.map(Op::RequestPut))).await.unwrap();
         }
 
@@ -41,6 +41,7 @@ async fn oversized_responses_are_fragmented() {
                 .map(|event| text(&event.kv.as_ref().unwrap().key))
                 .collect();
             let revision = response.header.unwrap().revision - session.base_revision;
+            // For the watch with `prev_kv`, record the revision, the keys and the `fragment` flag.
             if response.watch_id == 1 {
                 writeln!(
                     transcript,
@@ -60,11 +61,11 @@ async fn oversized_responses_are_fragmented() {
 async fn idle_watches_get_progress_notifications() {
     assert_transcript(
         async |mut session| {
-            session.create(watch_key("b")).await;
+            session.create_watch(watch_key("b")).await;
             // Created last, because a notification could otherwise precede the response to the
             // other request.
             session
-                .create(WatchCreateRequest {
+                .create_watch(WatchCreateRequest {
                     progress_notify: true,
                     ..watch_key("a")
                 })
@@ -101,9 +102,9 @@ async fn a_watch_gets_no_progress_from_before_its_start() {
                 progress_notify: true,
                 ..watch_key(key)
             };
-            session.create(with_progress("a", 100)).await;
+            session.create_watch(with_progress("a", 100)).await;
             session.request_progress().await;
-            session.create(with_progress("b", 0)).await;
+            session.create_watch(with_progress("b", 0)).await;
 
             // Only the second watch gets notifications.
             session.record_response().await;
@@ -126,7 +127,7 @@ async fn a_watch_gets_no_progress_from_before_its_start() {
 async fn a_stream_outlives_its_requests_and_ends_with_the_node() {
     let server = TestServer::start().await;
     let mut session = WatchSession::connect(server.url("")).await;
-    session.create(watch_key("a")).await;
+    session.create_watch(watch_key("a")).await;
 
     // Replacing the sender closes the request stream.
     let (requests, _) = mpsc::channel(1);
@@ -138,26 +139,29 @@ async fn a_stream_outlives_its_requests_and_ends_with_the_node() {
     let error = tokio::spawn(async move { responses.next().await.unwrap().unwrap_err() });
     server.stop().await;
     let error = error.await.unwrap();
-    // If the node had waited for the watch, it would have cut it off, without this message.
+    // This message shows that the node ended the watch itself, instead of waiting for it and then
+    // closing the connection.
     assert_eq!(
         (error.code(), error.message()),
         (Code::Unavailable, "etcdserver: server stopped")
     );
 }
 
+/// A client resumes a watch at the revision after the last one that it has received. If that has
+/// been compacted, a node that stops first sends a progress notification with a newer revision.
 #[tokio::test]
 async fn at_shutdown_unrequested_progress_goes_only_to_watches_that_could_not_resume() {
     let server = TestServer::start().await;
     let mut session = WatchSession::connect(server.url("")).await;
-    session.create(watch_key("idle")).await;
-    session.create(watch_key("changed")).await;
+    session.create_watch(watch_key("idle")).await;
+    session.create_watch(watch_key("changed")).await;
     session.put("changed", "1").await;
     session.record_response().await;
     session.put("other", "1").await;
 
     // The second watch would resume at exactly this revision.
     session.compact(2).await;
-    session.create(watch_key("new")).await;
+    session.create_watch(watch_key("new")).await;
     session.put("other", "2").await;
 
     let base_revision = session.base_revision;
@@ -181,7 +185,7 @@ async fn at_shutdown_unrequested_progress_goes_only_to_watches_that_could_not_re
 async fn at_shutdown_progress_that_a_client_already_has_is_not_repeated() {
     let server = TestServer::start().await;
     let mut session = WatchSession::connect(server.url("")).await;
-    session.create(watch_key("idle")).await;
+    session.create_watch(watch_key("idle")).await;
     session.put("other", "1").await;
     session.put("other", "2").await;
     session.compact(2).await;
@@ -196,7 +200,7 @@ async fn at_shutdown_progress_that_a_client_already_has_is_not_repeated() {
 #[tokio::test]
 async fn without_a_leader_watches_that_require_one_are_refused_and_others_stay_open() {
     let server = TestServer::start_without_quorum().await;
-    let watch = |needs_leader: bool| {
+    let open_stream = |needs_leader: bool| {
         let (requests, queue) = mpsc::channel(16);
         let mut request = Request::new(ReceiverStream::new(queue));
         if needs_leader {
@@ -208,14 +212,16 @@ async fn without_a_leader_watches_that_require_one_are_refused_and_others_stay_o
         async move { (client.watch(request).await, requests) }
     };
 
-    let (rejected, _) = watch(true).await;
+    let needs_leader = true;
+    let (rejected, _) = open_stream(needs_leader).await;
     let rejected = rejected.unwrap_err();
     assert_eq!(
         (rejected.code(), rejected.message()),
         (Code::Unavailable, "etcdserver: no leader")
     );
 
-    let (responses, requests) = watch(false).await;
+    let needs_leader = false;
+    let (responses, requests) = open_stream(needs_leader).await;
     let create = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(watch_key("a"))),
     };
@@ -236,12 +242,12 @@ async fn without_a_leader_watches_that_require_one_are_refused_and_others_stay_o
 async fn a_client_that_never_reads_does_not_block_others() {
     let server = TestServer::start().await;
     let mut slow_client = WatchSession::connect(server.url("")).await;
-    slow_client.create(watch_all()).await;
+    slow_client.create_watch(watch_all()).await;
     let mut reader = WatchSession::connect(server.url("")).await;
-    reader.create(watch_all()).await;
+    reader.create_watch(watch_all()).await;
 
-    // More data than fits into all windows and buffers on the way.
-    let writes = 12 * 8;
+    // 24 MiB in all, which is more than the flow-control windows and buffers can hold.
+    let writes = 96;
     for n in 0..writes {
         let value = vec![b'0' + (n % 10) as u8; 256 << 10];
         reader.kv.put(put("a", value)).await.unwrap();
@@ -249,6 +255,7 @@ async fn a_client_that_never_reads_does_not_block_others() {
         assert_eq!(response.events.len(), 1);
     }
 
+    // The slow watch has fallen behind, and little memory is spent on events that wait for it.
     let stats = server.node.hub().stats();
     assert!(
         stats.fell_behind > 0 && stats.waiting_bytes < 2 << 20,
@@ -291,7 +298,7 @@ async fn more_watches_than_a_stream_may_have_are_refused_one_by_one() {
         request_union: Some(RequestUnion::CreateRequest(watch_key("a"))),
     };
     let requests = stream::repeat(create)
-        .take(FEED_WATCHES_MAX + EXCESS)
+        .take(STREAM_WATCHES_MAX + EXCESS)
         .chain(stream::pending());
     let responses = WatchClient::new(channel)
         .watch(requests)
@@ -302,10 +309,10 @@ async fn more_watches_than_a_stream_may_have_are_refused_one_by_one() {
 
     let created: Vec<WatchResponse> = responses
         .by_ref()
-        .take(FEED_WATCHES_MAX + EXCESS)
+        .take(STREAM_WATCHES_MAX + EXCESS)
         .collect()
         .await;
-    let (accepted, rejected) = created.split_at(FEED_WATCHES_MAX);
+    let (accepted, rejected) = created.split_at(STREAM_WATCHES_MAX);
     assert!(
         accepted
             .iter()
@@ -321,10 +328,10 @@ async fn more_watches_than_a_stream_may_have_are_refused_one_by_one() {
 
     // The node keeps working, and so does the stream, which gets an event for each of its watches.
     let mut other = WatchSession::connect(server.url("")).await;
-    other.create(watch_key("a")).await;
+    other.create_watch(watch_key("a")).await;
     other.put("a", "1").await;
     assert_eq!(other.next_response().await.events.len(), 1);
-    let received: Vec<WatchResponse> = responses.take(FEED_WATCHES_MAX).collect().await;
+    let received: Vec<WatchResponse> = responses.take(STREAM_WATCHES_MAX).collect().await;
     assert!(received.iter().all(|response| response.events.len() == 1));
     server.stop().await;
 }

@@ -2,7 +2,8 @@
 //!
 //! `assert_transcript` runs a scenario on a node, and on etcd if `ETCD_ENDPOINT` is set. In a
 //! transcript, `>` begins a request, and `0 at +1` is a response for watch 0 with the revision in
-//! its header. Revisions count from the start of the scenario, also in requests.
+//! its header. Revisions count from the start of the scenario, also in requests. `create_watch`
+//! records its own response, and `record_response` records the next one.
 
 use super::*;
 
@@ -10,7 +11,7 @@ use super::*;
 async fn watch_receives_events_until_canceled() {
     assert_transcript(
         async |mut session| {
-            session.create(watch_key("a")).await;
+            session.create_watch(watch_key("a")).await;
             session.put("a", "1").await;
             session.record_response().await;
             session.put("b", "1").await;
@@ -25,7 +26,7 @@ async fn watch_receives_events_until_canceled() {
             session.record_response().await;
             // The next response is that of the new watch, which shows that the put sent no event.
             session.put("a", "3").await;
-            session.create(watch_key("a")).await;
+            session.create_watch(watch_key("a")).await;
             session.transcript
         },
         r#"> watch "a" ""
@@ -57,28 +58,28 @@ async fn watch_ids_are_assigned_and_invalid_watches_rejected() {
         async |mut session| {
             // The first two ranges are empty. An empty key is valid, and the last range has all
             // keys.
-            session.create(watch_range("b", "a")).await;
-            session.create(watch_range("b", "b")).await;
-            session.create(watch_range("", "")).await;
-            session.create(watch_range("", "\0")).await;
+            session.create_watch(watch_range("b", "a")).await;
+            session.create_watch(watch_range("b", "b")).await;
+            session.create_watch(watch_range("", "")).await;
+            session.create_watch(watch_range("", "\0")).await;
 
             // A client can choose any ID that is not in use, and assigned IDs skip the chosen ones.
             for watch_id in [9, 9, -4, 3] {
                 session
-                    .create(WatchCreateRequest {
+                    .create_watch(WatchCreateRequest {
                         watch_id,
                         ..watch_key("a")
                     })
                     .await;
             }
-            session.create(watch_key("a")).await;
-            session.create(watch_key("a")).await;
+            session.create_watch(watch_key("a")).await;
+            session.create_watch(watch_key("a")).await;
 
             // The ID of a canceled watch can be used again.
             session.cancel(9).await;
             session.record_response().await;
             session
-                .create(WatchCreateRequest {
+                .create_watch(WatchCreateRequest {
                     watch_id: 9,
                     ..watch_key("x")
                 })
@@ -143,11 +144,11 @@ async fn watch_starts_at_past_or_future_revision_unless_compacted() {
                 start_revision,
                 ..watch_key("a")
             };
-            session.create(watch_from(1)).await;
+            session.create_watch(watch_from(1)).await;
             session.record_response().await;
 
             // Revision 6 is in the future: the new watch gets only the second put, watch 0 both.
-            session.create(watch_from(6)).await;
+            session.create_watch(watch_from(6)).await;
             for value in ["3", "4"] {
                 session.put("a", value).await;
                 session.record_response().await;
@@ -157,11 +158,11 @@ async fn watch_starts_at_past_or_future_revision_unless_compacted() {
             // A watch can start at the revision of the compaction, but not before it. A negative
             // start revision is rejected without creating a watch.
             session.compact(2).await;
-            session.create(watch_from(1)).await;
+            session.create_watch(watch_from(1)).await;
             session.record_response().await;
-            session.create(watch_from(2)).await;
+            session.create_watch(watch_from(2)).await;
             session.record_response().await;
-            session.create(watch_from(-1_000_000)).await;
+            session.create_watch(watch_from(-1_000_000)).await;
             session.transcript
         },
         r#"> put a 1
@@ -211,7 +212,7 @@ async fn watch_honors_prev_kv_and_filters() {
             session.put("a", "2").await;
             session.compact(2).await;
             session
-                .create(WatchCreateRequest {
+                .create_watch(WatchCreateRequest {
                     prev_kv: true,
                     start_revision: 2,
                     ..watch_all()
@@ -220,7 +221,7 @@ async fn watch_honors_prev_kv_and_filters() {
             session.record_response().await;
 
             session
-                .create(WatchCreateRequest {
+                .create_watch(WatchCreateRequest {
                     filters: vec![FilterType::Noput.into()],
                     ..watch_all()
                 })
@@ -232,7 +233,7 @@ async fn watch_honors_prev_kv_and_filters() {
             session.record_response().await;
 
             session
-                .create(WatchCreateRequest {
+                .create_watch(WatchCreateRequest {
                     prev_kv: true,
                     start_revision: 3,
                     filters: vec![FilterType::Nodelete.into()],
@@ -247,7 +248,7 @@ async fn watch_honors_prev_kv_and_filters() {
             // after the event for watch 2.
             let filters = vec![FilterType::Noput.into(), FilterType::Nodelete.into()];
             session
-                .create(WatchCreateRequest {
+                .create_watch(WatchCreateRequest {
                     filters,
                     ..watch_all()
                 })
@@ -296,24 +297,24 @@ async fn watch_honors_prev_kv_and_filters() {
 async fn the_end_of_a_lease_causes_ordinary_delete_events() {
     assert_transcript(
         async |mut session| {
-            let lease = pb::LeaseGrantRequest { id: 0, ttl: 60 };
-            let lease = session
+            let grant = pb::LeaseGrantRequest { id: 0, ttl: 60 };
+            let lease_id = session
                 .lease
-                .lease_grant(lease)
+                .lease_grant(grant)
                 .await
                 .unwrap()
                 .into_inner()
                 .id;
             for key in ["b", "a"] {
                 let put = PutRequest {
-                    lease,
+                    lease: lease_id,
                     ..put(key, "1")
                 };
                 session.kv.put(put).await.unwrap();
             }
 
             session
-                .create(WatchCreateRequest {
+                .create_watch(WatchCreateRequest {
                     prev_kv: true,
                     ..watch_all()
                 })
@@ -321,7 +322,7 @@ async fn the_end_of_a_lease_causes_ordinary_delete_events() {
 
             session
                 .lease
-                .lease_revoke(pb::LeaseRevokeRequest { id: lease })
+                .lease_revoke(pb::LeaseRevokeRequest { id: lease_id })
                 .await
                 .unwrap();
             session.record_response().await;
@@ -409,7 +410,7 @@ async fn a_transaction_is_delivered_atomically() {
     assert_transcript(
         async |mut session| {
             session.put("c", "1").await;
-            session.create(watch_all()).await;
+            session.create_watch(watch_all()).await;
 
             let ops = [
                 Op::RequestPut(put("b", "1")),
@@ -420,7 +421,7 @@ async fn a_transaction_is_delivered_atomically() {
             session.record_response().await;
 
             session
-                .create(WatchCreateRequest {
+                .create_watch(WatchCreateRequest {
                     start_revision: 1,
                     prev_kv: true,
                     ..watch_range("b", "d")
