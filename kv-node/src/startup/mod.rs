@@ -1,5 +1,5 @@
-//! Puts a node together and stops it (`running`), makes a new cluster from what is left of one
-//! (`recover`), or a backup from what is left of a data directory (`salvage`).
+//! Starts and stops a node (`running`), creates a new cluster after the loss of the quorum
+//! (`recover`), and creates a backup from a damaged data directory (`salvage`).
 //!
 //! May import all other layers. None imports this one.
 

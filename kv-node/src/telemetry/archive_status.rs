@@ -1,11 +1,11 @@
 //! Metrics of the archive and of a standby. The gauges are 0 on a node that does not lead.
 
-use kv_proto::copies::{Archive, Standby};
+use kv_proto::copies::{Archive as ArchiveStatus, Standby as StandbyStatus};
 use metrics::{Counter, counter, describe_counter, describe_gauge, gauge};
 
 const ARCHIVE_LAG: &str = "quorate_archive_lag_seconds";
 const ARCHIVE_REVISION: &str = "quorate_archive_revision";
-const ARCHIVE_BACKUP: &str = "quorate_archive_backup_timestamp_seconds";
+const ARCHIVE_BACKUP_TIME: &str = "quorate_archive_backup_timestamp_seconds";
 const ARCHIVE_FAILURES: &str = "quorate_archive_failures_total";
 const ARCHIVE_GAPS: &str = "quorate_archive_gaps_total";
 const STANDBY_LAG: &str = "quorate_standby_lag_seconds";
@@ -21,7 +21,7 @@ pub(crate) fn describe() {
         "The last revision in the archive; 0 unless this node leads."
     );
     describe_gauge!(
-        ARCHIVE_BACKUP,
+        ARCHIVE_BACKUP_TIME,
         "Time of the full backup from which a restore from the archive would start; 0 if there is none, or this node does not lead."
     );
     describe_counter!(
@@ -37,16 +37,17 @@ pub(crate) fn describe() {
         "Time since this standby was last caught up with its source; 0 unless this node leads."
     );
 
-    record_archive(&Archive::default());
-    record_standby(&Standby::default());
+    // Initial values make the metrics appear before the first update.
+    record_archive(&ArchiveStatus::default());
+    record_standby(&StandbyStatus::default());
     archive_failures().increment(0);
     archive_gaps().increment(0);
 }
 
-pub(crate) fn record_archive(report: &Archive) {
-    gauge!(ARCHIVE_LAG).set(report.lag_ms as f64 / 1000.0);
-    gauge!(ARCHIVE_REVISION).set(report.revision.unwrap_or(0) as f64);
-    gauge!(ARCHIVE_BACKUP).set((report.backup_unix_ms.unwrap_or(0) / 1000) as f64);
+pub(crate) fn record_archive(status: &ArchiveStatus) {
+    gauge!(ARCHIVE_LAG).set(status.lag_ms as f64 / 1000.0);
+    gauge!(ARCHIVE_REVISION).set(status.revision.unwrap_or(0) as f64);
+    gauge!(ARCHIVE_BACKUP_TIME).set((status.backup_unix_ms.unwrap_or(0) / 1000) as f64);
 }
 
 pub(crate) fn archive_failures() -> Counter {
@@ -57,6 +58,6 @@ pub(crate) fn archive_gaps() -> Counter {
     counter!(ARCHIVE_GAPS)
 }
 
-pub(crate) fn record_standby(report: &Standby) {
-    gauge!(STANDBY_LAG).set(report.lag_ms as f64 / 1000.0);
+pub(crate) fn record_standby(status: &StandbyStatus) {
+    gauge!(STANDBY_LAG).set(status.lag_ms as f64 / 1000.0);
 }

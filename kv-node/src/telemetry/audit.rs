@@ -1,5 +1,5 @@
-//! The audit log: a line of JSON for each request that matters. `api::request::accounting`
-//! decides which do.
+//! The audit log: a line of JSON for each audited request. `api::request::accounting` decides which
+//! requests are audited.
 //!
 //! The audit log is not replicated. A separate thread writes it (`kv_process::line_log`), so a slow
 //! disk drops lines instead of delaying requests.
@@ -24,7 +24,7 @@ const DROPPED_LINES: &str = "quorate_audit_dropped_lines_total";
 /// Keys and names are truncated to this many bytes.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 /// Initial buffer size, which suffices for most lines.
-const LINE_BYTES: usize = 256;
+const LINE_CAPACITY_BYTES: usize = 256;
 
 /// Registers the metric and its description for `/metrics`.
 pub(crate) fn describe() {
@@ -50,9 +50,9 @@ impl AuditOptions {
     pub(crate) fn open(&self) -> io::Result<AuditLog> {
         let dropped = Arc::new(AtomicU64::new(0));
         let drop_counter = dropped.clone();
-        let lines = LineLog::open(&self.path, "audit log", move |lines| {
-            drop_counter.fetch_add(lines, Ordering::Relaxed);
-            counter!(DROPPED_LINES).increment(lines);
+        let lines = LineLog::open(&self.path, "audit log", move |dropped_count| {
+            drop_counter.fetch_add(dropped_count, Ordering::Relaxed);
+            counter!(DROPPED_LINES).increment(dropped_count);
         })?;
 
         Ok(AuditLog {
@@ -85,9 +85,10 @@ pub(crate) struct AuditRecord<'a> {
     pub(crate) action: &'a str,
     #[serde(flatten)]
     pub(crate) keys: Option<AuditKeys>,
-    /// The first writes of a transaction, and how many more it has.
+    /// The first writes of a transaction.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) operations: Vec<AuditOperation>,
+    /// The number of further writes, which are not in `operations`.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) more: u64,
     /// What was changed, in words, if it is not a key.
@@ -99,6 +100,7 @@ pub(crate) struct AuditRecord<'a> {
     pub(crate) error: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) revision: Option<i64>,
+    /// The number of deleted keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) deleted: Option<i64>,
 }
@@ -140,9 +142,11 @@ impl AuditKeys {
         if start < bounds.key.0 {
             bounds.key = Data(Bytes::copy_from_slice(start));
         }
-        if bounds.range_end.as_ref().is_none_or(|current_end| {
-            current_end.0[..] != [0] && (end[..] == [0] || end > current_end.0)
-        }) {
+        let is_unbounded = |range_end: &[u8]| range_end == [0];
+        let extends_end = bounds.range_end.as_ref().is_none_or(|current_end| {
+            !is_unbounded(&current_end.0[..]) && (is_unbounded(&end[..]) || end > current_end.0)
+        });
+        if extends_end {
             bounds.range_end = Some(Data(end));
         }
     }
@@ -170,7 +174,7 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// The beginning of a text that a client has chosen.
+/// Truncates text from a client to at most `TEXT_BYTES_MAX` bytes, at a character boundary.
 pub(crate) fn truncate_text(text: &str) -> &str {
     let end = (0..=text.len().min(TEXT_BYTES_MAX)).rfind(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
@@ -194,7 +198,7 @@ impl AuditLog {
             line,
             dropped: self.dropped.load(Ordering::Relaxed),
         };
-        let mut bytes = Vec::with_capacity(LINE_BYTES);
+        let mut bytes = Vec::with_capacity(LINE_CAPACITY_BYTES);
         serde_json::to_writer(&mut bytes, &record).expect("a line has only texts and numbers");
         bytes.push(b'\n');
         self.lines.push(&bytes);

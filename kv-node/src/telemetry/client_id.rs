@@ -2,7 +2,7 @@
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
-/// An application, as far as a node can tell applications apart.
+/// A client, identified as precisely as a node can.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ClientId {
     /// An authenticated user, at any address.

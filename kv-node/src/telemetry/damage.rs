@@ -1,11 +1,12 @@
-//! Metrics of damage, repairs, and errors of the disk.
+//! Metrics of damage, repairs, and errors of the disk. Damage is counted in pieces: a piece is a
+//! block of values, or another part of the store that is repaired as a unit.
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 
 const DAMAGED_PIECES: &str = "quorate_store_damaged_pieces";
 const REPAIRED_PIECES: &str = "quorate_store_repaired_pieces_total";
 const FETCHED_BYTES: &str = "quorate_store_repair_received_bytes_total";
-const LAST_ERROR: &str = "quorate_disk_last_error_timestamp_seconds";
+const LAST_ERROR_TIME: &str = "quorate_disk_last_error_timestamp_seconds";
 
 /// Registers the metrics and their descriptions for `/metrics`.
 pub(crate) fn describe() {
@@ -22,10 +23,11 @@ pub(crate) fn describe() {
         "Bytes of records that other members have sent for repairs."
     );
     describe_gauge!(
-        LAST_ERROR,
+        LAST_ERROR_TIME,
         "When the store or the log last failed or was found damaged, also in an earlier process; 0 if never."
     );
 
+    // Initial values make the metrics appear before the first damage.
     set_damaged_pieces(0);
     record_repaired_pieces(0);
     record_fetched_bytes(0);
@@ -45,5 +47,5 @@ pub(crate) fn record_fetched_bytes(bytes: usize) {
 }
 
 pub(crate) fn set_last_error_time(unix_s: u64) {
-    gauge!(LAST_ERROR).set(unix_s as f64);
+    gauge!(LAST_ERROR_TIME).set(unix_s as f64);
 }

@@ -8,44 +8,48 @@ use std::{
 use kv_proto::{Method, Service};
 use metrics::{Histogram, describe_histogram, histogram};
 
-const REQUEST: &str = "etcd_server_request_duration_seconds";
-pub(super) const RANGE: &str = "etcd_server_range_duration_seconds";
-const WATCH_EVENTS: &str = "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds";
-pub(super) const WATCH_PER_EVENT: &str =
+const REQUEST_DURATION: &str = "etcd_server_request_duration_seconds";
+pub(super) const RANGE_DURATION: &str = "etcd_server_range_duration_seconds";
+const WATCH_BATCH_DURATION: &str =
+    "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds";
+pub(super) const WATCH_PER_EVENT_DURATION: &str =
     "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds";
-const WATCH_CONTROL: &str = "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds";
-const WATCH_PROGRESS: &str = "etcd_debugging_server_watch_send_loop_progress_duration_seconds";
+const WATCH_CONTROL_DURATION: &str =
+    "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds";
+const WATCH_PROGRESS_DURATION: &str =
+    "etcd_debugging_server_watch_send_loop_progress_duration_seconds";
 
 /// Registers the descriptions for `/metrics`.
 pub(super) fn describe() {
     describe_histogram!(
-        REQUEST,
+        REQUEST_DURATION,
         "Duration of calls about keys, leases, alarms and users, over gRPC and the JSON gateway."
     );
     describe_histogram!(
-        RANGE,
+        RANGE_DURATION,
         "Duration of reading a range from the store, without the wait for the leader."
     );
     describe_histogram!(
-        WATCH_EVENTS,
+        WATCH_BATCH_DURATION,
         "Duration of converting a batch of events into watch responses, excluding encoding and sending."
     );
     describe_histogram!(
-        WATCH_PER_EVENT,
+        WATCH_PER_EVENT_DURATION,
         "Duration of converting a batch of events into watch responses, per event."
     );
     describe_histogram!(
-        WATCH_CONTROL,
+        WATCH_CONTROL_DURATION,
         "Duration of serving a batch of requests that create or cancel watches, or ask for progress."
     );
     describe_histogram!(
-        WATCH_PROGRESS,
+        WATCH_PROGRESS_DURATION,
         "Duration of creating the periodic progress notifications of a watch stream."
     );
 }
 
 /// The durations of one type of request. As in etcd, a series appears with its first sample.
 pub(crate) struct RequestDurations {
+    /// The value of the label `type`.
     name: String,
     /// The series for failures, and the one for successes.
     by_success: [OnceLock<Histogram>; 2],
@@ -78,7 +82,7 @@ impl RequestDurations {
 
     pub(crate) fn record(&self, started_at: Instant, success: bool) {
         let series = self.by_success[usize::from(success)].get_or_init(
-            || histogram!(REQUEST, "type" => self.name.clone(), "success" => success.to_string()),
+            || histogram!(REQUEST_DURATION, "type" => self.name.clone(), "success" => success.to_string()),
         );
         series.record(started_at.elapsed());
     }
@@ -88,24 +92,27 @@ impl RequestDurations {
 pub(crate) fn record_range(started_at: Instant, success: bool) {
     static BY_SUCCESS: [OnceLock<Histogram>; 2] = [const { OnceLock::new() }; 2];
     let series = BY_SUCCESS[usize::from(success)]
-        .get_or_init(|| histogram!(RANGE, "success" => success.to_string()));
+        .get_or_init(|| histogram!(RANGE_DURATION, "success" => success.to_string()));
     series.record(started_at.elapsed());
 }
 
 /// The durations of the work of watch streams.
 pub(crate) struct WatchDurations {
-    events: Histogram,
+    per_batch: Histogram,
     per_event: Histogram,
+    /// Requests that create or cancel watches, or ask for progress.
     pub(crate) control: Histogram,
+    /// Periodic progress notifications.
     pub(crate) progress: Histogram,
 }
 
-/// The recorder must be installed before the first use.
+/// The histograms of all watch streams. The metrics recorder must be installed before the first
+/// use.
 pub(crate) static WATCHES: LazyLock<WatchDurations> = LazyLock::new(|| WatchDurations {
-    events: histogram!(WATCH_EVENTS),
-    per_event: histogram!(WATCH_PER_EVENT),
-    control: histogram!(WATCH_CONTROL),
-    progress: histogram!(WATCH_PROGRESS),
+    per_batch: histogram!(WATCH_BATCH_DURATION),
+    per_event: histogram!(WATCH_PER_EVENT_DURATION),
+    control: histogram!(WATCH_CONTROL_DURATION),
+    progress: histogram!(WATCH_PROGRESS_DURATION),
 });
 
 impl WatchDurations {
@@ -113,7 +120,7 @@ impl WatchDurations {
     pub(crate) fn record_batch(&self, started_at: Instant, events: usize) {
         if events > 0 {
             let seconds = started_at.elapsed().as_secs_f64();
-            self.events.record(seconds);
+            self.per_batch.record(seconds);
             self.per_event.record(seconds / events as f64);
         }
     }

@@ -1,5 +1,5 @@
 //! Lease metrics with etcd's names. They are counted when commands are applied, so every member has
-//! them. The exception are renewals that do not go through the log, which only the leader counts,
+//! them. The exception is renewals that do not go through the log, which only the leader counts,
 //! as in etcd.
 
 use kv_core::{Outcome, Response, internals::LogCommand};
@@ -24,7 +24,7 @@ pub(crate) fn describe() {
     describe_histogram!(TTL, "TTLs of granted leases in seconds.");
 }
 
-/// Counts renewals that this node has kept in memory.
+/// Counts renewals that the leader has handled in memory, without a log entry.
 pub(crate) fn record_renewals(leases: usize) {
     counter!(RENEWED).increment(leases as u64);
 }

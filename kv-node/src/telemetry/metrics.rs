@@ -79,7 +79,7 @@ const AUTOPILOT_ACTIONS: &str = "quorate_autopilot_actions_total";
 const WAL_SYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// Whether the duration of gRPC calls is measured.
-static MEASURES_CALLS: AtomicBool = AtomicBool::new(false);
+static RECORDS_CALL_DURATIONS: AtomicBool = AtomicBool::new(false);
 /// Set by `install`. It holds `None` if the program has installed its own recorder.
 static RECORDER_HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
@@ -92,8 +92,8 @@ pub(crate) fn install() {
     RECORDER_HANDLE.get_or_init(|| {
         let buckets: [(_, &[f64]); 6] = [
             (Matcher::Suffix("_duration_seconds".into()), &DURATION_BUCKETS),
-            (Matcher::Full(durations::WATCH_PER_EVENT.into()), &DURATION_BUCKETS),
-            (Matcher::Full(durations::RANGE.into()), &RANGE_BUCKETS),
+            (Matcher::Full(durations::WATCH_PER_EVENT_DURATION.into()), &DURATION_BUCKETS),
+            (Matcher::Full(durations::RANGE_DURATION.into()), &RANGE_BUCKETS),
             (Matcher::Full(leases::TTL.into()), &TTL_BUCKETS),
             (Matcher::Full(ROUND_TRIP.into()), &ROUND_TRIP_BUCKETS),
             (Matcher::Full(CALL_DURATION.into()), &CALL_BUCKETS),
@@ -110,11 +110,11 @@ pub(crate) fn install() {
         metrics::set_global_recorder(recorder).ok()?;
         describe_process_metrics();
 
-        let upkeep = handle.clone();
+        let upkeep_handle = handle.clone();
         let spawn_result = thread::Builder::new().name("metrics-upkeep".into()).spawn(move || {
             loop {
                 thread::sleep(UPKEEP_INTERVAL);
-                upkeep.run_upkeep();
+                upkeep_handle.run_upkeep();
             }
         });
         if let Err(error) = spawn_result {
@@ -214,7 +214,7 @@ pub(crate) fn record_heartbeat(from: u64, to: u64, round_trip: Option<Duration>)
     }
 }
 
-/// Counts a linearizable read that waited long, or failed.
+/// Counts a linearizable read whose read index was slow to arrive or, with `is_failed`, never did.
 pub(crate) fn record_late_read_index(is_failed: bool) {
     counter!(if is_failed {
         FAILED_READ_INDEXES
@@ -231,13 +231,13 @@ pub(crate) fn record_backup_duration(duration: Duration) {
 
 /// Measures how long the gRPC calls of this process take, as etcd does with `--metrics extensive`.
 pub(crate) fn enable_call_durations() {
-    MEASURES_CALLS.store(true, Ordering::Relaxed);
+    RECORDS_CALL_DURATIONS.store(true, Ordering::Relaxed);
 }
 
 /// The histogram for the calls of a method, if they are measured.
 pub(crate) fn call_histogram(method: Method) -> Option<Histogram> {
     install();
-    MEASURES_CALLS.load(Ordering::Relaxed).then(|| {
+    RECORDS_CALL_DURATIONS.load(Ordering::Relaxed).then(|| {
         histogram!(
             CALL_DURATION,
             "grpc_method" => method.name(), "grpc_service" => method.service(), "grpc_type" => method.kind().name()
@@ -245,7 +245,7 @@ pub(crate) fn call_histogram(method: Method) -> Option<Histogram> {
     })
 }
 
-/// Counts batches that took long to apply.
+/// The counter of batches that were slow to apply.
 pub(crate) fn slow_applies() -> Counter {
     counter!(SLOW_APPLIES)
 }

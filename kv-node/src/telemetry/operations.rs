@@ -22,7 +22,7 @@ pub(crate) fn describe() {
     );
 }
 
-/// Handles for the metrics.
+/// Handles for the Prometheus counters.
 pub(crate) struct OperationCounters {
     put: Counter,
     delete: Counter,
@@ -32,7 +32,7 @@ pub(crate) struct OperationCounters {
 
 /// The numbers of puts, deletions and ranges that were executed.
 #[derive(Default)]
-struct OperationCounts {
+struct OperationTally {
     puts: u64,
     deletes: u64,
     ranges: u64,
@@ -53,14 +53,14 @@ impl OperationCounters {
         })
     }
 
-    /// Counts a range that was not part of a command.
+    /// Counts a range request that was served directly, rather than through the log.
     pub(crate) fn record_range(&self) {
         self.range.increment(1);
     }
 
     /// Counts the outcomes of applied commands.
     pub(crate) fn record_outcomes(&self, outcomes: &[Outcome]) {
-        let mut counts = OperationCounts::default();
+        let mut counts = OperationTally::default();
         for response in outcomes
             .iter()
             .filter_map(|outcome| outcome.result.as_ref().ok())
@@ -79,7 +79,7 @@ impl OperationCounters {
     }
 }
 
-impl OperationCounts {
+impl OperationTally {
     fn add_response(&mut self, response: &Response) {
         match response {
             Response::Put { .. } => self.puts += 1,

@@ -1,7 +1,7 @@
 //! Tells watches about changes of users, roles and authentication settings.
 //!
-//! The applier records each change here before it publishes later events. A stream therefore needs
-//! only an atomic load to know that its permissions still hold for the events that it has.
+//! The state machine records each change here before it publishes later events. A stream therefore
+//! needs only an atomic load to know that its permissions still hold for the events that it has.
 //!
 //! In the stored state, a user with a new password looks like one that was deleted and added again.
 //! Only the log tells them apart, so each user that has watched gets an [`Account`] in memory.
@@ -23,7 +23,7 @@ pub(crate) struct Account {
     /// The user as a caller for permission checks. Its auth revision is `u64::MAX`, so that a
     /// change of credentials never invalidates it.
     pub(crate) caller: Caller,
-    /// Set when the account ends.
+    /// Why the account has ended. Unset while it is valid.
     pub(crate) end: OnceLock<AccountEnd>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) enum AccountEnd {
 }
 
 /// An auth revision, and the secret for tokens. Enabling authentication changes only the secret.
-type Version = (u64, Option<Secret>);
+type AuthVersion = (u64, Option<Secret>);
 
 /// The accounts of a node, at most one for each existing user.
 pub(crate) struct Accounts {
@@ -48,22 +48,22 @@ pub(crate) struct Accounts {
 
 #[derive(Default)]
 struct AccountsState {
-    by_name: BTreeMap<String, Entry>,
+    by_name: BTreeMap<String, AccountEntry>,
     /// The version at the last call of `record_replaced`, which has nothing to do until the version
     /// changes. `None` before the first call, and after any auth command.
-    replaced_version: Option<Version>,
+    version_at_last_replacement: Option<AuthVersion>,
 }
 
-struct Entry {
+struct AccountEntry {
     account: Arc<Account>,
     /// The last known result of `credentials_version`. If a replaced state has another, the user
     /// may be a different one.
-    credentials: Option<Version>,
+    credentials: Option<AuthVersion>,
 }
 
 /// The auth revision of a user's credentials, with the secret. `None` if the user does not exist,
 /// or if authentication is disabled.
-fn credentials_version(auth: &Auth, name: &str) -> Option<Version> {
+fn credentials_version(auth: &Auth, name: &str) -> Option<AuthVersion> {
     let user = auth.user(name).filter(|_| auth.is_enabled())?;
     Some((user.credentials_revision, auth.secret().copied()))
 }
@@ -92,7 +92,7 @@ impl Accounts {
         let entry = state
             .by_name
             .entry(name.to_owned())
-            .or_insert_with(|| Entry {
+            .or_insert_with(|| AccountEntry {
                 account: Arc::new(Account {
                     caller: Caller::User {
                         name: name.to_owned(),
@@ -105,13 +105,14 @@ impl Accounts {
         Some(entry.account.clone())
     }
 
-    /// Called by the applier with the commands of a batch, before it publishes their events.
+    /// Called by the state machine with the commands of a batch, before it publishes their events.
     pub(crate) fn record_applied<'a, 'b: 'a>(
         &self,
         commands: impl Iterator<Item = &'a LogCommand<'b>>,
         outcomes: &[Outcome],
     ) {
         for (command, outcome) in commands.zip(outcomes) {
+            // `bare` removes the wrapper that names the command's caller.
             if matches!(outcome.result, Ok(Response::Auth))
                 && let Some(Command::Auth(change)) = command.command().map(Command::bare)
             {
@@ -133,18 +134,19 @@ impl Accounts {
             entry.credentials = self.store.auth(|auth| credentials_version(auth, name));
         }
 
-        state.replaced_version = None;
+        state.version_at_last_replacement = None;
         self.changes.send_replace(());
     }
 
-    /// Called by the applier after it has installed a snapshot, or applied state that a standby has
-    /// copied from its source. Either can replace all users, so accounts with other credentials
-    /// end.
+    /// Called by the state machine after it has installed a snapshot, or applied state that a
+    /// standby has copied from its source. Either can replace all users, so this ends the accounts
+    /// whose credentials differ.
     pub(crate) fn record_replaced(&self) {
         let mut state = self.state.lock();
         self.store.auth(|auth| {
             let version = (auth.revision(), auth.secret().copied());
-            if state.replaced_version.replace(version) == Some(version) {
+            let previous_version = state.version_at_last_replacement.replace(version);
+            if previous_version == Some(version) {
                 return;
             }
 
@@ -185,7 +187,8 @@ mod tests {
             password: None,
             no_password: true,
         };
-        let is_notified = || {
+        // Reports a replaced state, as after a snapshot. Returns whether subscribers are notified.
+        let replacement_notifies = || {
             let changes = hub.accounts().subscribe();
             hub.replaced(store.revision());
             changes.has_changed().unwrap()
@@ -197,19 +200,21 @@ mod tests {
             user: "root".into(),
             role: "root".into(),
         });
-        assert!(is_notified());
-        assert!(!is_notified());
+        // Subscribers are notified only if the auth revision or the secret has changed.
+        assert!(replacement_notifies());
+        assert!(!replacement_notifies());
         apply(AuthCommand::Enable {
             secret: Secret([1; 32]),
         });
-        assert!(is_notified());
+        assert!(replacement_notifies());
 
+        // A user that was deleted and added again has other credentials, so its account ends.
         let [root, alice] = ["root", "alice"].map(|name| hub.accounts().find(name).unwrap());
         apply(AuthCommand::UserDelete {
             name: "alice".into(),
         });
         apply(add_user("alice"));
-        assert!(is_notified());
+        assert!(replacement_notifies());
         assert_eq!(root.end.get(), None);
         assert_eq!(alice.end.get(), Some(&AccountEnd::Replaced));
     }

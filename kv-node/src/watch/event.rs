@@ -36,7 +36,8 @@ pub struct Event {
     pub at: Revision,
     /// What was written.
     pub record: Record,
-    /// Unset until it is looked up. It then holds `None` if there is no previous value.
+    /// The key's previous value. Unset until it is looked up; it then holds `None` if there is
+    /// none.
     previous: OnceLock<Option<KeyValue>>,
     lookup_lock: Mutex<()>,
     /// The encoded size without and with the previous value.
@@ -96,7 +97,7 @@ impl Event {
         self.lookup_lock.lock().await
     }
 
-    /// The size of the event in a response. Only the first watch has to `measure` it.
+    /// The size of the event in a response. `measure` is called only once, and its result cached.
     pub(crate) fn encoded_len(
         &self,
         with_previous: bool,

@@ -26,7 +26,7 @@ const WATCHES_PER_LOCK: usize = 1024;
 /// exceeded, because a revision is never split.
 const HISTORY_EVENTS_MAX: usize = 1 << 16;
 /// Maximum number of values that are looked up without `block_in_place`.
-const VALUES_INLINE_MAX: usize = 16;
+const INLINE_LOOKUPS_MAX: usize = 16;
 
 /// Identifies a watch of a feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,8 +93,9 @@ pub struct Feed {
     pending: Vec<Notification>,
     /// Whether the history is read next, rather than the inbox. They take turns, so that neither
     /// live nor lagging watches starve.
-    history_first: bool,
-    /// Whether the last notifications came from the history, or from an inbox that was filling up.
+    is_history_next: bool,
+    /// Whether the feed does not keep up with the writes: the last notifications came from the
+    /// history, or from an inbox that was filling up.
     is_late: bool,
 }
 
@@ -118,7 +119,7 @@ impl Feed {
             lagging: Index::default(),
             lagging_count: 0,
             pending: Vec::new(),
-            history_first: false,
+            is_history_next: false,
             is_late: false,
         }
     }
@@ -160,7 +161,7 @@ impl Feed {
 
         if !is_live {
             self.lagging.insert(&spec.interest, entry_id, key);
-            self.update_lagging_count(1, 0);
+            self.add_to_lagging_count(1);
         }
         let watch = Watch {
             spec,
@@ -185,7 +186,7 @@ impl Feed {
                 .remove(watch.entry_id, &watch.spec.interest);
         } else {
             self.lagging.remove(&watch.spec.interest, watch.entry_id);
-            self.update_lagging_count(0, 1);
+            self.subtract_from_lagging_count(1);
         }
 
         self.pending
@@ -211,7 +212,7 @@ impl Feed {
         self.hub.published()
     }
 
-    /// Whether the watches were lagging behind the writes when they got their last notifications.
+    /// Whether the last notifications came from the history, or from an inbox that was filling up.
     pub(crate) fn is_late(&self) -> bool {
         self.is_late
     }
@@ -224,7 +225,7 @@ impl Feed {
     /// valid.
     pub async fn next(&mut self) -> Result<Vec<Notification>, StoreFault> {
         loop {
-            let prefers_history = self.history_first && self.lagging_count > 0;
+            let prefers_history = self.is_history_next && self.lagging_count > 0;
             if self.pending.is_empty() && !prefers_history {
                 let had_events = self.drain_inbox();
                 if had_events && self.pending.is_empty() && self.lagging_count == 0 {
@@ -244,7 +245,7 @@ impl Feed {
             if !self.pending.is_empty() {
                 self.look_up_previous().await?;
                 let events = self.pending.iter().map(Notification::events_count).sum();
-                self.hub.count_events(events);
+                self.hub.record_delivered_events(events);
                 return Ok(std::mem::take(&mut self.pending));
             }
 
@@ -255,23 +256,23 @@ impl Feed {
     /// Turns the events in the inbox into notifications. Returns whether there were any, or the
     /// inbox was closed.
     fn drain_inbox(&mut self) -> bool {
-        self.history_first = true;
+        self.is_history_next = true;
         // Read the revision before the inbox: everything published by then is in the inbox.
         let published = self.hub.published();
         let contents = self.inbox.take();
-        let last = contents.ready.last().map_or(0, |last| last.event.at.main);
-        // A closed inbox has no events from `from` on. An open one may also have events that were
-        // published after `published` was read.
+        let last_event_revision = contents.ready.last().map_or(0, |last| last.event.at.main);
+        // The revision through which the events are complete. An open inbox may also have events
+        // that were published after `published` was read.
         let through = match contents.first_missing_revision {
-            Some(from) => from - 1,
-            None => published.max(last),
+            Some(first_missing) => first_missing - 1,
+            None => published.max(last_event_revision),
         };
 
         self.is_late = contents.bytes >= LATE_BYTES || contents.first_missing_revision.is_some();
         let had_events = !contents.ready.is_empty() || contents.first_missing_revision.is_some();
         self.group_by_watch(contents.ready, through);
-        if let Some(from) = contents.first_missing_revision {
-            self.switch_to_history(from);
+        if let Some(first_missing) = contents.first_missing_revision {
+            self.switch_to_history(first_missing);
         }
         had_events
     }
@@ -280,7 +281,8 @@ impl Feed {
     fn group_by_watch(&mut self, deliveries: Vec<Delivery>, through: i64) {
         let mut events: BTreeMap<WatchKey, Vec<Arc<Event>>> = BTreeMap::new();
         let mut deliveries = deliveries.into_iter();
-        // Most streams have a single watch, which is then looked up only once.
+        // Consecutive deliveries for the same watch are moved together, with one lookup in the map.
+        // Most streams have a single watch.
         while let Some(&Delivery { watch, .. }) = deliveries.as_slice().first() {
             let run_length = deliveries
                 .as_slice()
@@ -334,7 +336,7 @@ impl Feed {
         let registry = hub.lock_registry();
         self.inbox.open();
         drop(registry);
-        self.update_lagging_count(live.len(), 0);
+        self.add_to_lagging_count(live.len());
     }
 
     /// Reads the next part of the history for the lagging watches.
@@ -345,7 +347,7 @@ impl Feed {
         };
 
         let batch = self.fetch_history(from).await;
-        self.history_first = false;
+        self.is_history_next = false;
         self.is_late = true;
 
         match batch {
@@ -353,7 +355,7 @@ impl Feed {
                 self.deliver_history(batch);
                 self.switch_to_live();
             }
-            Err(HistoryError::Compacted(compacted)) => self.end_compacted(compacted),
+            Err(HistoryError::Compacted(compacted)) => self.end_compacted_watches(compacted),
             Err(HistoryError::StoreFault(fault)) => return Err(fault),
         }
         Ok(())
@@ -390,7 +392,7 @@ impl Feed {
         for event in batch.events {
             let at = event.at;
             if at.main != last_revision && deliveries.len() >= HISTORY_EVENTS_MAX {
-                // The rest is read again.
+                // Stop between revisions. The remaining events are read again by the next call.
                 through = at.main - 1;
                 break;
             }
@@ -407,14 +409,14 @@ impl Feed {
             });
         }
 
-        self.skip_to(through + 1);
+        self.advance_lagging_to(through + 1);
         self.group_by_watch(deliveries, through);
     }
 
-    /// Records that the lagging watches need nothing before `next`.
-    fn skip_to(&mut self, next: i64) {
+    /// Records that the lagging watches need nothing before `revision`.
+    fn advance_lagging_to(&mut self, revision: i64) {
         for watch in self.watches.values_mut().filter(|watch| !watch.is_live) {
-            watch.next_revision = watch.next_revision.max(next);
+            watch.next_revision = watch.next_revision.max(revision);
         }
     }
 
@@ -448,12 +450,12 @@ impl Feed {
             }
         }
 
-        self.update_lagging_count(0, switched_count);
+        self.subtract_from_lagging_count(switched_count);
     }
 
     /// Ends the watches that need compacted events.
-    fn end_compacted(&mut self, compacted: i64) {
-        test_only_bug!("watch-hides-compaction" => return self.skip_to(compacted));
+    fn end_compacted_watches(&mut self, compacted: i64) {
+        test_only_bug!("watch-hides-compaction" => return self.advance_lagging_to(compacted));
         let compacted_watches: Vec<WatchKey> = self
             .watches
             .iter()
@@ -512,7 +514,7 @@ impl Feed {
             .map(|event| (&event.record.key()[..], event.at.main));
         let look_up = || self.hub.store().previous(writes);
         // `block_in_place` costs about as much as looking up a few values.
-        let values = if events.len() > VALUES_INLINE_MAX {
+        let values = if events.len() > INLINE_LOOKUPS_MAX {
             block_in_place(look_up)
         } else {
             look_up()
@@ -524,9 +526,14 @@ impl Feed {
         Ok(())
     }
 
-    fn update_lagging_count(&mut self, added: usize, removed: usize) {
-        self.lagging_count = self.lagging_count + added - removed;
-        self.hub.update_lagging_count(added, removed);
+    fn add_to_lagging_count(&mut self, count: usize) {
+        self.lagging_count += count;
+        self.hub.add_to_lagging_count(count);
+    }
+
+    fn subtract_from_lagging_count(&mut self, count: usize) {
+        self.lagging_count -= count;
+        self.hub.subtract_from_lagging_count(count);
     }
 }
 

@@ -1,8 +1,8 @@
 //! Publishes applied writes to all watches of a node.
 //!
 //! A `Feed` holds the watches of one stream, and an `Interest` is the key range of a watch. A watch
-//! is either *live*, and the hub puts its events into the feed's `Inbox`, or *behind*, and the feed
-//! reads them from the history. If an inbox is closed or cleared, its watches fall behind.
+//! is either *live*, and the hub puts its events into the feed's `Inbox`, or *lagging*, and the
+//! feed reads them from the history. If an inbox is closed or cleared, its watches become lagging.
 
 use std::{
     cmp::Reverse,
@@ -19,10 +19,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::{
-    AddError, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest, READS_MAX, Subscription,
-    WatchPriority, WatchSpec,
+    AddError, CONCURRENT_READS_MAX, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest,
+    Subscription, WatchPriority, WatchSpec,
     accounts::Accounts,
-    holders::Holders,
+    holders::WatchCounts,
     inbox::Inbox,
     index::Index,
     interned::EventInterner,
@@ -41,23 +41,24 @@ struct HubInner {
     registry: Mutex<WatchRegistry>,
     /// A copy of `registry.published` that can be read without the lock.
     published: AtomicI64,
+    /// Limits how many feeds read from the store at the same time.
     read_permits: Semaphore,
     interner: Mutex<EventInterner>,
     priority: Arc<WatchPriority>,
     inboxes_bytes: Arc<AtomicUsize>,
     counters: Counters,
-    holders: Mutex<Holders>,
+    watch_counts: Mutex<WatchCounts>,
     accounts: Accounts,
 }
 
 #[derive(Default)]
 struct Counters {
-    /// The total of `holders`, which can be read without the lock.
+    /// The total of `watch_counts`, which can be read without the lock.
     watches: AtomicUsize,
-    /// The watches that are behind, which the feeds count as lagging.
-    behind: AtomicUsize,
-    events: AtomicU64,
-    fell_behind: AtomicU64,
+    lagging_watches: AtomicUsize,
+    delivered_events: AtomicU64,
+    /// How often an inbox was full, or was cleared to free memory.
+    inbox_overflows: AtomicU64,
 }
 
 /// The state that must not change while records are being published.
@@ -66,10 +67,11 @@ pub(super) struct WatchRegistry {
     feeds: HashMap<u64, Arc<Inbox>>,
     /// All events up to this revision are in the inboxes.
     pub(super) published: i64,
+    /// The latest events, from which lagging watches catch up without reading the store.
     recent: RecentEvents,
     last_id: u64,
     /// Inboxes that received events from the current call of `Hub::publish`.
-    touched: Vec<Arc<Inbox>>,
+    inboxes_to_commit: Vec<Arc<Inbox>>,
 }
 
 /// A live watch.
@@ -79,7 +81,7 @@ struct LiveWatch {
     /// The number in the `WatchKey` by which the feed knows the watch.
     watch: u64,
     /// The first revision to deliver. The watch already has earlier events, or does not want them.
-    from: i64,
+    first_revision: i64,
     filter: Filter,
 }
 
@@ -90,7 +92,7 @@ pub struct HubStats {
     pub feeds: usize,
     /// Open watches, including internal ones.
     pub watches: usize,
-    /// Watches that currently read the history.
+    /// Lagging watches, which currently read the history.
     pub behind: usize,
     /// Size of the events waiting in inboxes, in bytes.
     pub waiting_bytes: usize,
@@ -110,7 +112,7 @@ impl Hub {
             published,
             recent: RecentEvents::default(),
             last_id: 0,
-            touched: Vec::new(),
+            inboxes_to_commit: Vec::new(),
         };
 
         Hub {
@@ -119,18 +121,18 @@ impl Hub {
                 store,
                 registry: Mutex::new(registry),
                 published: AtomicI64::new(published),
-                read_permits: Semaphore::new(READS_MAX),
+                read_permits: Semaphore::new(CONCURRENT_READS_MAX),
                 interner: Mutex::default(),
                 priority: Arc::default(),
                 inboxes_bytes: Arc::default(),
                 counters: Counters::default(),
-                holders: Mutex::default(),
+                watch_counts: Mutex::default(),
             }),
         }
     }
 
-    /// Called by the applier with all records that were applied since the last call, before their
-    /// writers get a response.
+    /// Called by the state machine with all records that were applied since the last call, before
+    /// their writers get a response.
     pub fn publish(&self, records: &[(Revision, Record)]) {
         let (Some((first, _)), Some((last, _))) = (records.first(), records.last()) else {
             return;
@@ -150,7 +152,7 @@ impl Hub {
             if overflow_count > 0 {
                 self.shared
                     .counters
-                    .fell_behind
+                    .inbox_overflows
                     .fetch_add(overflow_count, Ordering::Relaxed);
                 // Keep the next events in memory for the watches that have fallen behind.
                 registry.recent.renew_budget();
@@ -158,11 +160,12 @@ impl Hub {
         }
 
         registry.recent.add(records, delivered);
-        self.advance(&mut registry, last.main);
+        self.set_published(&mut registry, last.main);
     }
 
-    /// Called by the applier if the store has reached `revision` without all events, such as by a
-    /// snapshot. Closes all inboxes, so that the watches continue from the history.
+    /// Called by the state machine when the store's contents were replaced, such as by a snapshot,
+    /// so that it has reached `revision` without publishing the events. Closes all inboxes, so that
+    /// the watches continue from the history.
     pub fn replaced(&self, revision: i64) {
         self.accounts().record_replaced();
 
@@ -170,10 +173,10 @@ impl Hub {
         let from = registry.published + 1;
         registry.feeds.values().for_each(|inbox| inbox.close(from));
         registry.recent = RecentEvents::default();
-        self.advance(&mut registry, revision);
+        self.set_published(&mut registry, revision);
     }
 
-    fn advance(&self, registry: &mut WatchRegistry, revision: i64) {
+    fn set_published(&self, registry: &mut WatchRegistry, revision: i64) {
         assert!(revision >= registry.published, "revisions never decrease");
         registry.published = revision;
         self.shared.published.store(revision, Ordering::Release);
@@ -235,16 +238,16 @@ impl Hub {
         HubStats {
             feeds: self.shared.registry.lock().feeds.len(),
             watches: counters.watches.load(Ordering::Relaxed),
-            behind: counters.behind.load(Ordering::Relaxed),
+            behind: counters.lagging_watches.load(Ordering::Relaxed),
             waiting_bytes: self.shared.inboxes_bytes.load(Ordering::Relaxed),
-            events: counters.events.load(Ordering::Relaxed),
-            fell_behind: counters.fell_behind.load(Ordering::Relaxed),
+            events: counters.delivered_events.load(Ordering::Relaxed),
+            fell_behind: counters.inbox_overflows.load(Ordering::Relaxed),
         }
     }
 
     /// How many watches each client has on this node, the largest number first.
     pub(crate) fn watch_holders(&self) -> Vec<(ClientId, u64)> {
-        self.shared.holders.lock().largest_first()
+        self.shared.watch_counts.lock().largest_first()
     }
 
     /// Tells watches about changes of users and roles.
@@ -257,15 +260,15 @@ impl Hub {
         self.shared.counters.watches.load(Ordering::Relaxed) > 0
     }
 
-    /// Prioritizes late events over new writes.
+    /// Makes new writes yield while watches do not keep up because this node is too slow.
     pub(crate) fn priority(&self) -> &Arc<WatchPriority> {
         &self.shared.priority
     }
 
     /// The next events from a revision on, of all keys, if they are in memory.
     pub(super) fn recent_events(&self, from: i64) -> Option<EventBatch> {
-        // Only the store knows what a compaction has left. Even at the compacted revision, events
-        // in memory may still have previous values that the compaction has removed.
+        // Reads up to the compacted revision must go to the store. Even at that revision, events in
+        // memory may still have previous values that the compaction has removed.
         if from <= self.store().compacted() {
             return None;
         }
@@ -309,7 +312,7 @@ impl Hub {
 
     /// Counts a new watch. Returns `false` if the client has too many.
     pub(super) fn admit_watch(&self, client: &ClientId) -> bool {
-        let is_admitted = self.shared.holders.lock().admit(client);
+        let is_admitted = self.shared.watch_counts.lock().admit(client);
         if is_admitted {
             self.shared.counters.watches.fetch_add(1, Ordering::Relaxed);
         }
@@ -317,20 +320,24 @@ impl Hub {
     }
 
     pub(super) fn release_watch(&self, client: &ClientId) {
-        self.shared.holders.lock().release(client);
+        self.shared.watch_counts.lock().release(client);
         self.shared.counters.watches.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub(super) fn update_lagging_count(&self, added: usize, removed: usize) {
-        let behind = &self.shared.counters.behind;
-        behind.fetch_add(added, Ordering::Relaxed);
-        behind.fetch_sub(removed, Ordering::Relaxed);
+    pub(super) fn add_to_lagging_count(&self, count: usize) {
+        let lagging_watches = &self.shared.counters.lagging_watches;
+        lagging_watches.fetch_add(count, Ordering::Relaxed);
     }
 
-    pub(super) fn count_events(&self, events: usize) {
+    pub(super) fn subtract_from_lagging_count(&self, count: usize) {
+        let lagging_watches = &self.shared.counters.lagging_watches;
+        lagging_watches.fetch_sub(count, Ordering::Relaxed);
+    }
+
+    pub(super) fn record_delivered_events(&self, events: usize) {
         self.shared
             .counters
-            .events
+            .delivered_events
             .fetch_add(events as u64, Ordering::Relaxed);
     }
 }
@@ -355,13 +362,13 @@ impl WatchRegistry {
         assert!(from > self.published, "{from} is already published");
 
         let id = self.allocate_id();
-        let target = LiveWatch {
+        let live_watch = LiveWatch {
             inbox: inbox.clone(),
             watch,
-            from,
+            first_revision: from,
             filter: spec.filter,
         };
-        self.live.insert(&spec.interest, id, target);
+        self.live.insert(&spec.interest, id, live_watch);
         id
     }
 
@@ -373,16 +380,20 @@ impl WatchRegistry {
     /// Puts records into the inboxes of the matching watches, and their events into `delivered`.
     /// Returns how many inboxes were full.
     fn deliver(&mut self, records: &[(Revision, Record)], delivered: &mut Vec<Arc<Event>>) -> u64 {
-        let WatchRegistry { live, touched, .. } = self;
+        let WatchRegistry {
+            live,
+            inboxes_to_commit,
+            ..
+        } = self;
         for (at, record) in records {
             let mut event = None;
-            live.for_each_match(record.key(), |target| {
-                if at.main >= target.from && target.filter.accepts(record) {
+            live.for_each_match(record.key(), |live_watch| {
+                if at.main >= live_watch.first_revision && live_watch.filter.accepts(record) {
                     let event =
                         event.get_or_insert_with(|| Arc::new(Event::new(*at, record.clone())));
-                    let is_first_event = target.inbox.stage(target.watch, event);
+                    let is_first_event = live_watch.inbox.stage(live_watch.watch, event);
                     if is_first_event {
-                        touched.push(target.inbox.clone());
+                        inboxes_to_commit.push(live_watch.inbox.clone());
                     }
                 }
             });
@@ -390,7 +401,7 @@ impl WatchRegistry {
         }
 
         let mut overflow_count = 0;
-        for inbox in touched.drain(..) {
+        for inbox in inboxes_to_commit.drain(..) {
             let has_overflowed = !inbox.commit();
             if has_overflowed {
                 overflow_count += 1;

@@ -13,9 +13,10 @@ use tokio::sync::Notify;
 
 use super::{Event, INBOX_BYTES_MAX};
 
-/// An event for the watch with this number.
+/// An event for one watch.
 #[derive(Debug, Clone)]
 pub(super) struct Delivery {
+    /// The number in the watch's `WatchKey`.
     pub(super) watch: u64,
     pub(super) event: Arc<Event>,
 }
@@ -23,11 +24,13 @@ pub(super) struct Delivery {
 /// The memory that a delivery takes besides its event, which is shared.
 const DELIVERY_BYTES: usize = size_of::<Delivery>();
 
-/// The memory of deliveries, including the events for which `should_count` returns true.
-fn memory_bytes(deliveries: &[Delivery], should_count: impl Fn(&Event) -> bool) -> usize {
+/// Updates the inbox count of each event, and returns by how many bytes the total of all inboxes
+/// changes. An event is shared, so its size counts only if `update_count` returns `true`: when it
+/// enters its first inbox, or leaves its last one.
+fn update_inbox_counts(deliveries: &[Delivery], update_count: impl Fn(&Event) -> bool) -> usize {
     let counted = deliveries
         .iter()
-        .filter(|delivery| should_count(&delivery.event));
+        .filter(|delivery| update_count(&delivery.event));
     let event_bytes: usize = counted.map(|delivery| delivery.event.bytes()).sum();
     size_of_val(deliveries) + event_bytes
 }
@@ -111,9 +114,8 @@ impl Inbox {
             state.first_missing_revision = state.staged.first().map(|first| first.event.at.main);
             state.staged = Vec::new();
         } else {
-            // `enter_inbox` is true if the event was in no inbox before.
-            let added = memory_bytes(&state.staged, Event::enter_inbox);
-            self.total_bytes.fetch_add(added, Ordering::Relaxed);
+            let added_bytes = update_inbox_counts(&state.staged, Event::enter_inbox);
+            self.total_bytes.fetch_add(added_bytes, Ordering::Relaxed);
             state.ready_bytes += bytes;
             state.ready.append(&mut state.staged);
         }
@@ -169,9 +171,8 @@ impl Inbox {
     }
 
     fn drain(&self, state: &mut InboxState) -> InboxContents {
-        // `leave_inbox` is true if the event is in no inbox afterwards.
-        let freed = memory_bytes(&state.ready, Event::leave_inbox);
-        self.total_bytes.fetch_sub(freed, Ordering::Relaxed);
+        let freed_bytes = update_inbox_counts(&state.ready, Event::leave_inbox);
+        self.total_bytes.fetch_sub(freed_bytes, Ordering::Relaxed);
         InboxContents {
             ready: std::mem::take(&mut state.ready),
             bytes: std::mem::take(&mut state.ready_bytes),

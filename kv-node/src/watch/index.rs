@@ -14,10 +14,8 @@ use std::{
 use bytes::Bytes;
 use kv_core::KeyRange;
 
-/// The list of new ranges can always have this length. If there are many sorted ranges, it can grow
-/// to four times the square root of their number, because merging a range then costs about as much
-/// as scanning the list.
-const UNSORTED_MIN: usize = 32;
+/// The interval tree is never rebuilt for this many new or removed ranges, or fewer.
+const REBUILD_THRESHOLD_MIN: usize = 32;
 
 /// The keys of a watch. `key` and `range_end` have the same meaning as in etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,7 +176,7 @@ impl<T> Span<T> {
 
     fn ends_after(&self, key: &[u8]) -> bool {
         #[cfg(test)]
-        tests::COMPARED.set(tests::COMPARED.get() + 1);
+        tests::END_COMPARISONS.set(tests::END_COMPARISONS.get() + 1);
         self.end.as_ref().is_none_or(|end| key < end)
     }
 
@@ -202,7 +200,7 @@ struct IntervalTree<T> {
     sorted: Vec<Span<T>>,
     /// For the root of each subtree, the index of the span in it that ends last. A subtree is a
     /// slice of `sorted`, whose middle is its root.
-    last_end: Vec<usize>,
+    max_end_index: Vec<usize>,
     /// Number of removed spans in `sorted`.
     removed_count: usize,
     unsorted: Vec<Span<T>>,
@@ -212,7 +210,7 @@ impl<T> Default for IntervalTree<T> {
     fn default() -> Self {
         IntervalTree {
             sorted: Vec::new(),
-            last_end: Vec::new(),
+            max_end_index: Vec::new(),
             removed_count: 0,
             unsorted: Vec::new(),
         }
@@ -222,7 +220,10 @@ impl<T> Default for IntervalTree<T> {
 impl<T> IntervalTree<T> {
     fn insert(&mut self, span: Span<T>) {
         self.unsorted.push(span);
-        if self.unsorted.len() > UNSORTED_MIN.max(4 * self.sorted.len().isqrt()) {
+        // At four times the square root of the number of sorted ranges, merging a range costs about
+        // as much as scanning the list.
+        let unsorted_max = REBUILD_THRESHOLD_MIN.max(4 * self.sorted.len().isqrt());
+        if self.unsorted.len() > unsorted_max {
             self.rebuild();
         }
     }
@@ -240,7 +241,7 @@ impl<T> IntervalTree<T> {
 
         self.removed_count += 1;
         // Removed spans stay in the array until they are more than half of it.
-        if self.removed_count > UNSORTED_MIN.max(self.sorted.len() / 2) {
+        if self.removed_count > REBUILD_THRESHOLD_MIN.max(self.sorted.len() / 2) {
             self.rebuild();
         }
         Some(item)
@@ -253,20 +254,20 @@ impl<T> IntervalTree<T> {
         self.sorted.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         self.removed_count = 0;
 
-        self.last_end.clear();
-        self.last_end.resize(self.sorted.len(), 0);
+        self.max_end_index.clear();
+        self.max_end_index.resize(self.sorted.len(), 0);
         self.build_tree(0..self.sorted.len());
     }
 
-    /// Fills `last_end` for a subtree. Returns the index of the span that ends last in it.
+    /// Fills `max_end_index` for a subtree. Returns the index of the span that ends last in it.
     fn build_tree(&mut self, subtree: Range<usize>) -> Option<usize> {
-        let root = middle(&subtree)?;
+        let root = root_index(&subtree)?;
         let left = self.build_tree(subtree.start..root);
         let right = self.build_tree(root + 1..subtree.end);
 
         let candidates = [Some(root), left, right].into_iter().flatten();
         let last = candidates.max_by(|&a, &b| self.sorted[a].compare_ends(&self.sorted[b]))?;
-        self.last_end[root] = last;
+        self.max_end_index[root] = last;
         Some(last)
     }
 
@@ -280,8 +281,10 @@ impl<T> IntervalTree<T> {
     }
 
     fn search(&self, subtree: Range<usize>, key: &[u8], visit: &mut impl FnMut(&T)) {
-        let Some(root) = middle(&subtree) else { return };
-        if !self.sorted[self.last_end[root]].ends_after(key) {
+        let Some(root) = root_index(&subtree) else {
+            return;
+        };
+        if !self.sorted[self.max_end_index[root]].ends_after(key) {
             return;
         }
 
@@ -296,8 +299,8 @@ impl<T> IntervalTree<T> {
     }
 }
 
-/// `None` for an empty subtree.
-fn middle(subtree: &Range<usize>) -> Option<usize> {
+/// The index of a subtree's root, which is its middle. `None` for an empty subtree.
+fn root_index(subtree: &Range<usize>) -> Option<usize> {
     (!subtree.is_empty()).then(|| subtree.start + (subtree.end - subtree.start) / 2)
 }
 
@@ -311,7 +314,7 @@ mod tests {
 
     thread_local! {
         /// How many ends of ranges were compared with a key.
-        pub(super) static COMPARED: Cell<usize> = const { Cell::new(0) };
+        pub(super) static END_COMPARISONS: Cell<usize> = const { Cell::new(0) };
     }
 
     fn bytes() -> impl Strategy<Value = Bytes> {
@@ -336,9 +339,9 @@ mod tests {
                 index.insert(interest, *number as u64, *number);
             }
 
-            for at in removed {
+            for choice in removed {
                 if list.is_empty() { break }
-                let (number, interest) = list.swap_remove(at.index(list.len()));
+                let (number, interest) = list.swap_remove(choice.index(list.len()));
                 prop_assert_eq!(index.remove(&interest, number as u64), Some(number));
                 prop_assert_eq!(index.remove(&interest, number as u64), None);
             }
@@ -348,8 +351,8 @@ mod tests {
                 let mut found = Vec::new();
                 index.for_each_match(&key, |number| found.push(*number));
                 found.sort_unstable();
-                let within = list.iter().filter(|(_, interest)| interest.range().contains(&key));
-                let mut expected: Vec<_> = within.map(|(number, _)| *number).collect();
+                let matching = list.iter().filter(|(_, interest)| interest.range().contains(&key));
+                let mut expected: Vec<_> = matching.map(|(number, _)| *number).collect();
                 expected.sort_unstable();
                 prop_assert_eq!(index.has_match(&key), !expected.is_empty());
                 prop_assert_eq!(found, expected);
@@ -360,6 +363,7 @@ mod tests {
     #[test]
     fn a_key_among_many_ranges_is_found_in_few_steps() {
         let mut index = Index::default();
+        // Each range has the keys with one prefix: `0` is the character after `/`.
         for number in 0..20_000_u64 {
             let interest = Interest {
                 key: Bytes::from(format!("{number:06}/")),
@@ -368,7 +372,7 @@ mod tests {
             index.insert(&interest, number, number);
         }
 
-        COMPARED.set(0);
+        END_COMPARISONS.set(0);
         for number in (0..20_000).step_by(20) {
             let mut found = Vec::new();
             index.for_each_match(format!("{number:06}/x").as_bytes(), |number| {
@@ -378,6 +382,10 @@ mod tests {
         }
 
         // Scanning the ranges would take ten million steps.
-        assert!(COMPARED.get() < 100_000, "{} steps", COMPARED.get());
+        assert!(
+            END_COMPARISONS.get() < 100_000,
+            "{} steps",
+            END_COMPARISONS.get()
+        );
     }
 }

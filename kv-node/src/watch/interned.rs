@@ -24,8 +24,9 @@ pub(super) struct EventInterner {
 }
 
 impl EventInterner {
-    /// The event of a record.
+    /// Returns the event at this revision if a feed still holds it, and otherwise creates it.
     pub(super) fn intern(&mut self, at: Revision, record: Record) -> Arc<Event> {
+        // Pruning only when the table has doubled keeps the cost per call constant on average.
         if self.events.len() >= PRUNE_LEN_MIN.max(2 * self.len_after_prune) {
             self.events.retain(|_, event| event.strong_count() > 0);
             self.len_after_prune = self.events.len();
@@ -54,9 +55,9 @@ mod tests {
             )
         };
 
-        let held = event(1);
+        let event_in_use = event(1);
         (2..5_000).for_each(|main| drop(event(main)));
-        assert!(Arc::ptr_eq(&held, &event(1)));
+        assert!(Arc::ptr_eq(&event_in_use, &event(1)));
         assert!(interner.events.len() <= PRUNE_LEN_MIN);
     }
 }

@@ -5,12 +5,12 @@
 //! ```text
 //! apply ─→ Hub::publish ─→ Index ─→ inbox of each Feed ─→ Feed::next ─→ gRPC, locks, …
 //!                                         │ full                ↑
-//!                                         └→ fell behind ─→ Recent, or Store::history
+//!                                         └→ lagging ─→ RecentEvents, or Store::history
 //! ```
 //!
 //! A [`Feed`] holds the watches of one stream. Each watch is either *live*: the hub puts events
 //! into the feed's inbox after they are applied, and before the writer gets its response. Or it is
-//! *behind*, because it starts in the past, its client is slow, or a snapshot replaced the store.
+//! *lagging*, because it starts in the past, its client is slow, or a snapshot replaced the store.
 //! Then the feed reads the history until it has caught up: the latest events from memory, and older
 //! ones from the store. Feeds share the events, wherever they come from.
 //!
@@ -65,7 +65,7 @@ const HISTORY_LIMITS: kv_store::HistoryLimits = kv_store::HistoryLimits {
 };
 /// Maximum number of feeds that read from the store at the same time, because each can block a
 /// thread.
-const READS_MAX: usize = 4;
+const CONCURRENT_READS_MAX: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -91,7 +91,7 @@ mod tests {
         assert!(hub.feed().is_some());
     }
 
-    fn watch(key: impl Into<Bytes>) -> WatchSpec {
+    fn watch_spec(key: impl Into<Bytes>) -> WatchSpec {
         WatchSpec {
             interest: Interest {
                 key: key.into(),
@@ -111,7 +111,7 @@ mod tests {
         let fill_feed = |number| {
             let client = user(number);
             let mut feed = hub.feed().unwrap();
-            while feed.add_for_client(watch("a"), client.clone()).is_ok() {}
+            while feed.add_for_client(watch_spec("a"), client.clone()).is_ok() {}
             feed
         };
 
@@ -134,12 +134,12 @@ mod tests {
         feeds.extend((0..8).map(fill_feed));
         assert_eq!(hub.stats().watches, WATCHES_MAX);
         let mut extra_feed = hub.feed().unwrap();
-        assert!(extra_feed.add(watch("a")).is_err());
+        assert!(extra_feed.add(watch_spec("a")).is_err());
         let from_now = 0;
-        assert!(hub.subscribe(watch("a").interest, from_now).is_err());
+        assert!(hub.subscribe(watch_spec("a").interest, from_now).is_err());
 
         feeds.clear();
-        extra_feed.add(watch("a")).unwrap();
+        extra_feed.add(watch_spec("a")).unwrap();
         assert_eq!(hub.stats().watches, 1);
         assert_eq!(hub.watch_holders(), [(ClientId::Unknown, 1)]);
     }
@@ -155,14 +155,16 @@ mod tests {
         let applied = hub.store().apply(&[(1, Some(put))], Bytes::new());
         let (mut at, mut record) = applied.unwrap().records[0].clone();
 
+        // One feed has a single small event waiting.
         let mut light_feed = hub.feed().unwrap();
-        light_feed.add(watch("a")).unwrap();
+        light_feed.add(watch_spec("a")).unwrap();
         hub.publish(&[(at, record.clone())]);
 
+        // Other feeds get a large event each, until together they exceed the limit.
         let mut heavy_feeds = Vec::new();
         for number in 0..=INBOXES_BYTES_MAX / large.len() {
             let mut feed = hub.feed().unwrap();
-            feed.add(watch(number.to_string())).unwrap();
+            feed.add(watch_spec(number.to_string())).unwrap();
             heavy_feeds.push(feed);
 
             at.main += 1;
@@ -173,6 +175,7 @@ mod tests {
             hub.publish(&[(at, record.clone())]);
         }
 
+        // Some inboxes were emptied, but not that of the light feed.
         assert!(hub.stats().fell_behind > 0);
         assert!(hub.stats().waiting_bytes <= INBOXES_BYTES_MAX);
         assert_eq!(light_feed.next().await.unwrap().len(), 1);

@@ -5,7 +5,8 @@
 //! tokens of all others, also after a restart. Layout before base64: MAC (32 bytes, keyed BLAKE3),
 //! expiry in seconds since 1970 (8, big endian), auth revision (8, big endian), the user's name.
 //!
-//! As in etcd, a token does not expire while it is in use. See `extensions`.
+//! As in etcd, a token does not expire while it is in use. The `extensions` module tracks the later
+//! expiry of such tokens.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use kv_core::Secret;
 use super::bearer::Bearer;
 
 /// Part of the MAC's input, so that the secret can be used for other purposes, too.
-const PURPOSE: &[u8] = b"quorate token 1";
+const MAC_DOMAIN_SEPARATOR: &[u8] = b"quorate token 1";
 const MAC_BYTES: usize = 32;
 /// Size of the expiry and the auth revision.
 const HEADER_BYTES: usize = 16;
@@ -27,7 +28,9 @@ pub(super) type TokenId = [u8; MAC_BYTES / 2];
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Token {
     pub(super) id: TokenId,
+    /// Time since the Unix epoch.
     pub(super) expiry: Duration,
+    /// The user's name, and the auth revision at which the token was issued.
     pub(super) bearer: Bearer,
 }
 
@@ -62,7 +65,7 @@ pub(super) fn decode(token: &[u8], secret: &Secret) -> Option<Token> {
 
 fn mac(secret: &Secret, body: &[u8]) -> blake3::Hash {
     blake3::Hasher::new_keyed(&secret.0)
-        .update(PURPOSE)
+        .update(MAC_DOMAIN_SEPARATOR)
         .update(body)
         .finalize()
 }
@@ -84,7 +87,7 @@ mod tests {
         fn foreign_and_tampered_tokens_are_rejected(
             name in "\\PC{0,20}",
             revision: u64,
-            flip in any::<prop::sample::Index>(),
+            tampered_byte in any::<prop::sample::Index>(),
             bit in 0..8_u8,
         ) {
             let bearer = Bearer { name, revision };
@@ -93,7 +96,7 @@ mod tests {
             prop_assert_eq!(decode(token.as_bytes(), &Secret([8; 32])), None);
 
             let mut tampered = BASE64.decode(&token).unwrap();
-            let index = flip.index(tampered.len());
+            let index = tampered_byte.index(tampered.len());
             tampered[index] ^= 1 << bit;
             prop_assert_eq!(decode(BASE64.encode(tampered).as_bytes(), &SECRET), None);
         }

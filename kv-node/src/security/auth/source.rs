@@ -6,7 +6,7 @@ use std::{
 };
 
 use http::{Extensions, HeaderMap, HeaderName};
-use kv_serve::client_of;
+use kv_serve::client_of as normalize_address;
 
 /// The client's address according to a proxy. The balancer sets it.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -52,7 +52,7 @@ impl Source {
         }
     }
 
-    /// The client as far as known, and the proxy that has named it.
+    /// The client's address, if known, and the address of the proxy that forwarded the request.
     pub(crate) fn client_and_proxy(self) -> (Option<IpAddr>, Option<IpAddr>) {
         match self.client {
             Some(client) => (Some(client), self.peer),
@@ -60,8 +60,8 @@ impl Source {
         }
     }
 
-    /// The address that stores record for a write: that of the client, and after a space that of
-    /// its proxy.
+    /// The address that is recorded for the author of a write: that of the client, followed by a
+    /// space and that of its proxy, if there is one.
     pub(crate) fn to_address(self) -> String {
         match self.client_and_proxy() {
             (Some(client), Some(proxy)) => format!("{client} {proxy}"),
@@ -70,12 +70,12 @@ impl Source {
     }
 
     /// Normalizes the addresses so that each host has one. With IPv6, a host can use any address in
-    /// its /64 network, so `client_of` keeps only that prefix.
+    /// its /64 network, so only that prefix is kept.
     #[must_use]
     pub(crate) fn normalized(self) -> Source {
         Source {
-            peer: self.peer.map(client_of),
-            client: self.client.map(client_of),
+            peer: self.peer.map(normalize_address),
+            client: self.client.map(normalize_address),
         }
     }
 }

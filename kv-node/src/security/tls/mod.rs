@@ -39,13 +39,13 @@ pub enum TlsFlagsError {
     )]
     SelfSignedWithCa,
     #[error("--tls-min-version is newer than --tls-max-version")]
-    NoVersion,
+    MinVersionAboveMax,
     #[error(
         "--cipher-suites only restricts TLS 1.2, which --tls-min-version excludes: omit one of them"
     )]
     SuitesWithoutTls12,
     #[error("--cipher-suites: none of them is supported, and --tls-max-version excludes TLS 1.3")]
-    NoSuite,
+    NoUsableSuite,
     #[error("--cipher-suites: {0:?} is not the name of a cipher suite")]
     UnknownSuite(String),
     #[error("{flag}: {url} needs a certificate: specify {} and {}", files.cert, files.key)]
@@ -59,9 +59,9 @@ pub enum TlsFlagsError {
     #[error(
         "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive, as in etcd: specify only one of them"
     )]
-    NamesAndHosts,
+    AllowedCnAndHostname,
     #[error("{restriction} requires {ca}: without it, no certificates are requested")]
-    NoCa {
+    RestrictionWithoutCa {
         restriction: &'static str,
         ca: &'static str,
     },
@@ -193,13 +193,13 @@ pub(crate) struct TlsArgs {
 /// The TLS files of a node.
 #[derive(Debug, Clone, Default)]
 pub struct Tls {
-    /// For connections from clients. `None` without TLS, or if the certificate is in `own`.
+    /// For connections from clients. `None` without TLS, or with a self-signed certificate.
     pub client: Option<ServerFiles>,
-    /// For connections from members. `None` without TLS, or if the certificate is in `own`.
+    /// For connections from members. `None` without TLS, or with a self-signed certificate.
     pub peer: Option<ServerFiles>,
     /// For connections to members.
     pub dial: Option<ClientFiles>,
-    /// Certificates that the node creates itself.
+    /// The self-signed certificates, which the node creates itself.
     pub own: Own,
 }
 
@@ -212,8 +212,8 @@ impl TlsArgs {
     /// flags.
     pub(crate) fn config(
         &self,
-        client: &[Listen],
-        peer: &[Listen],
+        client_listeners: &[Listen],
+        peer_listeners: &[Listen],
         local_urls: &[String],
         peer_urls: &[&str],
     ) -> Result<Tls, TlsFlagsError> {
@@ -225,12 +225,17 @@ impl TlsArgs {
         }
 
         check_listen_urls(
-            client,
+            client_listeners,
             client_port.is_some(),
             "--listen-client-urls",
             CLIENT_FLAGS,
         )?;
-        check_listen_urls(peer, peer_port.is_some(), "--listen-peer-urls", PEER_FLAGS)?;
+        check_listen_urls(
+            peer_listeners,
+            peer_port.is_some(),
+            "--listen-peer-urls",
+            PEER_FLAGS,
+        )?;
 
         let dials_with_tls = peer_port.is_some() || urls::any_https(peer_urls);
         Ok(Tls {
@@ -252,7 +257,10 @@ impl TlsArgs {
             own: Own {
                 client: client_port.take_if(|_| is_client_self_signed),
                 peer: peer_port.take_if(|_| is_peer_self_signed),
-                hosts: urls::certificate_hosts(&[client, peer].concat(), local_urls),
+                hosts: urls::certificate_hosts(
+                    &[client_listeners, peer_listeners].concat(),
+                    local_urls,
+                ),
                 years: self.self_signed_cert_validity,
             },
             client: client_port,
@@ -296,7 +304,7 @@ impl TlsArgs {
         let files = [self.cert_file.clone(), self.key_file.clone()];
         let is_self_signed = should_self_sign("--auto-tls", self.auto_tls, &files);
         let [cert, key] = if is_self_signed {
-            self_signed::paths("client")
+            self_signed::cert_and_key_paths("client")
         } else {
             files
         };
@@ -330,7 +338,7 @@ impl TlsArgs {
         }
 
         let [cert, key] = if is_self_signed {
-            self_signed::paths("peer")
+            self_signed::cert_and_key_paths("peer")
         } else {
             files
         };
@@ -363,13 +371,14 @@ impl TlsArgs {
         };
 
         if protocols.min > protocols.max {
-            return Err(TlsFlagsError::NoVersion);
+            return Err(TlsFlagsError::MinVersionAboveMax);
         }
         if protocols.suites.is_some() && protocols.min != Version::Tls12 {
             return Err(TlsFlagsError::SuitesWithoutTls12);
         }
-        if !protocols.are_possible() {
-            return Err(TlsFlagsError::NoSuite);
+        let has_usable_suite = protocols.are_possible();
+        if !has_usable_suite {
+            return Err(TlsFlagsError::NoUsableSuite);
         }
         Ok(protocols)
     }
@@ -414,16 +423,16 @@ fn check_listen_urls(
     listen: &[Listen],
     has_files: bool,
     flag: &'static str,
-    flags: Flags,
+    file_flags: Flags,
 ) -> Result<(), TlsFlagsError> {
-    let cert = flags.cert;
+    let cert = file_flags.cert;
     for endpoint in listen {
         if endpoint.https && !has_files {
             let with_tls = true;
             return Err(TlsFlagsError::NoCertificate {
                 flag,
                 url: endpoint.url(with_tls),
-                files: flags,
+                files: file_flags,
             });
         }
         if endpoint.http && has_files {
@@ -467,7 +476,7 @@ fn restrict_certificates(
     flags: Flags,
 ) -> Result<(), TlsFlagsError> {
     if !allowed.common_names.is_empty() && !allowed.hosts.is_empty() {
-        return Err(TlsFlagsError::NamesAndHosts);
+        return Err(TlsFlagsError::AllowedCnAndHostname);
     }
 
     if let Some(files) = files
@@ -478,12 +487,13 @@ fn restrict_certificates(
     }
 
     // Without a CA, no certificates are requested, so a restriction would have no effect.
+    let allows_any_name = allowed.is_everybody();
     let restriction = match &allowed.revoked {
         Some(file) => file.flag,
-        None if allowed.is_everybody() => return Ok(()),
+        None if allows_any_name => return Ok(()),
         None => "a list of allowed names",
     };
-    Err(TlsFlagsError::NoCa {
+    Err(TlsFlagsError::RestrictionWithoutCa {
         restriction,
         ca: flags.ca,
     })
@@ -501,7 +511,7 @@ pub(crate) struct LoadedTls {
 }
 
 impl LoadedTls {
-    /// The files for each kind of connection, as they are now.
+    /// The current status of the certificate files for each kind of connection.
     pub(crate) fn files_in_use(&self) -> impl Iterator<Item = CertificateStatus> {
         let servers = self
             .client
@@ -545,17 +555,17 @@ impl Tls {
         Ok(())
     }
 
-    /// Warnings about peer ports that others than members can use. This is not an error, because it
-    /// is etcd's default, and in some clusters only the network protects these ports.
+    /// Warnings about peer ports that are accessible to non-members. This is not an error, because
+    /// it is etcd's default, and in some clusters only the network protects these ports.
     ///
     /// # Errors
     /// When a file cannot be read.
-    pub(crate) fn peer_port_warnings(&self, peer: &[Listen]) -> Result<Vec<String>, TlsError> {
+    pub(crate) fn peer_port_warnings(&self, listeners: &[Listen]) -> Result<Vec<String>, TlsError> {
         let peer_with_ca = self
             .peer
             .as_ref()
             .filter(|files| files.trusted_ca.is_some());
-        let unprotected = peer
+        let unprotected = listeners
             .iter()
             .filter(|listen| listen.http || peer_with_ca.is_none());
         let mut warnings: Vec<String> = unprotected
@@ -568,6 +578,8 @@ impl Tls {
             })
             .collect();
 
+        // A client certificate is also accepted on the peer port if that port requires no
+        // particular name, and both ports trust the same CA.
         if let (Some(client), Some(peer)) = (&self.client, peer_with_ca)
             && peer.allowed.is_everybody()
             && client.shares_trust_with(peer)?

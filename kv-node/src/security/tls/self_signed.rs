@@ -25,7 +25,7 @@ pub enum SelfSignedError {
     Load(#[from] TlsError),
 }
 
-/// The certificates that a node creates itself.
+/// The settings of the node's own, self-signed certificates.
 #[derive(Debug, Clone, Default)]
 pub struct Own {
     /// For connections from clients. The paths are relative to the data directory.
@@ -39,7 +39,7 @@ pub struct Own {
 }
 
 /// Where etcd keeps the certificate and the key of a port, below the data directory.
-pub(super) fn paths(port: &str) -> [Option<PathBuf>; 2] {
+pub(super) fn cert_and_key_paths(port: &str) -> [Option<PathBuf>; 2] {
     ["cert.pem", "key.pem"].map(|file| Some(Path::new("fixtures").join(port).join(file)))
 }
 
@@ -67,15 +67,15 @@ impl Own {
     }
 
     fn create(&self, cert: &Path, key: &Path) -> io::Result<()> {
-        let (certificate, pair) = self.generate().map_err(io::Error::other)?;
+        let (certificate, key_pair) = self.generate().map_err(io::Error::other)?;
         // Only this user gets access to the directory and the files.
         private::create_dir(cert.parent().unwrap_or(cert))?;
-        private::replace(key, pair.serialize_pem().as_bytes())?;
+        private::replace(key, key_pair.serialize_pem().as_bytes())?;
         private::replace(cert, certificate.pem().as_bytes())
     }
 
     fn generate(&self) -> Result<(Certificate, KeyPair), rcgen::Error> {
-        let pair = KeyPair::generate()?;
+        let key_pair = KeyPair::generate()?;
         let mut params = CertificateParams::new(self.hosts.clone())?;
         params.distinguished_name = DistinguishedName::new();
         params
@@ -87,6 +87,6 @@ impl Own {
         let now = SystemTime::now();
         params.not_before = now.into();
         params.not_after = (now + YEAR * self.years.into()).into();
-        Ok((params.self_signed(&pair)?, pair))
+        Ok((params.self_signed(&key_pair)?, key_pair))
     }
 }

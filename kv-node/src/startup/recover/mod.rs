@@ -27,7 +27,7 @@ use std::{
 };
 
 use kv_backup::internals::{BeginRestoreError, PendingRestore};
-use kv_process::{outln, output::print, plain::Plain, private};
+use kv_process::{outln, output::print, plain::Plain as EscapeControls, private};
 
 use rebuild::RebuildError;
 use selection::{Objection, PossibleLoss, SurvivorSelection};
@@ -90,7 +90,7 @@ const CONFIRMATION: &str = "recover";
 /// When a directory cannot be read, a quorum could come back, or the new directory cannot be
 /// created.
 pub fn run(args: &Args) -> Result<(), RecoverError> {
-    // New files are accessible only to this user.
+    // Sets the umask, so that new files are accessible only to this user.
     private::keep_all();
 
     let mut dirs = Vec::new();
@@ -113,7 +113,7 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         "\n{}",
         format_possible_loss(survivors[best_index], &loss)
     ))?;
-    if dirs[best_index].data.origin().is_standby {
+    if dirs[best_index].replayed_store.origin().is_standby {
         outln!(
             "It was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones."
         );
@@ -135,19 +135,18 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         prompt_for_confirmation()?;
     }
 
-    let unfinished = PendingRestore::begin(into).map_err(|error| match error {
+    let pending_restore = PendingRestore::begin(into).map_err(|error| match error {
         BeginRestoreError::NotEmpty => RecoverError::NotEmpty(into.clone()),
-        error => RebuildError::Into(into.clone(), error).into(),
+        error => RebuildError::TargetDir(into.clone(), error).into(),
     })?;
-    let member = rebuild::rebuild(&dirs[best_index], into, unfinished)?;
+    let member = rebuild::rebuild(&dirs[best_index], into, pending_restore)?;
 
-    // `Plain` escapes control characters.
     outln!(
         "\nCreated member {name} ({id:x}) of the new cluster {cluster:x} in {dir}, at revision {revision}.\n\
          Start it there with the flags of {name}. Move the data directories of all other nodes aside and let them join it\n\
          (--join, or `quorate member add` with --initial-cluster).\n\
          Do not start them with their old data: a majority of them serves the old cluster until it reaches the new one at a member's old address.",
-        name = Plain(&member.name),
+        name = EscapeControls(&member.name),
         id = member.node_id,
         cluster = member.cluster_id,
         dir = into.display(),
@@ -159,7 +158,7 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
 /// Refuses a survivor whose cluster was interrupted while it copied a backup of another cluster.
 /// Its data is in a state that the other cluster never had.
 fn check_complete(best: &survivor::SurvivorDir) -> Result<(), RecoverError> {
-    let Some(why) = best.data.origin().incomplete else {
+    let Some(why) = best.replayed_store.origin().incomplete else {
         return Ok(());
     };
 
@@ -225,7 +224,7 @@ fn format_survivor(survivor: &Survivor) -> String {
         "{path}\n  member {name} ({node_id:x}) of cluster {cluster_id:x}\n  term {term}; log up to entry {last_index} of term {last_term}, last written {age_s} s ago\n  \
          applied up to entry {applied_index}, revision {revision}\n  voters: {voters}{learners}\n",
         path = path.display(),
-        name = Plain(name),
+        name = EscapeControls(name),
         last_index = last_position.index,
         last_term = last_position.term,
         voters = voters.join(" → "),
@@ -236,24 +235,24 @@ fn format_possible_loss(best: &Survivor, loss: &PossibleLoss) -> String {
     let mut text = format!(
         "The best survivor is {} ({}).\n\
          Kept: every write in its log, up to entry {}.\n",
-        Plain(&best.name),
+        EscapeControls(&best.name),
         best.path.display(),
         best.last_position.index
     );
 
-    if loss.unacknowledged_entries > 0 {
+    if loss.possibly_unacknowledged_entries > 0 {
         text += &format!(
             "Possibly more than was acknowledged: the last {} of these entries may never have been acknowledged to a client.\n",
-            loss.unacknowledged_entries
+            loss.possibly_unacknowledged_entries
         );
     }
 
-    if loss.absent_quorum.is_empty() {
+    if loss.quorum_without_survivors.is_empty() {
         text += "Lost: nothing that was acknowledged.\n";
     } else {
         text += &format!(
             "Lost: writes after its last entry that {} may have acknowledged without it. Their number cannot be determined.\n",
-            loss.absent_quorum.join(", ")
+            loss.quorum_without_survivors.join(", ")
         );
     }
 

@@ -31,7 +31,7 @@ pub enum RebuildError {
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error("--into {}", .0.display())]
-    Into(PathBuf, #[source] BeginRestoreError),
+    TargetDir(PathBuf, #[source] BeginRestoreError),
     #[error(transparent)]
     Write(#[from] Error),
     #[error(transparent)]
@@ -55,23 +55,21 @@ pub(super) struct RecoveredMember {
 pub(super) fn rebuild(
     best: &SurvivorDir,
     target_dir: &Path,
-    unfinished: PendingRestore,
+    pending_restore: PendingRestore,
 ) -> Result<RecoveredMember, RebuildError> {
     let dir = DataDir::open_for_restore(target_dir).map_err(|error| match error {
-        DirError::Io { path, source } => RebuildError::Into(path, source.into()),
+        DirError::Io { path, source } => RebuildError::TargetDir(path, source.into()),
         error => error.into(),
     })?;
 
-    let revision = best.data.revision();
-    let partial_path = unfinished.path();
-    // The metadata are the leases, users and roles. The origin tells readers of the backup from
-    // which cluster it comes.
-    let metadata = best.data.salvage.metadata();
-    let origin = best.data.origin();
-    best.data.write_backup(
-        metadata,
-        &origin,
-        unfinished.file(),
+    let revision = best.replayed_store.revision();
+    let partial_path = pending_restore.path();
+    let leases_and_auth = best.replayed_store.salvage.metadata();
+    let source_cluster = best.replayed_store.origin();
+    best.replayed_store.write_backup(
+        leases_and_auth,
+        &source_cluster,
+        pending_restore.file(),
         partial_path.as_path(),
         &mut Progress::hidden(),
     )?;
@@ -90,9 +88,9 @@ pub(super) fn rebuild(
     let identity = recovered_identity(&best.identity, member, hash);
     dir.save(&identity)?;
 
-    // If root runs this, the new files must belong to the owner of the directory.
+    // If root runs the command, this changes the owner of the new files to that of the directory.
     private::hand_over(target_dir)?;
-    unfinished.finish()?;
+    pending_restore.finish()?;
 
     Ok(RecoveredMember {
         name: best.survivor.name.clone(),
@@ -105,6 +103,7 @@ pub(super) fn rebuild(
 /// The identity of the only member of a cluster that replaces the survivor's. It takes over the
 /// name, the peer URLs and the zone of `member`, and starts from the backup with this hash.
 pub fn recovered_identity(survivor: &Identity, member: Member, backup_hash: String) -> Identity {
+    // 0 is not a valid ID.
     let node_id = rand::random::<u64>().max(1);
     let cluster_id = rand::random::<u64>().max(1);
     let founder = Member {
@@ -125,7 +124,8 @@ pub fn recovered_identity(survivor: &Identity, member: Member, backup_hash: Stri
     identity.members = founders;
     identity.restored = Some(backup_hash);
 
-    // Members that an earlier recovery gave up can still return.
+    // Predecessors are the replaced clusters, whose members are fenced if they return. Those of
+    // earlier recoveries stay in the list, because their members can also still return.
     identity.predecessors = survivor.predecessors.clone();
     identity.predecessors.push(Predecessor {
         cluster_id: survivor.cluster_id.unwrap_or_default(),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_process::{numbers, plain::plain as escape_controls};
+use kv_process::{numbers::id as parse_member_id, plain::plain as escape_controls};
 
 use super::survivor::Survivor;
 
@@ -24,9 +24,9 @@ pub(super) struct SurvivorSelection {
 pub(super) struct PossibleLoss {
     /// The names of the other members, if they could acknowledge writes without any of the
     /// survivors. If empty, nothing is lost.
-    pub(super) absent_quorum: Vec<String>,
+    pub(super) quorum_without_survivors: Vec<String>,
     /// Number of entries after the last one that the survivor knew to be committed.
-    pub(super) unacknowledged_entries: u64,
+    pub(super) possibly_unacknowledged_entries: u64,
     /// The names of voters whose directories were not given, and that are not named with `--lost`.
     pub(super) unchecked_voters: Vec<String>,
 }
@@ -37,18 +37,18 @@ pub enum Objection {
     #[error(
         "the directories belong to different clusters, {0:x} and {1:x}: specify directories of a single cluster"
     )]
-    OtherCluster(u64, u64),
+    DifferentClusters(u64, u64),
     #[error(
         "the histories of {0} and {1} have forked, so neither has all writes: specify only directories of the side to keep, and list \
          the members of the other side with --lost"
     )]
     Forked(String, String),
     #[error("{0} is given twice")]
-    Twice(String),
+    DuplicateMember(String),
     #[error("--lost {0}: there is no such member; the voters are {1}")]
-    Unknown(String, String),
+    UnknownLostMember(String, String),
     #[error("--lost {0}: its data directory is given, so it is not lost")]
-    NotLost(String),
+    LostMemberIsSurvivor(String),
     #[error(
         "a quorum could still come back: {0} are enough of the voters ({1}). Start them, and nothing is lost. If some \
          are permanently lost, list them with --lost"
@@ -67,13 +67,16 @@ pub(super) fn select_best(
         .iter()
         .find(|other| other.cluster_id != first.cluster_id)
     {
-        return Err(Objection::OtherCluster(first.cluster_id, other.cluster_id));
+        return Err(Objection::DifferentClusters(
+            first.cluster_id,
+            other.cluster_id,
+        ));
     }
 
     let mut survivor_ids = BTreeSet::new();
     for survivor in survivors {
         if !survivor_ids.insert(survivor.node_id) {
-            return Err(Objection::Twice(escape_controls(&survivor.name)));
+            return Err(Objection::DuplicateMember(escape_controls(&survivor.name)));
         }
     }
     reject_forks(survivors)?;
@@ -107,15 +110,15 @@ pub(super) fn select_best(
     // that no survivor has.
     let absent_voters: BTreeSet<u64> = voters.difference(&survivor_ids).copied().collect();
     let unchecked_ids: BTreeSet<u64> = absent_voters.difference(&lost_ids).copied().collect();
-    let absent_quorum = if is_quorum(&absent_voters, &selected.voter_sets) {
+    let quorum_without_survivors = if is_quorum(&absent_voters, &selected.voter_sets) {
         selected.member_names(&absent_voters)
     } else {
         Vec::new()
     };
     let last_index = selected.last_position.index;
     let loss = PossibleLoss {
-        absent_quorum,
-        unacknowledged_entries: last_index.saturating_sub(selected.applied_index),
+        quorum_without_survivors,
+        possibly_unacknowledged_entries: last_index.saturating_sub(selected.applied_index),
         unchecked_voters: selected.member_names(&unchecked_ids),
     };
     Ok(SurvivorSelection { best_index, loss })
@@ -133,11 +136,11 @@ fn resolve_lost_ids(
         let ids = find_members(selected, &name_or_id);
         if ids.is_empty() {
             let voter_names = selected.member_names(voters).join(", ");
-            return Err(Objection::Unknown(name_or_id, voter_names));
+            return Err(Objection::UnknownLostMember(name_or_id, voter_names));
         }
         // If a survivor shares its name with other members, the name refers to the others.
         if ids.is_subset(survivor_ids) {
-            return Err(Objection::NotLost(name_or_id));
+            return Err(Objection::LostMemberIsSurvivor(name_or_id));
         }
         lost_ids.extend(ids.difference(survivor_ids).copied());
     }
@@ -161,7 +164,7 @@ fn find_members(survivor: &Survivor, name_or_id: &str) -> BTreeSet<u64> {
     }
 
     member_ids
-        .filter(|id| numbers::id(name_or_id) == Some(*id))
+        .filter(|id| parse_member_id(name_or_id) == Some(*id))
         .collect()
 }
 
@@ -240,12 +243,12 @@ mod tests {
 
     #[test]
     fn the_most_advanced_log_is_the_best() {
-        const FIVE: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
+        const FIVE_VOTERS: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
         let select_by_log_ends = |log_ends: [(u64, u64); 2]| {
             let [(term_1, index_1), (term_2, index_2)] = log_ends;
             let survivors = [
-                survivor(1, term_1, index_1, FIVE),
-                survivor(2, term_2, index_2, FIVE),
+                survivor(1, term_1, index_1, FIVE_VOTERS),
+                survivor(2, term_2, index_2, FIVE_VOTERS),
             ];
             try_select(&survivors, &["n3", "n4", "n5"]).unwrap()
         };
@@ -258,8 +261,8 @@ mod tests {
         );
 
         let selection = select_by_log_ends([(3, 100), (3, 120)]);
-        assert_eq!(selection.loss.unacknowledged_entries, 30);
-        assert_eq!(selection.loss.absent_quorum, ["n3", "n4", "n5"]);
+        assert_eq!(selection.loss.possibly_unacknowledged_entries, 30);
+        assert_eq!(selection.loss.quorum_without_survivors, ["n3", "n4", "n5"]);
         assert!(selection.loss.unchecked_voters.is_empty());
     }
 
@@ -279,20 +282,24 @@ mod tests {
         n1.members.insert(2, learner);
 
         assert_eq!(
-            try_select(&[n1], &["n3", "n4"]).unwrap().loss.absent_quorum,
+            try_select(&[n1], &["n3", "n4"])
+                .unwrap()
+                .loss
+                .quorum_without_survivors,
             ["n3", "n4"]
         );
     }
 
     #[test]
     fn refuses_to_choose_between_two_histories() {
-        const FIVE: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
+        const FIVE_VOTERS: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
+        const COMMIT_INDEX: u64 = 1;
         // Each leader draws a random ID for its term. Both logs have committed entry 1 in term 3,
         // so they have forked if these IDs differ.
         let with_term_ids = |ids: [u64; 2]| {
             let survivors = [0, 1].map(|side| Survivor {
-                log_summary: Some(summary(&[(0, 0), (3, ids[side])], 1)),
-                ..survivor(1 + side as u64, 3, 1, FIVE)
+                log_summary: Some(summary(&[(0, 0), (3, ids[side])], COMMIT_INDEX)),
+                ..survivor(1 + side as u64, 3, 1, FIVE_VOTERS)
             });
             try_select(&survivors, &["n3", "n4", "n5"])
         };
@@ -307,9 +314,9 @@ mod tests {
 
     #[test]
     fn refuses_while_a_quorum_could_come_back() {
-        const THREE: &[&[u64]] = &[&[1, 2, 3]];
-        let n1 = survivor(1, 3, 100, THREE);
-        let n2 = survivor(2, 3, 100, THREE);
+        const THREE_VOTERS: &[&[u64]] = &[&[1, 2, 3]];
+        let n1 = survivor(1, 3, 100, THREE_VOTERS);
+        let n2 = survivor(2, 3, 100, THREE_VOTERS);
         let sole_survivor = std::slice::from_ref(&n1);
 
         let error = try_select(sole_survivor, &[]).unwrap_err();
@@ -328,7 +335,7 @@ mod tests {
             try_select(sole_survivor, &["n2", "n3"])
                 .unwrap()
                 .loss
-                .absent_quorum,
+                .quorum_without_survivors,
             ["n2", "n3"]
         );
         assert_eq!(
@@ -370,17 +377,24 @@ mod tests {
             "10276657743932975437",
         ] {
             let selection = try_select(&sole_survivor, &[lost, " n2"]).unwrap();
-            assert_eq!(selection.loss.absent_quorum, [r"a\x1b\n", "n2"], "{lost}");
+            assert_eq!(
+                selection.loss.quorum_without_survivors,
+                [r"a\x1b\n", "n2"],
+                "{lost}"
+            );
         }
     }
 
     #[test]
     fn half_of_an_even_cluster_loses_nothing() {
-        const FOUR: &[&[u64]] = &[&[1, 2, 3, 4]];
-        let half = [survivor(1, 3, 100, FOUR), survivor(2, 3, 90, FOUR)];
+        const FOUR_VOTERS: &[&[u64]] = &[&[1, 2, 3, 4]];
+        let half = [
+            survivor(1, 3, 100, FOUR_VOTERS),
+            survivor(2, 3, 90, FOUR_VOTERS),
+        ];
         let selection = try_select(&half, &["n3", "n4"]).unwrap();
         assert!(
-            selection.loss.absent_quorum.is_empty(),
+            selection.loss.quorum_without_survivors.is_empty(),
             "two of four cannot acknowledge anything alone"
         );
 

@@ -2,7 +2,7 @@
 //!
 //! `quorate recover` creates a new cluster from such survivors after the quorum is lost. It reads
 //! them with the code of `quorate salvage`: a `SalvageAttempt` is a store onto which the log has
-//! been replayed, and its `point` has the last applied entry and the membership.
+//! been replayed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use kv_process::{plain::plain as escape_controls, shell};
+use kv_process::{plain::plain as escape_controls, shell::word as shell_quote};
 use kv_wal::Position;
 
 use crate::{
@@ -53,7 +53,7 @@ pub enum SurvivorError {
     #[error(
         "its data is damaged or incomplete ({why}). Leave it out if another survivor is as recent, or make a backup of what can be \
          read: quorate salvage {} --to FILE",
-        shell::word(.path)
+        shell_quote(.path)
     )]
     Damaged { path: PathBuf, why: String },
     #[error("its log and its store are empty")]
@@ -120,7 +120,7 @@ pub(super) struct SurvivorDir {
     pub(super) survivor: Survivor,
     pub(super) identity: Identity,
     /// The survivor's store, with every entry of its log applied.
-    pub(super) data: SalvageAttempt,
+    pub(super) replayed_store: SalvageAttempt,
     _locked_source: SalvageSource,
 }
 
@@ -128,7 +128,7 @@ impl SurvivorDir {
     /// Reads a data directory.
     ///
     /// # Errors
-    /// When it is not a data directory, a node is running on it, or damage has cost it any write.
+    /// When it is not a data directory, a node is running on it, or a write was lost to damage.
     pub(super) fn open(path: &Path) -> Result<SurvivorDir, SurvivorError> {
         use SurvivorError::{Empty, NoCluster, NoIdentity, Read};
 
@@ -161,27 +161,34 @@ impl SurvivorDir {
             return Err(SurvivorError::Removed);
         }
 
-        let (data, vote) = read_state_and_vote(path, &source)?;
-        let last_position = position(&data.point.last_applied.ok_or(SurvivorError::Empty)?);
+        let (replayed_store, vote) = read_state_and_vote(path, &source)?;
+        let last_position = position(
+            &replayed_store
+                .applied_state
+                .last_applied
+                .ok_or(SurvivorError::Empty)?,
+        );
         // A membership takes effect as soon as it is in the log, before it is committed.
-        let membership = data.point.membership.membership();
+        let membership = replayed_store.applied_state.membership.membership();
         if membership.voter_ids().next().is_none() {
             return Err(SurvivorError::NoMembership);
         }
 
+        let is_cluster_replaced = identity.replaced_by.is_some();
+        let is_log_forked = !identity.outvoted_by.is_empty();
         let survivor = Survivor {
             path: path.to_owned(),
             name: local_member_name(identity, membership),
             node_id: identity.node_id,
             cluster_id,
-            is_fenced: identity.replaced_by.is_some() || !identity.outvoted_by.is_empty(),
+            is_fenced: is_cluster_replaced || is_log_forked,
             term: vote
                 .map_or(0, |vote| vote.leader_id.term)
                 .max(last_position.term),
             last_position,
-            applied_index: data.stored_index,
-            log_summary: summarize_log(identity, last_position, data.stored_index),
-            revision: data.stored_revision,
+            applied_index: replayed_store.index_before_replay,
+            log_summary: summarize_log(identity, last_position, replayed_store.index_before_replay),
+            revision: replayed_store.revision_before_replay,
             last_written_at: latest_modification_time(&path.join(LOG_DIR))?,
             voter_sets: membership.get_joint_config().clone(),
             members: membership
@@ -192,7 +199,7 @@ impl SurvivorDir {
         Ok(SurvivorDir {
             survivor,
             identity: identity.clone(),
-            data,
+            replayed_store,
             _locked_source: source,
         })
     }
@@ -229,7 +236,7 @@ fn damage_error(path: &Path, reason: &str) -> SurvivorError {
 }
 
 /// Applies the whole log to the state of the store, and returns the result and the stored vote, if
-/// there is one. Fails if damage has cost any write.
+/// there is one. Fails if a write was lost to damage.
 fn read_state_and_vote(
     path: &Path,
     source: &SalvageSource,
@@ -246,14 +253,20 @@ fn read_state_and_vote(
     let temp_dir = std::env::temp_dir();
     let scratch = ScratchDir::create(&temp_dir)
         .or_else(|error| ScratchDir::create(path).map_err(|_| Error::Write(temp_dir, error)))?;
-    let data = search::find_best_attempt(source, Some(&log), scratch.path(), progress)?;
+    let replayed_store = search::find_best_attempt(source, Some(&log), scratch.path(), progress)?;
 
-    if data.point.last_applied.is_none() && log.last.is_none() && log.is_end_certain {
+    if replayed_store.applied_state.last_applied.is_none()
+        && log.last.is_none()
+        && log.is_end_certain
+    {
         return Err(SurvivorError::Empty);
     }
     // Like a node, recovery tolerates missing records of who wrote a revision.
-    if !data.losses.has_all_writes() {
-        return Err(damage_error(path, &data.losses.problems.join("; ")));
+    if !replayed_store.losses.has_all_writes() {
+        return Err(damage_error(
+            path,
+            &replayed_store.losses.problems.join("; "),
+        ));
     }
 
     let vote: Option<Vote> = log
@@ -261,7 +274,7 @@ fn read_state_and_vote(
         .as_ref()
         .map(|vote| format::decode(vote))
         .transpose()?;
-    Ok((data, vote))
+    Ok((replayed_store, vote))
 }
 
 type Members = openraft::Membership<u64, Member>;

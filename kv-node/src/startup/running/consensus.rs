@@ -81,7 +81,7 @@ impl Running {
             RaftStorage {
                 wal: wal.clone(),
                 store: store.clone(),
-                history: self.history.clone(),
+                history: self.term_history.clone(),
             },
             watch_hub.clone(),
             Arc::new(applied_tx),
@@ -93,10 +93,10 @@ impl Running {
         .map_err(StorageError::from)?;
         let standby_source = state_machine.source();
         let cluster_config = state_machine.cluster_config();
-        let is_restored = self.local.lock().identity().restored.is_some();
+        let is_restored = self.local_node.lock().identity().restored.is_some();
 
         let config = raft_config(&self.settings, ids.cluster_id);
-        test_only_bug!("openraft-times-elections" => let config = with_elections(config));
+        test_only_bug!("openraft-times-elections" => let config = with_openraft_elections(config));
         let raft = Raft::new(
             ids.member_id,
             Arc::new(
@@ -109,7 +109,7 @@ impl Running {
                 wal.clone(),
                 instruments.clone(),
                 network.log_extent().clone(),
-                self.history.clone(),
+                self.term_history.clone(),
             ),
             state_machine,
         )
@@ -120,7 +120,7 @@ impl Running {
         let space = SpaceMonitor::new(wal.clone(), store.clone(), self.settings.quota_bytes);
         let request_timeout = self.settings.limits.request_timeout;
         let leader_contact = LeaderContact::new();
-        let (_, election_timeout) = self.settings.raft_timing();
+        let (heartbeat_interval, election_timeout) = self.settings.raft_timing();
         let leadership = Leadership::new(&raft, leader_contact.clone(), election_timeout);
         let read_index = ReadIndex::start(
             raft.clone(),
@@ -143,7 +143,7 @@ impl Running {
         );
 
         // Protocol versions, leases and leader transfer.
-        let releases = VersionTracker::new(
+        let version_tracker = VersionTracker::new(
             ids.cluster_id,
             self.settings.formats.protocol,
             &raft,
@@ -155,10 +155,9 @@ impl Running {
             clock.clone(),
             leadership.clone(),
             read_index.clone(),
-            releases.clone(),
+            version_tracker.clone(),
         );
         let priority = self.settings.leader_priority;
-        let (heartbeat_interval, _) = self.settings.raft_timing();
         let leader_transfer = LeaderTransfer::new(
             ids.cluster_id,
             &raft,
@@ -166,13 +165,13 @@ impl Running {
             heartbeat_interval,
             priority,
         );
-        let lease_route = LeaseRouter::new(
+        let lease_router = LeaseRouter::new(
             ids.cluster_id,
             lease_keeper,
             network.clone(),
             request_timeout,
         );
-        let renewer = LeaseRenewer::start(lease_route.clone(), proposer.clone());
+        let renewer = LeaseRenewer::start(lease_router.clone(), proposer.clone());
 
         // Membership. A node with a new address may run on a copy of the data directory, while
         // the member still runs at the old address. The check detects that.
@@ -194,7 +193,7 @@ impl Running {
             unix_time,
         );
 
-        let progress = Arc::new(LocalProgress::new(leadership.tick_interval()).into());
+        let disk_progress = Arc::new(LocalProgress::new(leadership.tick_interval()).into());
         Ok(Node {
             inner: Shared::new(NodeInner {
                 ids,
@@ -217,14 +216,13 @@ impl Running {
                 read_index,
                 clock,
                 renewer,
-                lease_route,
-                releases,
+                lease_route: lease_router,
+                releases: version_tracker,
                 compatible_with: self.settings.compatible_with.clone(),
                 space,
                 membership,
                 instruments,
                 audit: self.audit.clone(),
-                // The status of the archive and of replication as a standby.
                 copy_reports: Default::default(),
                 source: standby_source,
                 cluster_config,
@@ -232,12 +230,12 @@ impl Running {
                     .then(|| kv_archive::internals::ParentHistory::load(&self.settings.data_dir)),
                 last_led_at: Default::default(),
                 revision_times: Default::default(),
-                // Whether the flags name a cluster or archive to follow as a standby.
                 has_upstream: self.settings.copies.upstream.is_some(),
                 started_at: Instant::now(),
-                progress,
+                progress: disk_progress,
                 background: TaskTracker::new(),
                 stop: self.stop.clone(),
+                // Why the cluster has rejected this node, if it has.
                 rejection: watch::Sender::new(None),
                 restart_reason: Default::default(),
                 last_error: self.last_error.clone(),
@@ -252,13 +250,13 @@ fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
 
     RaftConfig {
         cluster_name: format!("{cluster_id:x}"),
-        // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat
-        // interval to log late responses, and the longest election timeout as the duration of a
-        // leader's lease.
+        // Quorate's `raft::elections` starts elections and sends heartbeats. openraft only uses the
+        // heartbeat interval to log late responses, and the longest election timeout as the
+        // duration of a leader's lease.
         enable_elect: false,
-        // Nothing else needs ticks, and they never stop: while Raft waits for a full disk, they
-        // would fill its queue of notifications within two hours. Then it could not continue,
-        // because only Raft itself empties that queue.
+        // Ticks are not needed for anything else, and are harmful: while openraft is blocked on a
+        // full disk, they would fill its notification queue within two hours. It would then
+        // deadlock, because only openraft itself empties that queue.
         enable_tick: false,
         // A response counts as late after half an election timeout.
         heartbeat_interval: (settings.election_timeout_ms / 2).max(settings.heartbeat_interval_ms),
@@ -285,7 +283,7 @@ fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
 /// A deliberate bug for testing the simulation: lets openraft time the elections, with the
 /// timeouts that Quorate used to have.
 #[cfg(feature = "planted")]
-fn with_elections(raft: RaftConfig) -> RaftConfig {
+fn with_openraft_elections(raft: RaftConfig) -> RaftConfig {
     RaftConfig {
         enable_elect: true,
         enable_tick: true,

@@ -1,9 +1,8 @@
 //! Opens the log, and repairs it if it is damaged.
 //!
-//! A node can do without entries that its store has applied, as after a purge. It cannot do without
-//! its vote or any other entry, because other members count on them. If the damage may hide one of
-//! those, the log is left as it is, and the member has to be replaced like one that was rolled
-//! back.
+//! Entries that the store has applied can be dropped, as in a purge. The vote and all other entries
+//! must be kept, because other members rely on them. If the damage may hide one of those, the log
+//! is left unchanged, and the member has to be replaced like one whose disk was rolled back.
 //!
 //! Salvaging reads the intact parts of a log. A `RaftPoint` is the store's last applied entry and
 //! membership.
@@ -41,8 +40,9 @@ const VERIFY_STEP_BYTES: u64 = 16 << 20;
 /// Why a log was not repaired.
 #[derive(Debug, thiserror::Error)]
 enum RepairError {
+    /// A repair could lose the vote, or an entry that the store has not applied.
     #[error(transparent)]
-    Loss(#[from] RewriteError),
+    WouldLoseData(#[from] RewriteError),
     #[error("the store is damaged or incomplete as well")]
     StoreDamaged,
     /// A storage error, which may not recur at the next start.
@@ -77,7 +77,7 @@ impl RunError {
 impl Running {
     /// Opens the log of this node. The store must not be open.
     pub(super) async fn open_log(&self, env: &Env) -> Result<Wal, RunError> {
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         let log_path = self.settings.data_dir.join(log_dir::LOG_DIR);
         let open =
             || storage::open_log(&env.log, &log_path, &identity, metrics::wal_sync_observer());
@@ -86,7 +86,8 @@ impl Running {
             result => return Ok(result?),
         };
 
-        self.progress.send_replace("repairing the log".to_owned());
+        self.startup_status
+            .send_replace("repairing the log".to_owned());
         let repair_task = spawn_blocking({
             let dir = self.settings.data_dir.clone();
             let identity = identity.clone();
@@ -129,10 +130,10 @@ impl Running {
         wal: &Wal,
         store: &Store,
     ) -> Result<(), StorageError> {
-        let identity = &self.local.lock().identity().clone();
-        let point = RaftPoint::from_store(store)?;
-        let term = applied_term(&point);
-        if !is_sole_member(&point, identity) || vote_term(wal.vote().as_ref())? >= term {
+        let identity = &self.local_node.lock().identity().clone();
+        let applied_state = RaftPoint::from_store(store)?;
+        let term = applied_term(&applied_state);
+        if !is_sole_member(&applied_state, identity) || vote_term(wal.vote().as_ref())? >= term {
             return Ok(());
         }
 
@@ -182,19 +183,19 @@ fn repair_log(
         tracing::error!("damage in the log: {damage}");
     }
 
-    // The store must stand in for the damaged entries, so it has to be intact, and must have
+    // The store has to replace the damaged entries, so it has to be intact, and must have
     // applied all entries that the log has purged. It cannot be opened without the cluster ID.
     let cluster_id = identity.cluster_id.ok_or(RepairError::StoreDamaged)?;
     let store = open_store(&data_dir.join("store"), cluster_id)?;
-    let point = RaftPoint::from_store(&store).map_err(StorageError::Format)?;
-    let applied = point.last_applied.as_ref().map(position);
-    if store.damage().is_some()
-        || applied.map(|entry| entry.index) < log.purged.map(|entry| entry.index)
-    {
+    let applied_state = RaftPoint::from_store(&store).map_err(StorageError::Format)?;
+    let applied = applied_state.last_applied.as_ref().map(position);
+    let lacks_purged_entries =
+        applied.map(|entry| entry.index) < log.purged.map(|entry| entry.index);
+    if store.damage().is_some() || lacks_purged_entries {
         return Err(RepairError::StoreDamaged);
     }
 
-    let rewrite = log.plan_rewrite(applied, replacement_vote(&log, &point, identity)?)?;
+    let rewrite = log.plan_rewrite(applied, replacement_vote(&log, &applied_state, identity)?)?;
     verify_and_sync(&store)?;
     rewrite.run(&disk).map_err(StorageError::LogDisk)?;
     tracing::error!(
@@ -212,9 +213,9 @@ fn verify_and_sync(store: &Store) -> Result<(), StoreFault> {
     store.sync().map(drop)
 }
 
-/// Whether no other member can count on the vote of this one.
-fn is_sole_member(point: &RaftPoint, identity: &Identity) -> bool {
-    let member_ids = point.membership.nodes().map(|(id, _)| *id);
+/// Whether no other member can rely on the vote of this one.
+fn is_sole_member(applied_state: &RaftPoint, identity: &Identity) -> bool {
+    let member_ids = applied_state.membership.nodes().map(|(id, _)| *id);
     member_ids.eq([identity.node_id]) && identity.members.keys().all(|id| *id == identity.node_id)
 }
 
@@ -223,27 +224,28 @@ fn vote_term(vote: Option<&Bytes>) -> Result<u64, FormatError> {
     Ok(vote.map_or(0, |vote| vote.leader_id.term))
 }
 
-fn applied_term(point: &RaftPoint) -> u64 {
-    point
+fn applied_term(applied_state: &RaftPoint) -> u64 {
+    applied_state
         .last_applied
         .as_ref()
         .map_or(0, |id| position(id).term)
 }
 
 /// A vote for this node in a new term, to be stored if the damage has destroyed the latest vote.
-/// `None` if another member may count on that vote: the cluster has other members, or an entry that
+/// `None` if another member may rely on that vote: the cluster has other members, or an entry that
 /// is not applied yet changes the membership.
 fn replacement_vote(
     log: &SalvagedLog,
-    point: &RaftPoint,
+    applied_state: &RaftPoint,
     identity: &Identity,
 ) -> Result<Option<Bytes>, StorageError> {
-    if !is_sole_member(point, identity) {
+    if !is_sole_member(applied_state, identity) {
         return Ok(None);
     }
 
-    let mut term = vote_term(log.vote.as_ref())?.max(applied_term(point));
-    for entry in log.entries(point.last_applied.map_or(0, |id| id.index + 1)) {
+    let mut term = vote_term(log.vote.as_ref())?.max(applied_term(applied_state));
+    let first_unapplied_index = applied_state.last_applied.map_or(0, |id| id.index + 1);
+    for entry in log.entries(first_unapplied_index) {
         let entry = entry.map_err(StorageError::LogDisk)?;
         if is_membership(&entry) {
             return Ok(None);

@@ -104,20 +104,21 @@ impl RunError {
         matches!(self, RunError::Config(_) | RunError::NotListed(_))
     }
 
-    /// Whether the log or the store has failed, other than for lack of space.
+    /// Whether an I/O error other than a full disk has occurred in the log or the store, or while a
+    /// damaged store was moved aside.
     pub(super) fn is_disk_failure(&self) -> bool {
         let RunError::Storage(error) = self else {
             return false;
         };
 
-        let has_failed = matches!(
+        let is_io_error = matches!(
             error,
             StorageError::LogDisk(_)
                 | StorageError::Log(kv_wal::OpenError::Io { .. })
                 | StorageError::Store(OpenError::Io { .. })
                 | StorageError::SetAside(_)
         );
-        has_failed && !self.is_disk_full()
+        is_io_error && !self.is_disk_full()
     }
 
     /// Whether the node could start if there were more space on its disk.

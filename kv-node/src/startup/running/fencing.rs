@@ -1,4 +1,4 @@
-//! Stops a member for good once it has found the successor of its cluster, see
+//! Stops a member permanently once it has found the successor of its cluster, see
 //! [`crate::cluster::fencing`].
 //!
 //! The successor is a cluster that `quorate recover` has created to replace this one.
@@ -22,7 +22,8 @@ use crate::{
     runtime::blocking::block_in_place,
 };
 
-/// How long a running node waits for a response. It also bounds the number of rounds in progress.
+/// How long a running node waits for a response. It also bounds how many calls of
+/// `query_for_successor` overlap.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Records that a cluster has replaced this member's. Returns the error with which the node must
@@ -39,10 +40,10 @@ pub(super) fn fence(local: &Mutex<LocalNode>, successor: u64) -> RunError {
     RunError::Replaced(successor)
 }
 
-/// Calls the addresses of missing members, and makes the node fail if a successor responds. The
-/// same calls keep a member that has lost its disk from creating a new cluster. A healthy cluster
-/// makes none.
-pub(super) async fn watch_missing_members(
+/// Regularly calls the addresses of unresponsive members, and stops this node if a successor
+/// responds there. The calls also show a member that has lost its disk that its cluster still
+/// exists, so that it does not create a new one. A healthy cluster makes no such calls.
+pub(super) async fn poll_unresponsive_members(
     node: Node,
     client: ControlClient,
     local: Arc<Mutex<LocalNode>>,
@@ -59,7 +60,7 @@ pub(super) async fn watch_missing_members(
             Some(found) = rounds.next() => if let Some(successor) = found {
                 break successor;
             },
-            _ = ticks.tick() => rounds.push(find_successor(&node, &client, &local)),
+            _ = ticks.tick() => rounds.push(query_for_successor(&node, &client, &local)),
         }
     };
 
@@ -71,7 +72,7 @@ pub(super) async fn watch_missing_members(
 }
 
 /// Runs one round of calls. Returns the ID of the successor, if the responses show one.
-async fn find_successor(
+async fn query_for_successor(
     node: &Node,
     client: &ControlClient,
     local: &Mutex<LocalNode>,
@@ -80,21 +81,32 @@ async fn find_successor(
         Leader::Local => node.inner.membership.responsiveness(),
         // A follower leaves the calls to its leader.
         Leader::Remote(..) => return None,
-        // No member is known to respond, so all of them count as missing.
+        // No member is known to respond, so all of them count as unresponsive.
         Leader::Unknown => BTreeMap::new(),
     };
-    let is_missing = |id: u64| responsive_by_id.get(&id) != Some(&true);
-    if !responsive_by_id.is_empty() && !node.members().iter().any(|member| is_missing(member.id)) {
+    let is_unresponsive = |id: u64| responsive_by_id.get(&id) != Some(&true);
+    let are_all_responsive = !responsive_by_id.is_empty()
+        && !node
+            .members()
+            .iter()
+            .any(|member| is_unresponsive(member.id));
+    if are_all_responsive {
         return None;
     }
 
     let identity = block_in_place(|| local.lock().identity().clone());
-    let responses = fencing::query_members(client, &identity, is_missing, RESPONSE_TIMEOUT).await;
+    let responses =
+        fencing::query_members(client, &identity, is_unresponsive, RESPONSE_TIMEOUT).await;
     fencing::find_successor(&identity, &responses)?;
 
     // There seems to be a successor. But it does not count while the member from whose data it was
     // created still responds, and that member may be among those that were not asked.
-    let remaining_responses =
-        fencing::query_members(client, &identity, |id| !is_missing(id), RESPONSE_TIMEOUT).await;
+    let remaining_responses = fencing::query_members(
+        client,
+        &identity,
+        |id| !is_unresponsive(id),
+        RESPONSE_TIMEOUT,
+    )
+    .await;
     fencing::find_successor(&identity, &[responses, remaining_responses].concat())
 }

@@ -31,11 +31,14 @@ use crate::{
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl Running {
-    /// Loads the list of the terms in the log into `self.history`. Other members can ask for it
-    /// from now on, even if opening the store takes long.
-    pub(super) fn recover_history(&self, wal: &Wal) -> Result<(), FormatError> {
-        let identity = self.local.lock().identity().clone();
-        block_in_place(|| self.history.recover(identity.node_id, wal, identity.terms))
+    /// Loads the list of the terms in the log. From then on, other members can query it, even if
+    /// opening the store takes long.
+    pub(super) fn load_term_history(&self, wal: &Wal) -> Result<(), FormatError> {
+        let identity = self.local_node.lock().identity().clone();
+        block_in_place(|| {
+            self.term_history
+                .recover(identity.node_id, wal, identity.terms)
+        })
     }
 
     /// Asks the other members what this one has promised them, and what their logs contain. Returns
@@ -48,9 +51,9 @@ impl Running {
         store: &Store,
     ) -> Result<LogSurvey, RunError> {
         // The store's last applied entry, and the membership at that entry.
-        let point = RaftPoint::from_store(store).map_err(StorageError::from)?;
-        if let Some(applied) = &point.last_applied {
-            self.history.record_applied(position(applied));
+        let applied_state = RaftPoint::from_store(store).map_err(StorageError::from)?;
+        if let Some(applied) = &applied_state.last_applied {
+            self.term_history.record_applied(position(applied));
         }
 
         let survey = self.new_log_survey(client, network).await;
@@ -58,14 +61,14 @@ impl Running {
             tokio::join!(self.check_promises(client, wal, store), survey.query_all());
         promise_check?;
 
-        // The voters of the side to which this node has yielded in an earlier run, if any.
-        let outvoted_by = self.local.lock().identity().outvoted_by.clone();
+        // If this node was outvoted in an earlier run, these are the voters of the winning side.
+        let outvoted_by = self.local_node.lock().identity().outvoted_by.clone();
         let is_outvoted = !outvoted_by.is_empty();
         survey.peers.restore_outvoted_by(outvoted_by);
         // Finding the voters reads the log, so it is skipped unless there is a sign of a fork.
         if is_outvoted || !survey.peers.conflicting_reports().is_empty() {
-            let voters =
-                block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
+            let voters = block_in_place(|| latest_voters(wal, &applied_state))
+                .map_err(StorageError::LogDisk)?;
             let has_leader = false;
             survey.peers.update_outvoted(&voters, has_leader);
         }
@@ -74,8 +77,8 @@ impl Running {
 
     /// Whether a leader with a quorum is known to have all committed entries of this member. `None`
     /// if there is a rival, so that this member's data may be the only copy of some writes.
-    pub(super) async fn is_superseded(&self, env: &Env) -> Option<bool> {
-        let identity = self.local.lock().identity().clone();
+    pub(super) async fn leader_has_all_commits(&self, env: &Env) -> Option<bool> {
+        let identity = self.local_node.lock().identity().clone();
         let client = ControlClient::new(env.dial.clone(), self.tls.dial.clone());
         let cluster_id = identity.cluster_id.unwrap_or_default();
         let network = Network::new(
@@ -92,34 +95,34 @@ impl Running {
         }
 
         // Without a summary of the local log, nothing shows that a leader has its entries.
-        let Some(local_log) = self.history.summary() else {
+        let Some(local_log) = self.term_history.summary() else {
             return Some(false);
         };
-        let leaders = survey
+        let leader_reports = survey
             .peers
             .reports()
             .into_iter()
             .filter(|report| report.has_quorum);
         Some(
-            leaders
-                .filter_map(|leader| leader.log)
+            leader_reports
+                .filter_map(|report| report.log)
                 .any(|log| log.covers_commits_of(&local_log)),
         )
     }
 
     async fn new_log_survey(&self, client: &ControlClient, network: &Network) -> LogSurvey {
         let (_, election_timeout) = self.settings.raft_timing();
-        // A start must not depend on name servers, nor on members that do not respond.
+        // Startup must not depend on name servers, nor on members that do not respond.
         let discovery_urls = timeout(
             election_timeout / 2,
             self.settings.bootstrap.discovery_urls(),
         )
         .await;
         LogSurvey {
-            peers: PeerLogs::new(self.history.clone(), election_timeout),
+            peers: PeerLogs::new(self.term_history.clone(), election_timeout),
             client: client.clone(),
             network: network.clone(),
-            local: self.local.clone(),
+            local: self.local_node.clone(),
             configured_urls: discovery_urls.unwrap_or_default(),
             timeout: election_timeout / 2,
         }
@@ -128,9 +131,11 @@ impl Running {
 
 /// The voters with which Raft will start. After a crash, the log can have a later membership than
 /// the store.
-fn latest_voters(wal: &Wal, point: &RaftPoint) -> io::Result<BTreeSet<u64>> {
-    let mut voters = point.membership.membership().voter_ids().collect();
-    let mut next_index = point.last_applied.map_or(0, |applied| applied.index + 1);
+fn latest_voters(wal: &Wal, applied_state: &RaftPoint) -> io::Result<BTreeSet<u64>> {
+    let mut voters = applied_state.membership.membership().voter_ids().collect();
+    let mut next_index = applied_state
+        .last_applied
+        .map_or(0, |applied| applied.index + 1);
     let end_index = wal.last().map_or(0, |last| last.index + 1);
 
     while next_index < end_index {

@@ -28,9 +28,9 @@ pub(super) fn load_or_create(
     settings: &Settings,
     backup_hash: Option<String>,
 ) -> Result<Identity, RunError> {
-    let start_settings = settings.flags_to_persist.clone();
-    let stored = match load(dir, settings)? {
-        Some(identity) if is_outdated(&identity, settings)? => {
+    let current_flags = settings.flags_to_persist.clone();
+    let stored = match load_or_clear_if_departed(dir, settings)? {
+        Some(identity) if is_from_abandoned_bootstrap(&identity, settings)? => {
             // Remove only the identity. A log or a store in the directory belongs to an earlier
             // identity whose file was lost, and may be the last copy of the data.
             dir.remove_identity()?;
@@ -42,18 +42,19 @@ pub(super) fn load_or_create(
     let Some(mut identity) = stored else {
         let mut identity = new_identity(settings, backup_hash)?;
         dir.check_log_owner(Some(identity.node_id))?;
-        identity.last_start = start_settings;
-        // Stored before anything is created under this ID, in particular the log. The ID of a
-        // founder comes from the static list. It is only stored once the node may use it: a member
-        // that lost its data is rejected, and must not have its old ID when it is started again to
-        // join.
+        identity.last_start = current_flags;
+        // The ID must be stored before the log is created. A static bootstrap stores it later, once
+        // the node may use it: that ID is derived from `--initial-cluster`, so a member that has
+        // lost its data gets its old ID again. It is then rejected, and must not keep this ID when
+        // it is restarted to join.
         if !is_static_bootstrap(settings) {
             dir.save(&identity)?;
         }
         return Ok(identity);
     };
 
-    // A directory that has an identity accepts only the backup with which that was created.
+    // A used directory accepts only the backup from which its cluster was created, whose hash is
+    // in `restored`.
     if backup_hash.is_some() && backup_hash != identity.restored {
         return Err(RestoreError::UsedDir(settings.data_dir.clone()).into());
     }
@@ -62,11 +63,11 @@ pub(super) fn load_or_create(
     }
     check_name(&identity, settings)?;
 
-    if identity.last_start != start_settings {
+    if identity.last_start != current_flags {
         // Saving adds a checksum, which would make a damaged node ID look valid. So the ID is first
         // compared with that in the log.
         dir.check_log_owner(Some(identity.node_id))?;
-        identity.last_start = start_settings;
+        identity.last_start = current_flags;
         // A full disk must not keep a member from starting. The next change of the identity stores
         // this as well.
         if let Err(error) = dir.save(&identity) {
@@ -81,8 +82,9 @@ pub(super) fn load_or_create(
 /// as in etcd.
 fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapError> {
     // A member that a client has added has no name until this node has received the membership.
-    let owner = identity.members.get(&identity.node_id);
-    let Some(owner) = owner.filter(|owner| owner.is_started() && owner.name != settings.name)
+    let stored_member = identity.members.get(&identity.node_id);
+    let Some(stored_member) =
+        stored_member.filter(|member| member.is_started() && member.name != settings.name)
     else {
         return Ok(());
     };
@@ -94,8 +96,8 @@ fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapE
         .members
         .values()
         .any(|other| other.name == settings.name);
-    if is_taken || members.contains_key(&owner.name) {
-        let owner = owner.name.clone();
+    if is_taken || members.contains_key(&stored_member.name) {
+        let owner = stored_member.name.clone();
         let name = settings.name.clone();
         return Err(BootstrapError::OtherMember { owner, name });
     }
@@ -153,13 +155,17 @@ fn is_static_bootstrap(settings: &Settings) -> bool {
 
 /// Loads the stored identity. If the member has left its cluster, its directory is emptied for a
 /// new member, unless the static list would give it the old ID again.
-fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError> {
+fn load_or_clear_if_departed(
+    dir: &DataDir,
+    settings: &Settings,
+) -> Result<Option<Identity>, RunError> {
     let identity = dir.load()?;
     if let Some(successor) = identity.as_ref().and_then(|identity| identity.replaced_by) {
         return Err(RunError::Replaced(successor));
     }
 
-    if is_static_bootstrap(settings) || !identity.as_ref().is_some_and(|identity| identity.left) {
+    let has_left_cluster = identity.as_ref().is_some_and(|identity| identity.left);
+    if is_static_bootstrap(settings) || !has_left_cluster {
         return Ok(identity);
     }
 
@@ -170,9 +176,9 @@ fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError
     Ok(None)
 }
 
-/// Whether an identity was made with other flags, such as a wrong token, and the node has only
-/// waited for the other founders since. Nothing depends on it then.
-fn is_outdated(identity: &Identity, settings: &Settings) -> Result<bool, RunError> {
+/// Whether an identity was created with different flags, such as a wrong token, and the node never
+/// got further than waiting for the other founders. Such an identity can safely be discarded.
+fn is_from_abandoned_bootstrap(identity: &Identity, settings: &Settings) -> Result<bool, RunError> {
     let has_only_waited =
         identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
     if !is_static_bootstrap(settings) || !has_only_waited || identity.removed {
@@ -236,14 +242,15 @@ impl Running {
             return Ok(StartMode::Restart);
         }
 
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         if had_cluster_id
             && let Some(start) = resume_interrupted_bootstrap(identity.clone(), &self.settings)
         {
             return Ok(start);
         }
 
-        // Records the nodes that expect a member of their cluster at this address.
+        // The nodes that have called this address because they expect a member of their cluster
+        // here. They show that a cluster exists already.
         let callers = &self.control.callers;
         match &self.settings.bootstrap {
             Bootstrap::Static {
@@ -254,12 +261,12 @@ impl Running {
                 let expected_members = None;
                 let peer_urls: Vec<String> = members.values().flatten().cloned().collect();
                 Ok(creation::create_or_join(
-                    &self.local,
+                    &self.local_node,
                     client,
                     &peer_urls,
                     expected_members,
                     callers,
-                    &self.progress,
+                    &self.startup_status,
                 )
                 .await?)
             }
@@ -277,22 +284,25 @@ impl Running {
                 let replaces_cluster =
                     identity.restored.is_some() && Founder::file(&self.settings.data_dir).exists();
                 Ok(creation::create_static_cluster(
-                    &self.local,
+                    &self.local_node,
                     client,
                     ids,
                     replaces_cluster,
                     callers,
-                    &self.progress,
+                    &self.startup_status,
                 )
                 .await?)
             }
-            Bootstrap::Dynamic { join, expect } => Ok(creation::create_or_join(
-                &self.local,
+            Bootstrap::Dynamic {
+                join: join_urls,
+                expect: expected_members,
+            } => Ok(creation::create_or_join(
+                &self.local_node,
                 client,
-                join,
-                *expect,
+                join_urls,
+                *expected_members,
                 callers,
-                &self.progress,
+                &self.startup_status,
             )
             .await?),
             Bootstrap::Srv {
@@ -300,19 +310,20 @@ impl Running {
                 suffix,
                 existing,
             } => {
-                let srv_urls = creation::wait_for_srv_urls(domain, suffix, &self.progress).await;
+                let srv_urls =
+                    creation::wait_for_srv_urls(domain, suffix, &self.startup_status).await;
                 let expected_members = if *existing {
                     None
                 } else {
                     Some(srv_urls.len())
                 };
                 Ok(creation::create_or_join(
-                    &self.local,
+                    &self.local_node,
                     client,
                     &srv_urls,
                     expected_members,
                     callers,
-                    &self.progress,
+                    &self.startup_status,
                 )
                 .await?)
             }
@@ -327,21 +338,23 @@ impl Running {
         store: &Store,
         start: &StartMode,
     ) -> Result<(), RunError> {
-        if self.local.lock().identity().restored.is_none() {
+        if self.local_node.lock().identity().restored.is_none() {
             return Ok(());
         }
 
-        // `founders` is `Some` only if the backup has yet to be restored.
-        let is_new = wal.last().is_none() && wal.vote().is_none() && store.applied().is_none();
+        let is_empty_node =
+            wal.last().is_none() && wal.vote().is_none() && store.applied().is_none();
         let dir = self.settings.data_dir.clone();
         let store = store.clone();
+        // `Some` only if the backup has yet to be restored.
         let founders = match start {
-            StartMode::CreateCluster(founders) if is_new => Some(founders.clone()),
+            StartMode::CreateCluster(founders) if is_empty_node => Some(founders.clone()),
             _ => None,
         };
         if founders.is_some() {
             tracing::info!("restoring the backup from which the cluster is created");
-            self.progress.send_replace("restoring a backup".to_owned());
+            self.startup_status
+                .send_replace("restoring a backup".to_owned());
         }
 
         let verified_backup = self.backup.clone();

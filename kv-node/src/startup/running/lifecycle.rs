@@ -47,14 +47,14 @@ async fn run_with_restarts(
 ) -> Result<(), RunError> {
     kv_wal::internals::set_blocking_hook(crate::runtime::blocking::block_on_any_thread);
 
-    let mut has_run = false;
+    let mut is_restart = false;
     let mut last_repair_at: Option<Instant> = None;
     loop {
         match Box::pin(run_once(settings.clone(), env.clone(), &mut shutdown)).await {
             Ok(StopReason::ShutdownRequested) => return Ok(()),
             Ok(StopReason::RestartNeeded(reason)) => {
                 tracing::warn!("restarting from the data directory: {reason}");
-                has_run = true;
+                is_restart = true;
             }
             Ok(StopReason::StoreDamaged(fault)) => {
                 // Repeated damage ends the process, so that restarts do not hide a failing disk.
@@ -65,12 +65,12 @@ async fn run_with_restarts(
                 tracing::error!(
                     "restarting to verify the store, and to repair it if necessary: {fault}"
                 );
-                has_run = true;
+                is_restart = true;
                 last_repair_at = Some(Instant::now());
             }
-            // A node that restarts by itself waits for space. At the first start of the process, a
-            // full disk is an error like any other.
-            Err(error) if has_run && error.is_disk_full() => {
+            // During an automatic restart, the node waits for space. At the first start of the
+            // process, a full disk is an error like any other.
+            Err(error) if is_restart && error.is_disk_full() => {
                 tracing::warn!("waiting for disk space: {}", with_causes(&error));
                 service_manager::ping_watchdog();
                 tokio::select! {
@@ -126,7 +126,7 @@ async fn start_and_run(
     running.close_ports().await;
     // The task of a request can outlive its connection, and would keep the directory locked until
     // it ends.
-    block_in_place(|| running.local.lock().unlock_dir());
+    block_in_place(|| running.local_node.lock().unlock_dir());
     outcome
 }
 
@@ -163,7 +163,8 @@ async fn run_until_stopped(
     env: Env,
     shutdown: &mut BoxFuture<'_, ()>,
 ) -> Result<StopReason, RunError> {
-    // In a separate task, so that its regular checks do not wake this thread.
+    // `failed` resolves when the node cannot continue. It runs in a separate task, so that its
+    // regular checks do not wake this thread.
     let watched_node = node.clone();
     let failure_task = tokio::spawn(async move { watched_node.failed().await });
     // Why the node cannot continue; `None` if it was asked to shut down.
@@ -173,7 +174,7 @@ async fn run_until_stopped(
     };
 
     // Ends the process unless it is dropped in time.
-    let deadline = Deadline::new(STOP_TIMEOUT);
+    let exit_watchdog = Deadline::new(STOP_TIMEOUT);
     if failure.is_none() && running.settings.leave_on_terminate {
         running.leave(&node).await;
     }
@@ -194,14 +195,14 @@ async fn run_until_stopped(
         block_in_place(|| node.store().distrust());
     }
     // Whether the data directory has turned out to be an older copy.
-    let is_rolled_back = running.local.lock().identity().rolled_back;
-    let needs_other_directory = has_inherited_removed_member(&running, &node);
+    let is_rolled_back = running.local_node.lock().identity().rolled_back;
+    let needs_other_directory = uses_subdir_of_removed_member(&running, &node);
 
     running.stop(&node).await;
-    // Dropping the last reference closes the store. This can hang as well, so the deadline still
-    // applies.
+    // Dropping the last reference closes the store. This can hang as well, so the watchdog is
+    // dropped last.
     drop(node);
-    drop(deadline);
+    drop(exit_watchdog);
 
     if let Some(fault) = damage {
         return Ok(StopReason::StoreDamaged(fault));
@@ -222,21 +223,23 @@ async fn run_until_stopped(
     }
 }
 
-/// Whether a replica has taken the subdirectory of a member that was removed while it was down. Its
-/// next start takes another one, or joins as a new member. A replica that is removed while it
-/// serves clients exits instead, like any other node.
-fn has_inherited_removed_member(running: &Running, node: &Node) -> bool {
+/// Whether this node has acquired, in a data directory that several nodes share, the subdirectory
+/// of a member that was removed while it was down. The next start acquires another one, or joins as
+/// a new member. A node that is removed after it has begun to serve clients exits instead.
+fn uses_subdir_of_removed_member(running: &Running, node: &Node) -> bool {
     let uses_discovery = !matches!(running.settings.bootstrap, Bootstrap::Static { .. });
     let has_served = *node.inner.is_serving.borrow();
     running.settings.shares_data_dir
         && uses_discovery
         && !has_served
-        && running.local.lock().identity().removed
+        && running.local_node.lock().identity().removed
 }
 
-/// The error of the store or the log that has stopped a node. A full disk has a report of its own.
+/// The error of the store, the log or Raft's storage that has stopped a node. `None` for a store
+/// whose disk is full, which is reported separately.
 fn disk_error(node: &Node) -> Option<String> {
-    match node.store().trouble() {
+    let store_fault = node.store().trouble();
+    match store_fault {
         Some(StoreFault::NoSpace { .. } | StoreFault::Engine(EngineError::SpaceRanOut(_))) => None,
         Some(fault) => Some(fault.to_string()),
         None => node.wal().stats().failed.or_else(|| {

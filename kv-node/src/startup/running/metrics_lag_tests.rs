@@ -58,9 +58,10 @@ impl TestNode {
 
         let mut running = Box::new(Running::open(config).await.unwrap());
         let node = running.start(Env::real()).await.unwrap();
-        let mut serves = node.inner.is_serving.subscribe();
-        let served = timeout(TEST_TIMEOUT, serves.wait_for(|serves| *serves)).await;
-        drop(served.unwrap().unwrap());
+        let mut serving_rx = node.inner.is_serving.subscribe();
+        let wait_result =
+            timeout(TEST_TIMEOUT, serving_rx.wait_for(|is_serving| *is_serving)).await;
+        drop(wait_result.unwrap().unwrap());
 
         TestNode {
             running,
@@ -174,7 +175,11 @@ fn block_until_dropped(release_rx: &mpsc::Receiver<()>) {
 }
 
 fn free_address() -> String {
-    format!("127.0.0.1:{}", kv_process::ports::reserve(1).unwrap())
+    let port_count = 1;
+    format!(
+        "127.0.0.1:{}",
+        kv_process::ports::reserve(port_count).unwrap()
+    )
 }
 
 fn match_index(metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<u64> {
@@ -211,7 +216,7 @@ async fn a_learner_that_lacks_an_acknowledged_write_is_not_promoted() {
 async fn a_linearizable_member_list_includes_an_acknowledged_change() {
     let leader = Box::pin(TestNode::start("")).await;
     let learner = leader.start_learner().await;
-    let blocked_before = learner.block_raft().await;
+    let block_before_append = learner.block_raft().await;
     let add = Change::Add {
         peer_urls: vec![format!("http://{}", free_address())],
         is_learner: true,
@@ -226,9 +231,10 @@ async fn a_linearizable_member_list_includes_an_acknowledged_change() {
         .raft
         .append_entries(leader.full_log_request().await);
     assert!(unconstrained(append).now_or_never().is_none());
-    let blocked_after = learner.block_raft().await;
-    drop(blocked_before);
+    let block_after_append = learner.block_raft().await;
+    drop(block_before_append);
 
+    // The learner has applied the change, but its metrics still show the old members.
     let index = leader.metrics().last_log_index.unwrap();
     let read_index = &learner.node.inner.read_index;
     read_index
@@ -239,7 +245,8 @@ async fn a_linearizable_member_list_includes_an_acknowledged_change() {
     let early_result = read_index.wait_for_metrics(Instant::now()).await;
     assert_eq!(early_result, Err(ReadBarrierError::TimedOut));
 
-    drop(blocked_after);
+    // Once openraft continues, the barrier of a linearizable member list sees the change.
+    drop(block_after_append);
     learner.node.members_barrier(deadline()).await.unwrap();
     assert_eq!(learner.node.members(), added.members);
 

@@ -92,9 +92,8 @@ use consensus::RaftComponents;
 pub use error::RunError;
 use serving::ServingDependencies;
 
-/// A node whose store is stopped by damage again within this time exits, so that a failing disk
-/// does not hide behind restarts. One that could not replace its store waits as long before it
-/// tries again.
+/// If damage stops the store twice within this time, the node exits, so that restarts do not hide a
+/// failing disk. A node that could not replace its store also waits this long before it retries.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
 
 /// For how many election timeouts a node tries to repair its store before it replaces it.
@@ -111,22 +110,22 @@ pub struct Running {
     backup: Option<Backup>,
     audit: Option<AuditLog>,
     /// This node's identity, shared by its bootstrap and incoming control calls.
-    local: Arc<Mutex<LocalNode>>,
+    local_node: Arc<Mutex<LocalNode>>,
     /// Answers the control calls with which nodes create or join a cluster.
     control: ControlState,
     /// Sends records to members whose stores are damaged.
     repair_server: RepairServer,
     /// The terms of the log, by which members detect that their histories have diverged.
-    history: TermHistory,
+    term_history: TermHistory,
     last_error: LastError,
-    peers: Port<PeerPort>,
-    clients: Port<api::ClientPort>,
+    peer_port: Port<PeerPort>,
+    client_port: Port<api::ClientPort>,
     /// The limits and the connections of the client ports, once those are open.
     client_limits: Option<Bounds>,
     /// Answers on the client ports until the node serves clients.
     admission: api::StartupAdmission,
     /// Describes the current step of the startup, such as "restoring a backup".
-    progress: watch::Sender<String>,
+    startup_status: watch::Sender<String>,
     /// Stops the client ports, and signals that the node is stopping.
     stop: CancellationToken,
     client_servers: TaskTracker,
@@ -235,11 +234,8 @@ impl Running {
             DataDir::open(&settings.data_dir)?
         };
         let has_log = dir.load()?.is_some_and(|identity| identity.log_created);
-        dir.keep_log_lock(log_dir::set_up(
-            &settings.data_dir,
-            settings.wal_dir.as_deref(),
-            has_log,
-        )?);
+        let log_lock = log_dir::set_up(&settings.data_dir, settings.wal_dir.as_deref(), has_log)?;
+        dir.keep_log_lock(log_lock);
         settings
             .tls
             .load_self_signed(&mut tls, &settings.data_dir)?;
@@ -249,14 +245,14 @@ impl Running {
         // A node without data may create a cluster. The variables for a root password in Bitnami's
         // image of etcd would not protect it, so they are rejected.
         if !has_log && backup.is_none() {
-            root_password::check(&settings.bootstrap)?;
+            root_password::reject_unsupported_variables(&settings.bootstrap)?;
         }
 
-        let mut peer_ports =
+        let mut peer_listeners =
             listen_all(&settings.listen_peer, &tls.peer, "--listen-peer-urls").await?;
-        let mut client_ports =
+        let mut client_listeners =
             listen_all(&settings.listen_client, &tls.client, "--listen-client-urls").await?;
-        let mut metrics_ports = listen_all(
+        let mut metrics_listeners = listen_all(
             &settings.listen_metrics,
             &tls.client,
             "--listen-metrics-urls",
@@ -266,63 +262,64 @@ impl Running {
         // Bind the IPv6 wildcards last, because a flag may name an IPv6 address with one of these
         // ports.
         if !settings.ipv4_only {
-            add_ipv6_listeners(&mut peer_ports, "--listen-peer-urls");
-            add_ipv6_listeners(&mut client_ports, "--listen-client-urls");
-            add_ipv6_listeners(&mut metrics_ports, "--listen-metrics-urls");
+            add_ipv6_listeners(&mut peer_listeners, "--listen-peer-urls");
+            add_ipv6_listeners(&mut client_listeners, "--listen-client-urls");
+            add_ipv6_listeners(&mut metrics_listeners, "--listen-metrics-urls");
         }
 
         let mut running = Running::new(settings, audit, dir, backup_hash, tls)?;
         running.backup = backup;
-        running.spawn_servers(peer_ports, client_ports, metrics_ports);
+        running.spawn_servers(peer_listeners, client_listeners, metrics_listeners);
         Ok(running)
     }
 
     /// Spawns a server for each bound port.
     fn spawn_servers(
         &mut self,
-        peer_ports: Vec<(Listener, Security)>,
-        client_ports: Vec<(Listener, Security)>,
-        metrics_ports: Vec<(Listener, Security)>,
+        peer_listeners: Vec<(Listener, Security)>,
+        client_listeners: Vec<(Listener, Security)>,
+        metrics_listeners: Vec<(Listener, Security)>,
     ) {
         let peer_limits = Bounds::for_members();
-        let client_limits = Bounds::for_clients(kv_serve::raise_open_files());
+        let open_files_max = kv_serve::raise_open_files();
+        let client_limits = Bounds::for_clients(open_files_max);
         self.client_limits = Some(client_limits.clone());
         kv_serve::internals::set_startup_gate(client_limits.clients(), self.admission.gate());
         let probe_limits = Bounds::for_probes();
 
         // `browsers.before` wraps a service in the rules for requests from web browsers.
-        for (port, security) in peer_ports {
+        for (listener, security) in peer_listeners {
             self.peer_servers.spawn(server::serve(
-                port,
+                listener,
                 security,
                 peer_limits.clone(),
                 self.settings
                     .browsers
                     .for_peers()
-                    .before(self.peers.clone()),
+                    .before(self.peer_port.clone()),
                 self.stop_peers.clone(),
                 // No grace period: these streams never end, and Raft has stopped before.
                 Duration::ZERO,
             ));
         }
 
-        for (port, security) in metrics_ports {
+        for (listener, security) in metrics_listeners {
             self.client_servers.spawn(server::serve(
-                port,
+                listener,
                 security,
                 probe_limits.clone(),
-                ProbesOnly(self.clients.clone()),
+                ProbesOnly(self.client_port.clone()),
                 self.stop.clone(),
                 server::DRAIN_TIMEOUT,
             ));
         }
 
-        for (port, security) in client_ports {
+        for (listener, security) in client_listeners {
             self.client_servers.spawn(server::serve(
-                port,
+                listener,
                 security,
                 client_limits.clone(),
-                self.settings.browsers.before(self.clients.clone()),
+                self.settings.browsers.before(self.client_port.clone()),
                 self.stop.clone(),
                 server::DRAIN_TIMEOUT,
             ));
@@ -349,7 +346,7 @@ impl Running {
             zone: settings.zone.clone(),
             ..Member::default()
         };
-        let local = Arc::new(Mutex::new(LocalNode::new(
+        let local_node = Arc::new(Mutex::new(LocalNode::new(
             dir,
             identity,
             member,
@@ -360,21 +357,21 @@ impl Running {
         let callers = CallerTracker::new(election_timeout);
         let control = ControlState {
             callers: callers.clone(),
-            local: local.clone(),
+            local: local_node.clone(),
             members: Arc::new(OnceLock::new()),
         };
 
-        let progress = watch::Sender::new("starting".to_owned());
+        let startup_status = watch::Sender::new("starting".to_owned());
         let stop = CancellationToken::new();
-        let admission = api::StartupAdmission::new(progress.subscribe(), stop.clone());
+        let admission = api::StartupAdmission::new(startup_status.subscribe(), stop.clone());
 
         let repair_server = RepairServer::default();
-        let history = TermHistory::default();
-        let calls = repair_server.register_calls(CallRegistry::for_starting_node(), &history);
-        let calls = log_survey::register_startup_calls(calls, &history, &local);
+        let term_history = TermHistory::default();
+        let calls = repair_server.register_calls(CallRegistry::for_starting_node(), &term_history);
+        let calls = log_survey::register_startup_calls(calls, &term_history, &local_node);
 
         Ok(Running {
-            peers: Port::new(
+            peer_port: Port::new(
                 control
                     .register_calls(calls)
                     .into_router()
@@ -388,19 +385,19 @@ impl Running {
                         control::node_starting_error().into_http::<axum::body::Body>()
                     }),
             ),
-            clients: Port::new(admission.router()),
+            client_port: Port::new(admission.router()),
             admission,
             control,
             repair_server,
-            history,
+            term_history,
             last_error: LastError::load(&settings.data_dir),
             settings,
             tls,
             backup: None,
             client_limits: None,
             audit,
-            local,
-            progress,
+            local_node,
+            startup_status,
             stop,
             client_servers: TaskTracker::new(),
             stop_peers: CancellationToken::new(),
@@ -410,12 +407,12 @@ impl Running {
 
     /// The service of the peer port.
     pub fn peers(&self) -> Port<PeerPort> {
-        self.peers.clone()
+        self.peer_port.clone()
     }
 
     /// The service of the client port.
     pub fn clients(&self) -> Port<api::ClientPort> {
-        self.clients.clone()
+        self.client_port.clone()
     }
 
     /// Creates or joins the cluster, or continues as a member, and starts serving. Calls of clients
@@ -436,18 +433,18 @@ impl Running {
         let client = ControlClient::new(env.dial.clone(), self.tls.dial.clone());
         let quorum_check = QuorumCheck::new(
             client.clone(),
-            self.local.clone(),
+            self.local_node.clone(),
             self.settings.bootstrap.clone(),
         );
         self.admission.set_quorum_check(quorum_check);
 
         let authenticator = Authenticator::new(&self.settings.auth, env.unix_time.clone())?;
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         let had_cluster_id = identity.cluster_id.is_some();
 
         // A node without a log bootstraps first, because the cluster may have reserved an ID for
         // it.
-        let mode_before_log = if identity.log_created {
+        let early_start_mode = if identity.log_created {
             None
         } else {
             let log_is_empty = true;
@@ -458,12 +455,12 @@ impl Running {
         };
 
         let wal = self.open_log(&env).await?;
-        self.recover_history(&wal).map_err(StorageError::from)?;
-        self.local
+        self.load_term_history(&wal).map_err(StorageError::from)?;
+        self.local_node
             .lock()
             .update(|identity| identity.log_created = true)?;
 
-        let start_mode = match mode_before_log {
+        let start_mode = match early_start_mode {
             Some(mode) => mode,
             None => {
                 let log_is_empty = wal.last().is_none() && wal.vote().is_none();
@@ -472,12 +469,12 @@ impl Running {
             }
         };
         if start_mode == StartMode::Join {
-            self.local
+            self.local_node
                 .lock()
                 .update(|identity| identity.joining = true)?;
         }
 
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         let cluster_id = identity
             .cluster_id
             .expect("bootstrap stores the cluster ID");
@@ -489,7 +486,7 @@ impl Running {
             self.tls.dial.clone(),
         )
         .with_election_timeout(election_timeout)
-        .with_history(self.history.clone());
+        .with_history(self.term_history.clone());
 
         let opened = self.open_store(&env, &wal, &network, &client).await?;
         let store = opened.store;
@@ -503,7 +500,7 @@ impl Running {
         self.restore_backup(&wal, &store, &start_mode).await?;
         // Check that the log and the store belong together, and fetch a snapshot if entries between
         // them are missing.
-        reconcile(&wal, &store, &identity, &network, &self.progress).await?;
+        reconcile(&wal, &store, &identity, &network, &self.startup_status).await?;
         // The survey of the other members' logs continues until this node has caught up.
         let survey = self
             .compare_with_peers(&client, &network, &wal, &store)
@@ -543,14 +540,14 @@ impl Running {
     }
 }
 
-fn add_ipv6_listeners(ports: &mut Vec<(Listener, Security)>, flag: &'static str) {
-    let mut ipv6_ports = Vec::new();
-    for (listener, security) in ports.iter() {
+fn add_ipv6_listeners(listeners: &mut Vec<(Listener, Security)>, flag: &'static str) {
+    let mut ipv6_listeners = Vec::new();
+    for (listener, security) in listeners.iter() {
         if let Some(ipv6_listener) = server::bind_ipv6_wildcard(listener, flag) {
-            ipv6_ports.push((ipv6_listener, security.clone()));
+            ipv6_listeners.push((ipv6_listener, security.clone()));
         }
     }
-    ports.extend(ipv6_ports);
+    listeners.extend(ipv6_listeners);
 }
 
 async fn listen_all(

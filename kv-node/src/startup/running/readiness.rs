@@ -1,7 +1,7 @@
 //! Decides when a node that was started begins to serve clients: as in etcd, once the list of
-//! members has its client URLs and it has caught up. One that was added as a voter, or has lost the
-//! disk of a voter, also waits for its vote: operators take a healthy member as the sign that they
-//! may stop the next one.
+//! members has its client URLs and it has caught up. A node that was added as a voter, or replaces
+//! a voter that has lost its disk, also waits until it is promoted, because operators take a
+//! healthy member as the sign that they may stop the next one.
 
 use kv_archive::Archive;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -51,7 +51,8 @@ pub(super) async fn admit_clients_when_ready(
         empty_cluster::wait_until_safe_to_serve(&node, archive).await;
     }
 
-    // Until `admission` is open, it may report calls as unprocessed. So it opens before the port.
+    // Until `admission` is open, it may tell clients that their calls were not executed. It must
+    // therefore be opened before the port starts to execute calls.
     admission.open();
     port.set(service);
     inner.is_serving.send_replace(true);
@@ -67,7 +68,8 @@ fn is_full_member(raft: &Raft, client_urls: &[String]) -> bool {
     let membership = metrics.committed_membership_config.membership();
     let id = raft.node_id();
 
-    // While the promotion is in progress, the former voters still need a quorum among themselves.
+    // During joint consensus, the old voters still need a quorum among themselves, so this node
+    // counts as a voter only once it is in every voter set.
     let is_voter = membership
         .get_joint_config()
         .iter()
@@ -78,8 +80,9 @@ fn is_full_member(raft: &Raft, client_urls: &[String]) -> bool {
 
     let must_be_voter = match local_member.role {
         MemberRole::Voter => true,
-        // `Joined` is a founder, or a node started with `--join`, which votes if there is room.
-        // A node that has lost its disk replaces the voter that has the same peer URL.
+        // `Joined` is an initial member, or a node started with `--join`. It must be a voter only
+        // if a voter has its peer URL: either the node itself, or the member that it replaces
+        // after the loss of its disk.
         MemberRole::Joined => membership.voter_ids().any(|voter_id| {
             let voter = membership.get_node(&voter_id);
             voter.is_some_and(|voter| voter.shares_url(&local_member.peer_urls))

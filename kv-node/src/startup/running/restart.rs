@@ -1,7 +1,7 @@
 //! What a node with data checks about its peers before it continues as a member.
 //!
-//! The stored membership outranks the flags, which may name machines that have long been given to
-//! another cluster. So a node of another cluster stops this one only if it is its successor.
+//! The stored membership takes precedence over the flags, which may name machines that now belong
+//! to another cluster. So another cluster stops this node only if it is a successor.
 //!
 //! A *successor* is a cluster that has replaced this node's cluster. `fence` records that in the
 //! data directory, and returns the error with which the node stops. A *hello* asks a node who it
@@ -20,24 +20,25 @@ use crate::{
 };
 
 impl Running {
+    /// Creates the check that detects another process running as this member.
     pub(super) fn duplicate_check(&self, client: &ControlClient) -> DuplicateCheck {
         let (_, election_timeout) = self.settings.raft_timing();
         DuplicateCheck {
             client: client.clone(),
-            local: self.local.clone(),
-            history: self.history.clone(),
+            local: self.local_node.clone(),
+            history: self.term_history.clone(),
             election_timeout,
         }
     }
 
-    /// Asks who runs at the addresses of the members and at those in the flags. Ignores those that
-    /// do not respond.
+    /// Asks the nodes at the members' addresses, and at those in the flags, to identify themselves.
+    /// Ignores nodes that do not respond.
     ///
     /// # Errors
     /// If the cluster was replaced, a member runs an incompatible release, or this member is
     /// already running.
     pub(super) async fn check_peers(&self, client: &ControlClient) -> Result<(), RunError> {
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         let (_, election_timeout) = self.settings.raft_timing();
         let urls = self.settings.bootstrap.discovery_urls().await;
         let duplicate_check = self.duplicate_check(client);
@@ -54,7 +55,7 @@ impl Running {
             responses.extend(listed_peers.iter().map(|(_, hello)| hello.clone()));
         }
         if let Some(successor) = fencing::find_successor(&identity, &responses) {
-            return Err(fence(&self.local, successor));
+            return Err(fence(&self.local_node, successor));
         }
 
         duplicate_result?;
@@ -93,14 +94,19 @@ impl Running {
             discover::check_version(url, peer)?;
         }
 
-        let instance = self.local.lock().hello().instance;
-        let has_same_id = peer.seen.node_id == identity.node_id && peer.instance != instance;
+        let local_process_id = self.local_node.lock().hello().instance;
+        let is_other_process = peer.instance != local_process_id;
+        let has_same_id = peer.seen.node_id == identity.node_id;
         // Another process with this ID has taken the place of this member only if its own
         // membership lists the member at the address of that process.
         let member_entry = peer.members.get(&identity.node_id);
         let is_listed = member_entry
             .is_some_and(|member_entry| member_entry.shares_url(&peer.seen.member.peer_urls));
-        if has_same_id && is_listed && !self.duplicate_check(client).has_other_lineage(url).await {
+        if is_other_process
+            && has_same_id
+            && is_listed
+            && !self.duplicate_check(client).has_other_lineage(url).await
+        {
             let url = url.to_owned();
             let name = peer.seen.member.name.clone();
             return Err(BootstrapError::RunsElsewhere { url, name }.into());

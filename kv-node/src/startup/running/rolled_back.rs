@@ -68,8 +68,8 @@ pub(super) fn register_handler(
     )
 }
 
-/// How far this node has got according to its disk. A store that came from a snapshot can be ahead
-/// of the log.
+/// The highest term and log index on this node's disk. A store that came from a snapshot can be
+/// ahead of the log.
 fn persisted_promise(wal: &Wal, store: &Store) -> Result<Promise, StorageError> {
     let vote: Option<Vote> = wal.vote().map(|vote| format::decode(&vote)).transpose()?;
     let applied = RaftPoint::from_store(store)?
@@ -97,21 +97,21 @@ impl Running {
         store: &Store,
     ) -> Result<(), RunError> {
         test_only_bug!("older-disk-goes-on" => return Ok(()));
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         if identity.rolled_back {
             return Err(RunError::RolledBack(identity.node_id));
         }
 
         self.advance_vote_past_applied_term(wal, store).await?;
-        // Only now have the log and the store confirmed the IDs, which an earlier release has
-        // stored without a checksum.
-        self.local.lock().repair_identity_files();
+        // Earlier releases stored the IDs without a checksum. The identity files are rewritten only
+        // here, because the log and the store have now confirmed that the IDs are correct.
+        self.local_node.lock().repair_identity_files();
 
         let request = PromiseRequest {
             cluster_id: identity.cluster_id.unwrap_or_default(),
             node_id: identity.node_id,
         };
-        let request = &RequestWithLogSummary::new(&self.history, request);
+        let request = &RequestWithLogSummary::new(&self.term_history, request);
         let (_, election_timeout) = self.settings.raft_timing();
         let call_timeout = election_timeout / 2;
         let responses = join_all(
@@ -142,7 +142,7 @@ impl Running {
             "the data directory ends at {persisted}, but {peer:?} has seen this member at {promised}"
         );
         block_in_place(|| {
-            self.local
+            self.local_node
                 .lock()
                 .update(|identity| identity.rolled_back = true)
         })?;
@@ -157,7 +157,7 @@ impl Running {
         node: &Node,
         heartbeats: HeartbeatResponder,
     ) -> impl Future<Output = ()> + use<> {
-        let local = self.local.clone();
+        let local = self.local_node.clone();
         let rejection_tx = node.inner.rejection.clone();
         let reason = RunError::RolledBack(node.identity().member_id).to_string();
 
@@ -178,7 +178,7 @@ impl Running {
     /// quorum.
     pub(super) async fn give_up_membership(&self, env: &Env) -> Result<bool, RunError> {
         // The directory may hold writes that the cluster lacks.
-        if self.local.lock().identity().may_be_last_copy {
+        if self.local_node.lock().identity().may_be_last_copy {
             return Ok(false);
         }
 
@@ -193,17 +193,16 @@ impl Running {
         {
             return Ok(false);
         }
-        // Whether a leader with a quorum has all committed entries of this member. `None` if the
-        // logs have forked, so that this member may have the only copy of some writes.
-        let Some(is_superseded) = self.is_superseded(env).await else {
+        let Some(leader_has_all_commits) = self.leader_has_all_commits(env).await else {
+            // The logs have forked, so this member may have the only copy of some writes.
             return Ok(false);
         };
 
-        let mut local = self.local.lock();
+        let mut local = self.local_node.lock();
         // The next start empties the directory, so the store is moved aside unless it is an older
-        // copy that the leader has superseded. If only the log is damaged, the store is current,
-        // and is kept because the new member has no data yet.
-        let can_discard_store = is_superseded && local.identity().rolled_back;
+        // copy whose writes the leader has. If only the log is damaged, the store is current, and
+        // is kept because the new member has no data yet.
+        let can_discard_store = leader_has_all_commits && local.identity().rolled_back;
         let store_dir = self.settings.data_dir.join("store");
         if !can_discard_store && store_dir.exists() {
             let new_path =
@@ -212,6 +211,7 @@ impl Running {
         }
 
         block_in_place(|| {
+            // A member that has left its cluster rejoins with an empty directory at its next start.
             local.update(|identity| {
                 identity.removed = true;
                 identity.left = true;
@@ -220,10 +220,10 @@ impl Running {
         Ok(true)
     }
 
-    /// Resolves when a leader has confirmed a read. Raft does not run here, so this member was not
-    /// part of its quorum.
+    /// Waits until a leader has confirmed a read. Raft is not running on this node, so the other
+    /// members must have a quorum without it.
     async fn wait_for_peer_quorum(&self, env: &Env) {
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         let cluster_id = identity.cluster_id.unwrap_or_default();
         let network = &Network::new(
             cluster_id,
@@ -251,7 +251,7 @@ impl Running {
     }
 
     fn other_members(&self) -> Vec<(u64, Member)> {
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         let members = identity.members.into_iter();
         members.filter(|(id, _)| *id != identity.node_id).collect()
     }

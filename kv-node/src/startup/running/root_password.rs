@@ -1,4 +1,4 @@
-//! Refuses to create an open cluster for an operator who expects it to have a root password.
+//! Refuses to create a cluster without authentication if the operator expects a root password.
 
 use std::env;
 
@@ -9,7 +9,7 @@ const ROOT_PASSWORD_VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PAS
 
 /// Fails if one of the variables is set on a node without data that may create a cluster. A node
 /// that can only join is accepted, because it gets the users of its cluster.
-pub(super) fn check(bootstrap: &Bootstrap) -> Result<(), ConfigError> {
+pub(super) fn reject_unsupported_variables(bootstrap: &Bootstrap) -> Result<(), ConfigError> {
     let may_create_cluster = match bootstrap {
         Bootstrap::Static { existing, .. } | Bootstrap::Srv { existing, .. } => !existing,
         // `expect` is the size of a new cluster, from `--bootstrap-expect`.

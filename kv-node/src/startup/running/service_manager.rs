@@ -11,7 +11,7 @@ use sd_notify::NotifyState;
 
 use crate::node::Node;
 
-/// Reports that the node is up, and then regularly that it works. Ends when it does not.
+/// Reports that the node is ready, and then pings systemd's watchdog until Raft stops.
 pub(super) async fn report_health(node: Node) {
     notify(NotifyState::Ready);
     let Some(watchdog_timeout) = sd_notify::watchdog_enabled() else {

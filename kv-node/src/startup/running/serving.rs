@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::Router;
-use kv_process::panics::contained;
+use kv_process::panics::contained as contain_panics;
 
 use super::{Running, fencing, readiness, rolled_back, service_manager, tasks};
 use crate::{
@@ -68,7 +68,7 @@ impl Running {
         block_in_place(|| tokens::file::load(node, &self.settings.data_dir));
 
         self.serve_peers(node, deps, &overview);
-        let member = self.local.lock().bootstrap_status().member;
+        let member = self.local_node.lock().bootstrap_status().member;
         let client_urls = member.client_urls.clone();
         self.announce(node, deps, member, is_joining);
 
@@ -138,25 +138,26 @@ impl Running {
             .control
             .register_calls(CallRegistry::for_running_node());
         let calls =
-            corruption::register_rpcs(calls, cluster_id, inner.store.clone(), &self.history);
+            corruption::register_rpcs(calls, cluster_id, inner.store.clone(), &self.term_history);
         let calls = rolled_back::register_handler(calls, cluster_id, &deps.network);
         let calls = self.start_fork_detection(node, &deps.survey, calls);
         let calls = self.duplicate_check(&deps.client).register_calls(calls);
         let calls = inner.lease_route.register_calls(calls);
         let calls = inner.leader_transfer.register_calls(calls);
-        let calls = self.repair_server.register_calls(calls, &self.history);
+        let calls = self.repair_server.register_calls(calls, &self.term_history);
         let calls = overview.register_handlers(calls);
         let calls = allowance::register_rpc(calls, cluster_id, &inner.space);
         let calls = archiver::unarchived::register_rpc(calls, node, &self.settings.copies);
         let calls = tokens::exchange::register_rpc(calls, node);
 
-        // The allowance exempts part of the memory of a store from release 0.1.2 from the quota.
+        // Release 0.1.2 did not count memory towards the quota. A store that it has filled gets an
+        // allowance, which is an amount of memory that is exempt.
         let allowance_task =
-            allowance::start(node.clone(), deps.client.clone(), self.local.clone());
+            allowance::start(node.clone(), deps.client.clone(), self.local_node.clone());
         tasks::spawn(node, "quota-allowance", allowance_task);
 
         // Requests below `path` go to `grpc`, and all others to `rest`.
-        self.peers.set(Front {
+        self.peer_port.set(Front {
             path: "/quorate.peer.v1.Peer/",
             grpc: peer_service.into_server(cluster_id, member_id),
             rest: calls
@@ -202,7 +203,7 @@ impl Running {
         let announcer = Announcer {
             membership: inner.membership.clone(),
             request,
-            local: self.local.clone(),
+            local: self.local_node.clone(),
             bootstrap: self.settings.bootstrap.clone(),
             leader_contact: inner.leader_contact.clone(),
             network: deps.network.clone(),
@@ -210,7 +211,7 @@ impl Running {
         };
 
         let rejection_tx = inner.rejection.clone();
-        let local = self.local.clone();
+        let local = self.local_node.clone();
         let read_index = inner.read_index.clone();
         tasks::spawn_finite(node, "announcement", async move {
             let reason = announcer.run().await;
@@ -258,10 +259,10 @@ impl Running {
     fn start_store_maintenance(&self, node: &Node, deps: &ServingDependencies) {
         let inner = &node.inner;
         let dir = self.settings.data_dir.clone();
-        let backup_options = self.settings.copies.clone();
+        let archive_options = self.settings.copies.clone();
         // With an archive, this task keeps compacted revisions on disk until they are archived.
         if let Some(task) =
-            archiver::unarchived::start(node.clone(), backup_options, deps.client.clone(), &dir)
+            archiver::unarchived::start(node.clone(), archive_options, deps.client.clone(), &dir)
         {
             tasks::spawn(node, "unarchived-revisions", task);
         }
@@ -286,7 +287,7 @@ impl Running {
         let repairer = Repairer {
             node: node.clone(),
             client: deps.client.clone(),
-            local: self.local.clone(),
+            local: self.local_node.clone(),
             repair_timeout: deps.repair_timeout,
         };
         tasks::spawn(node, "store-repair", repairer.run());
@@ -302,7 +303,7 @@ impl Running {
     }
 
     /// Starts scheduled backups, the archiver and standby replication. Full backups are throttled
-    /// in favour of writes. `settings.copies` has the options for archives and standbys.
+    /// in favour of writes.
     fn start_backups_and_replication(&self, node: &Node, deps: &ServingDependencies) {
         if let Some(schedule) = self.settings.backups.clone() {
             tasks::spawn(
@@ -354,7 +355,8 @@ impl Running {
         }
     }
 
-    /// Starts the tasks that free compacted revisions and purge the log.
+    /// Starts the tasks that delete compacted revisions (`sweep`), and that purge the log when it
+    /// is too large or has unreadable entries.
     fn start_space_reclamation(&self, node: &Node, deps: &ServingDependencies) {
         let inner = &node.inner;
         tasks::spawn(
@@ -401,7 +403,11 @@ impl Running {
         tasks::spawn_finite(
             node,
             "fencing",
-            fencing::watch_missing_members(node.clone(), deps.client.clone(), self.local.clone()),
+            fencing::poll_unresponsive_members(
+                node.clone(),
+                deps.client.clone(),
+                self.local_node.clone(),
+            ),
         );
 
         tasks::spawn(node, "protocol-versions", inner.releases.clone().run());
@@ -442,14 +448,13 @@ impl Running {
         );
     }
 
-    /// Starts the tasks that record events, findings, leader changes and the member list. A panic
-    /// in a `contained` task does not end the process.
+    /// Starts the tasks that record events, findings, leader changes and the member list.
     fn start_observers(&self, node: &Node, deps: &ServingDependencies, overview: &Overview) {
         let inner = &node.inner;
         tasks::spawn(
             node,
             "event-recorder",
-            contained(overview::record_events(
+            contain_panics(overview::record_events(
                 node.clone(),
                 self.settings.name.clone(),
             )),
@@ -457,14 +462,14 @@ impl Running {
         tasks::spawn(
             node,
             "event-sharing",
-            contained(overview.clone().share_events()),
+            contain_panics(overview.clone().share_events()),
         );
 
         if self.settings.diagnoses {
             tasks::spawn(
                 node,
                 "diagnosis",
-                contained(overview.clone().run_diagnosis()),
+                contain_panics(overview.clone().run_diagnosis()),
             );
         }
 
@@ -479,7 +484,7 @@ impl Running {
             member_cache::run_member_cache(
                 inner.raft.clone(),
                 deps.network.clone(),
-                self.local.clone(),
+                self.local_node.clone(),
             ),
         );
     }
@@ -507,7 +512,7 @@ impl Running {
                 node.clone(),
                 client_urls,
                 self.settings.copies.archive.clone(),
-                self.clients.clone(),
+                self.client_port.clone(),
                 service,
                 self.admission.clone(),
             ),
@@ -524,8 +529,8 @@ impl Running {
         let exchange = tokens::exchange::run(node.clone(), deps.client.clone());
         tasks::spawn(node, "token-exchange", exchange);
 
-        let first_round = tokens::exchange::fetch_at_start(node.clone());
-        tasks::spawn_finite(node, "first-token-exchange", first_round);
+        let initial_fetch = tokens::exchange::fetch_at_start(node.clone());
+        tasks::spawn_finite(node, "first-token-exchange", initial_fetch);
 
         let save_task = tokens::file::run(node.clone(), self.settings.data_dir.clone());
         tasks::spawn(node, "token-file", save_task);
@@ -566,12 +571,15 @@ impl Running {
         tasks::spawn(
             node,
             "term-history",
-            forks::save_terms(self.history.clone(), self.local.clone()),
+            forks::save_terms(self.term_history.clone(), self.local_node.clone()),
         );
 
         let node = node.clone();
-        log_survey::register_calls(calls, &self.history, &self.local, move |cluster_id| {
-            (cluster_id == node.identity().cluster_id).then(|| node.log_report())
-        })
+        log_survey::register_calls(
+            calls,
+            &self.term_history,
+            &self.local_node,
+            move |cluster_id| (cluster_id == node.identity().cluster_id).then(|| node.log_report()),
+        )
     }
 }

@@ -30,7 +30,7 @@ const FORWARDED_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Running {
-    /// Leaves the cluster for good and returns `true`. If that would break the quorum or
+    /// Leaves the cluster permanently and returns `true`. If that would break the quorum or
     /// `--min-voters`, or fails, the node stays a member.
     pub async fn leave(&self, node: &Node) -> bool {
         if node.inner.peer_logs.may_be_duplicate() {
@@ -43,8 +43,9 @@ impl Running {
         // The history has forked if members have committed conflicting logs. A rival is such a
         // member whose side has not lost, and this node is outvoted if its own side has. Either
         // way, this node may have the only copy of some writes.
-        let may_be_last_copy = block_in_place(|| self.local.lock().identity().may_be_last_copy);
-        if may_be_last_copy || node.inner.peer_logs.has_rival() || self.history.is_outvoted() {
+        let may_be_last_copy =
+            block_in_place(|| self.local_node.lock().identity().may_be_last_copy);
+        if may_be_last_copy || node.inner.peer_logs.has_rival() || self.term_history.is_outvoted() {
             tracing::warn!(
                 "stopping without leaving the cluster: its history has forked, and leaving would discard this member's data"
             );
@@ -54,27 +55,27 @@ impl Running {
         let leave = Change::Leave {
             id: node.identity().member_id,
         };
-        // The response can be lost, or this node can crash before it arrives. At its next start,
-        // the node then finds out that it has left.
+        // The request is recorded first, because the response can be lost, or this node can crash
+        // before it arrives. At its next start, the node can then tell that it has left.
         self.update_identity(|identity| identity.leaving = true);
 
         let deadline = Instant::now() + LEAVE_TIMEOUT;
-        let mut was_unhealthy = false;
-        let reason = loop {
+        let mut has_retried_unhealthy = false;
+        let failure = loop {
             match node.change_members(leave.clone(), deadline).await {
                 // If it is no longer a member, an earlier attempt to leave has succeeded.
                 Ok(_) | Err(ChangeError::Refused(Refusal::NotFound)) => break None,
                 // The outcome is unknown, and repeating the request is harmless.
                 Err(ChangeError::Unknown) if Instant::now() < deadline => {}
                 // A new leader has not heard from all voters yet, so it is asked once more.
-                Err(ChangeError::Refused(Refusal::Unhealthy)) if !was_unhealthy => {
-                    was_unhealthy = true;
+                Err(ChangeError::Refused(Refusal::Unhealthy)) if !has_retried_unhealthy => {
+                    has_retried_unhealthy = true;
                     tokio::time::sleep(NEW_LEADER_DELAY).await;
                 }
                 Err(error) => break Some(error),
             }
         };
-        if let Some(reason) = reason {
+        if let Some(reason) = failure {
             tracing::warn!(why = %reason, "stopping without leaving the cluster");
             return false;
         }
@@ -89,7 +90,7 @@ impl Running {
     }
 
     fn update_identity(&self, change: impl FnOnce(&mut Identity)) {
-        if let Err(error) = block_in_place(|| self.local.lock().update(change)) {
+        if let Err(error) = block_in_place(|| self.local_node.lock().update(change)) {
             tracing::warn!(%error, "cannot record that this node has left");
         }
     }
@@ -97,7 +98,7 @@ impl Running {
     /// Transfers leadership, lets requests finish, then stops Raft, closes the log and unlocks the
     /// data directory.
     pub async fn stop(self, node: &Node) {
-        record_leadership(node);
+        record_time_if_leader(node);
         node.inner.leader_transfer.step_down().await;
 
         self.stop.cancel();
@@ -119,8 +120,9 @@ impl Running {
         }
 
         // Another stopping node may have transferred leadership to this one.
-        record_leadership(node);
-        // The peer ports stay open for a moment, to deliver the responses to forwarded proposals.
+        record_time_if_leader(node);
+        // Signals the shutdown to the tasks and peer streams that use Raft. The peer ports stay
+        // open for now, to deliver the responses to forwarded proposals.
         closing::shutdown_token(&node.inner.raft).cancel();
 
         // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task,
@@ -137,22 +139,19 @@ impl Running {
         self.close_ports().await;
         node.inner.background.close();
         node.inner.background.wait().await;
-        // `settings.copies` has the options for the archive and for standby replication.
         Box::pin(archiver::upload_last_changes(node, &self.settings.copies)).await;
 
         let store = node.inner.store.clone();
         let wal = node.inner.wal.clone();
-        let local = self.local.clone();
+        let local = self.local_node.clone();
         let data_dir = self.settings.data_dir.clone();
         let node = node.clone();
         let close_task = spawn_blocking(move || {
             tokens::file::save(&node, &data_dir);
             let sync_result = store.sync();
-            // `trouble` is the fault, such as a full disk, that keeps the store from writing.
-            if sync_result.is_ok()
-                && store.trouble().is_none()
-                && let Err(error) = save_index_if_cheap(&store)
-            {
+            // `trouble` returns the fault, such as a full disk, that keeps the store from writing.
+            let can_write = sync_result.is_ok() && store.trouble().is_none();
+            if can_write && let Err(error) = save_index_if_cheap(&store) {
                 tracing::warn!(%error, "cannot save the key index; the next start reads more values");
             }
             wal.close();
@@ -176,7 +175,7 @@ impl Running {
     }
 
     /// Stops everything at once, without notifying other nodes or using the disk. The simulation
-    /// does this with the remains of a crashed node.
+    /// uses this to clean up after it has crashed a node.
     pub async fn abandon(self, node: Option<Node>) {
         self.stop.cancel();
         self.stop_peers.cancel();
@@ -201,7 +200,7 @@ impl Running {
 
 /// Records the current time if this node is the leader. A node that has led recently uploads the
 /// last changes to the archive before it stops.
-fn record_leadership(node: &Node) {
+fn record_time_if_leader(node: &Node) {
     if node.inner.leadership.leading_term().is_some() {
         *node.inner.last_led_at.lock() = Some(Instant::now());
     }

@@ -1,5 +1,5 @@
-//! Opens the store, and decides what becomes of a damaged one. It may be the last copy, so it stays
-//! where it is until its replacement is certain.
+//! Opens the store, and decides what to do with a damaged one. It may be the last copy of the data,
+//! so it stays in place until its replacement is certain.
 //!
 //! | damaged store | what startup does |
 //! | --- | --- |
@@ -7,8 +7,8 @@
 //! | all keys are known, but the last run gave up the repair | tries once to repair or replace it, and continues in any case |
 //! | some keys are unknown | fetches them from peers, or replaces the store. Until one of these works, it waits; without peers, it fails |
 //!
-//! A peer's offer says whether it can provide records or a snapshot. Donors are the peers that may
-//! have a snapshot. `SALVAGE_HINT` tells the operator how to back up what is still readable.
+//! A peer's offer says whether it can provide records or a snapshot. `SALVAGE_HINT` tells the
+//! operator how to back up what is still readable.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -63,7 +63,7 @@ impl Running {
         network: &Network,
         client: &ControlClient,
     ) -> Result<OpenedStore, RunError> {
-        let identity = self.local.lock().identity().clone();
+        let identity = self.local_node.lock().identity().clone();
         let opener = StoreOpener {
             running: self,
             env,
@@ -73,7 +73,7 @@ impl Running {
             cluster_id: identity
                 .cluster_id
                 .expect("bootstrap stores the cluster ID"),
-            peers: RepairPeers::new(&identity, client, &self.history),
+            peers: RepairPeers::new(&identity, client, &self.term_history),
             identity,
         };
 
@@ -133,7 +133,7 @@ impl StoreOpener<'_> {
         };
 
         Ok(match self.choose_recovery(&store, &round.donors) {
-            RecoveryAction::ReplayLog => self.set_aside(store).await?.into(),
+            RecoveryAction::ReplayLog => self.replace_with_empty_store(store).await?.into(),
             RecoveryAction::InstallSnapshot => OpenedStore {
                 has_replacement_failed: !self.replace_with_snapshot(&store, &round.donors).await,
                 store,
@@ -159,7 +159,7 @@ impl StoreOpener<'_> {
             }
 
             match self.choose_recovery(&store, &snapshot_sources) {
-                RecoveryAction::ReplayLog => return self.set_aside(store).await,
+                RecoveryAction::ReplayLog => return self.replace_with_empty_store(store).await,
                 // Waiting is useless without peers. A node that has lost its log cannot continue
                 // even with a new store.
                 _ if self.peers.is_empty() || !has_log => {
@@ -183,7 +183,7 @@ impl StoreOpener<'_> {
 
             let status = "the store is damaged: waiting for a member that has the damaged records";
             tracing::warn!("{status}. {SALVAGE_HINT}");
-            self.running.progress.send_replace(status.to_owned());
+            self.running.startup_status.send_replace(status.to_owned());
             tokio::time::sleep(retry_delay).await;
             retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
         }
@@ -197,7 +197,9 @@ impl StoreOpener<'_> {
         snapshot_sources: &mut Vec<(u64, Member)>,
     ) -> Result<bool, RunError> {
         let mut records = RepairRecords::default();
-        let LoadOutcome::NeedsRecords(gaps) = self.load_with_records(store, &records).await? else {
+        let LoadOutcome::NeedsRecords(missing_records) =
+            self.load_with_records(store, &records).await?
+        else {
             return Ok(true);
         };
 
@@ -207,7 +209,7 @@ impl StoreOpener<'_> {
             if offer.has_records() {
                 let with_values = false;
                 self.peers
-                    .fetch(&member, &gaps, with_values, &mut records)
+                    .fetch(&member, &missing_records, with_values, &mut records)
                     .await;
             }
             if records.count() > count_before
@@ -216,6 +218,7 @@ impl StoreOpener<'_> {
                 return Ok(true);
             }
 
+            // The snapshot must include the entries that the local log has purged.
             if offer.has_snapshot(self.purged_index().unwrap_or(0)) {
                 snapshot_sources.push((id, member));
             }
@@ -230,7 +233,7 @@ impl StoreOpener<'_> {
         store: &Store,
         records: &RepairRecords,
     ) -> Result<LoadOutcome, StorageError> {
-        let _paused = self.running.repair_server.pause().await;
+        let _pause_guard = self.running.repair_server.pause().await;
         Ok(block_in_place(|| repair::load(store, &self.dir, records))?)
     }
 
@@ -241,7 +244,7 @@ impl StoreOpener<'_> {
     }
 
     /// Moves the damaged store to another directory, and returns a new, empty one.
-    async fn set_aside(&self, store: Store) -> Result<Store, RunError> {
+    async fn replace_with_empty_store(&self, store: Store) -> Result<Store, RunError> {
         self.running.repair_server.stop_serving().await;
         let new_path = block_in_place(|| {
             drop(store);
@@ -256,7 +259,7 @@ impl StoreOpener<'_> {
         }
     }
 
-    /// Installs a snapshot. If that fails, the store is as it was.
+    /// Installs a snapshot, and returns whether that has succeeded. If not, the store is unchanged.
     async fn replace_with_snapshot(
         &self,
         store: &Store,
@@ -264,10 +267,10 @@ impl StoreOpener<'_> {
     ) -> bool {
         let Running {
             repair_server,
-            progress,
+            startup_status,
             ..
         } = self.running;
-        progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
+        startup_status.send_replace("rebuilding the store from a peer's snapshot".to_owned());
 
         repair_server.stop_serving().await;
         let is_replaced = install_snapshot_from_any_peer(

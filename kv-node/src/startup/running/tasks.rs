@@ -53,15 +53,15 @@ fn wrap_in_supervisor(
     lifetime: TaskLifetime,
     task: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    let closing = closing::shutdown_token(&node.inner.raft);
+    let shutdown = closing::shutdown_token(&node.inner.raft);
     let node = node.clone();
-    Box::pin(supervise(name, task, closing, move || {
+    Box::pin(supervise(name, task, shutdown, move || {
         lifetime == TaskLifetime::Finite || is_stopping_or_failed(&node)
     }))
 }
 
-/// Tasks also return when Raft or the store has failed, or after they have requested a restart.
-/// Those causes are logged elsewhere.
+/// Whether the node is in a state in which tasks are expected to end. The causes are logged
+/// elsewhere.
 fn is_stopping_or_failed(node: &Node) -> bool {
     let metrics = node.inner.raft.metrics();
     let has_raft_stopped = metrics.borrow_watched().running_state.is_err();
@@ -72,18 +72,18 @@ fn is_stopping_or_failed(node: &Node) -> bool {
         || node.store().trouble().is_some()
 }
 
-/// Runs `task` until `closing` is cancelled. Warns if the task returns first, unless `may_end` is
+/// Runs `task` until `shutdown` is cancelled. Warns if the task returns first, unless `may_end` is
 /// true at that time.
 async fn supervise(
     name: &'static str,
     task: BoxFuture<'static, ()>,
-    closing: CancellationToken,
+    shutdown: CancellationToken,
     may_end: impl FnOnce() -> bool,
 ) {
     tracing::trace!(task = name, "starting a background task");
     tokio::select! {
         biased;
-        () = closing.cancelled() => return,
+        () = shutdown.cancelled() => return,
         () = task => {}
     }
 
@@ -140,16 +140,24 @@ mod tests {
     async fn only_a_task_that_ends_early_is_logged() {
         let warnings = WarningCollector::default();
         let _guard = tracing::subscriber::set_default(warnings.clone());
-        let closing = CancellationToken::new();
-        supervise("early", ready(()).boxed(), closing.clone(), || false).await;
-        supervise("finite", ready(()).boxed(), closing.clone(), || true).await;
+        let shutdown = CancellationToken::new();
+        let may_end = || true;
+        let must_not_end = || false;
+        supervise("early", ready(()).boxed(), shutdown.clone(), must_not_end).await;
+        supervise("finite", ready(()).boxed(), shutdown.clone(), may_end).await;
 
         let mut running =
-            supervise("running", pending().boxed(), closing.clone(), || false).boxed();
+            supervise("running", pending().boxed(), shutdown.clone(), must_not_end).boxed();
         assert!(running.as_mut().now_or_never().is_none());
-        closing.cancel();
+        shutdown.cancel();
         running.await;
-        supervise("ends at shutdown", ready(()).boxed(), closing, || false).await;
+        supervise(
+            "ends at shutdown",
+            ready(()).boxed(),
+            shutdown,
+            must_not_end,
+        )
+        .await;
 
         assert_eq!(*warnings.0.lock(), ["\"early\""]);
     }

@@ -34,16 +34,15 @@ pub(super) struct AttemptContext<'a> {
     pub(super) log: Option<&'a SalvagedLog>,
     /// The highest index that any store is known to have applied.
     pub(super) highest_applied_index: u64,
-    pub(super) scratch: &'a Path,
+    pub(super) scratch_dir: &'a Path,
 }
 
 /// What an attempt has lost. The fields are compared in order, and lower is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LossRank {
     is_partial: bool,
-    /// Whether the first entry of the log is missing, or no key was recovered at all.
-    lacks_start: bool,
-    lacks_applied_record: bool,
+    lacks_first_entry_or_all_keys: bool,
+    lacks_applied_position: bool,
     /// Missing entries of the log, and missing records of the store.
     missing_writes: u64,
     /// Keys that are lost, or may be out of date.
@@ -53,20 +52,20 @@ pub(super) struct LossRank {
 /// A store onto which the log has been replayed.
 pub(crate) struct SalvageAttempt {
     /// The path of the store's key index; `None` if only the log was used.
-    pub(super) source: Option<PathBuf>,
+    pub(super) index_path: Option<PathBuf>,
     pub(crate) salvage: Salvage,
     pub(crate) losses: LossReport,
-    /// The last entry in the store, and the revision there.
-    pub(crate) stored_index: u64,
-    pub(crate) stored_revision: i64,
-    /// The last entry that was applied, and the members then.
-    pub(crate) point: RaftPoint,
+    /// The last entry that the store had applied, and its revision at that entry.
+    pub(crate) index_before_replay: u64,
+    pub(crate) revision_before_replay: i64,
+    /// The last entry that was applied, and the membership and cluster configuration at that entry.
+    pub(crate) applied_state: RaftPoint,
     pub(super) replayed_entries: u64,
     pub(super) missing_entries: Vec<Range<u64>>,
-    /// The index of the entry that has to follow.
+    /// The index of the next entry to apply.
     next_index: u64,
     /// Whether the store has lost the record of its last applied entry.
-    lacks_applied_record: bool,
+    lacks_applied_position: bool,
     problems: Vec<String>,
 }
 
@@ -79,27 +78,29 @@ impl SalvageAttempt {
         progress: &mut Progress,
     ) -> Result<SalvageAttempt, SalvageError> {
         let applied = candidate.and_then(Candidate::applied);
-        let point = RaftPoint::decode(applied.map_or(&[], |applied| &applied.raft));
-        let point = point.map_err(|error| SalvageError::Unusable(error.to_string()))?;
-        let salvage = Salvage::read(candidate, context.scratch, &mut |done, total| {
+        // Without a record of the last applied entry, the empty slice decodes to the initial state.
+        let applied_state = RaftPoint::decode(applied.map_or(&[], |applied| &applied.raft));
+        let applied_state =
+            applied_state.map_err(|error| SalvageError::Unusable(error.to_string()))?;
+        let salvage = Salvage::read(candidate, context.scratch_dir, &mut |done, total| {
             progress.report_percentage(done, total)
         })?;
 
-        let stored_index = candidate
+        let index_before_replay = candidate
             .map(|candidate| applied.map_or(candidate.durable_index, |applied| applied.index));
         let mut attempt = SalvageAttempt {
-            source: candidate.map(|candidate| candidate.path.clone()),
-            stored_index: stored_index.unwrap_or(0),
-            stored_revision: salvage.state().revision(),
+            index_path: candidate.map(|candidate| candidate.path.clone()),
+            index_before_replay: index_before_replay.unwrap_or(0),
+            revision_before_replay: salvage.state().revision(),
             salvage,
             losses: LossReport::default(),
-            point,
-            lacks_applied_record: candidate.is_some() && applied.is_none(),
+            applied_state,
+            lacks_applied_position: candidate.is_some() && applied.is_none(),
             replayed_entries: 0,
             missing_entries: Vec::new(),
             // Without a store, replay begins at entry 0. The log of a restored cluster lacks that
             // entry, which stands for the backup, so the missing backup shows as a gap.
-            next_index: stored_index.map_or(0, |index| index.saturating_add(1)),
+            next_index: index_before_replay.map_or(0, |index| index.saturating_add(1)),
             problems: Vec::new(),
         };
 
@@ -111,9 +112,9 @@ impl SalvageAttempt {
         Ok(attempt)
     }
 
-    /// Whether the log has another entry than the one that the store has applied last.
+    /// Whether the log has a different entry at the index that the store has applied last.
     fn conflicts_with_log(&self, log: &SalvagedLog) -> bool {
-        let Some(applied) = self.point.last_applied.as_ref().map(position) else {
+        let Some(applied) = self.applied_state.last_applied.as_ref().map(position) else {
             return false;
         };
         let Some(Ok(entry)) = log.entries(applied.index).next() else {
@@ -129,7 +130,9 @@ impl SalvageAttempt {
             .map_or(0, |last| last.index.saturating_sub(first_index));
         progress.print_line(format_args!("Applying the log from entry {first_index}"));
 
-        if log.uncertain.iter().any(|range| range.end > first_index) {
+        let may_replay_truncated_entries =
+            log.uncertain.iter().any(|range| range.end > first_index);
+        if may_replay_truncated_entries {
             self.problems
                 .push("a later leader may have replaced some entries of the log".into());
             self.salvage.mark_log_gap();
@@ -156,8 +159,10 @@ impl SalvageAttempt {
             EntryPayload::Blank => {}
             EntryPayload::Normal(proposal) => match format::decode_command(&proposal.encoded) {
                 Ok(command) => {
-                    // An amendment changes the cluster configuration, which is kept in `point`.
-                    if let CommandDisposition::Apply(command) = self.point.apply_amendment(command)
+                    // An amendment changes the cluster configuration in `applied_state`, and may
+                    // carry a command for the store. Other commands are returned unchanged.
+                    if let CommandDisposition::Apply(command) =
+                        self.applied_state.apply_amendment(command)
                     {
                         self.salvage.apply(&command)?;
                     }
@@ -166,17 +171,17 @@ impl SalvageAttempt {
                 Err(_) => return Ok(()),
             },
             EntryPayload::Membership(members) => {
-                self.point.membership = StoredMembership::new(Some(entry.log_id), members);
+                self.applied_state.membership = StoredMembership::new(Some(entry.log_id), members);
             }
         }
 
-        self.point.last_applied = Some(entry.log_id);
+        self.applied_state.last_applied = Some(entry.log_id);
         self.replayed_entries += 1;
         self.next_index = index + 1;
         Ok(())
     }
 
-    /// Notes the entries that are missing before an index; false if there are none.
+    /// Records the entries that are missing before `index`. Returns whether there are any.
     fn record_gap_before(&mut self, index: u64) -> bool {
         let is_gap = self.next_index < index;
         if is_gap {
@@ -188,13 +193,13 @@ impl SalvageAttempt {
 
     fn compute_losses(&mut self, log: Option<&SalvagedLog>, highest_applied_index: u64) {
         let last_index = log.and_then(|log| log.last).map_or(0, |entry| entry.index);
-        let lacks_end =
-            self.record_gap_before(last_index.max(highest_applied_index).saturating_add(1));
+        let highest_known_index = last_index.max(highest_applied_index);
+        let lacks_last_entries = self.record_gap_before(highest_known_index.saturating_add(1));
 
         // The store of a sole member is ahead of its log only if the log has lost entries. With
         // other members, a snapshot or their quorum can also put it ahead.
-        let is_log_stale =
-            last_index < self.stored_index && self.point.membership.nodes().count() == 1;
+        let is_log_stale = last_index < self.index_before_replay
+            && self.applied_state.membership.nodes().count() == 1;
         let tail_problem = match log {
             None => Some("there is no log for this store, so its last writes may be missing"),
             Some(log) if !log.is_end_certain || is_log_stale => {
@@ -212,7 +217,7 @@ impl SalvageAttempt {
             ));
         }
 
-        let is_end_certain = tail_problem.is_none() && !lacks_end;
+        let is_end_certain = tail_problem.is_none() && !lacks_last_entries;
         self.losses = self.salvage.losses(is_end_certain);
         self.losses.problems.append(&mut self.problems);
     }
@@ -220,14 +225,14 @@ impl SalvageAttempt {
     /// Ranks the attempt by what it has lost. Lower is better.
     pub(super) fn loss_rank(&self) -> LossRank {
         let losses = &self.losses;
-        let entries: u64 = self
+        let missing_entry_count: u64 = self
             .missing_entries
             .iter()
             .map(|gap| gap.end - gap.start)
             .sum();
         // In a restored cluster, entry 0 stands for the whole backup. So its loss weighs more than
         // any number of later entries.
-        let lacks_start = self
+        let lacks_first_entry_or_all_keys = self
             .missing_entries
             .first()
             .is_some_and(|gap| gap.start == 0)
@@ -235,9 +240,9 @@ impl SalvageAttempt {
 
         LossRank {
             is_partial: !losses.is_lossless(),
-            lacks_start,
-            lacks_applied_record: self.lacks_applied_record,
-            missing_writes: entries + losses.missing_records,
+            lacks_first_entry_or_all_keys,
+            lacks_applied_position: self.lacks_applied_position,
+            missing_writes: missing_entry_count + losses.missing_records,
             affected_keys: losses.lost_keys.len() + losses.doubtful_keys.len(),
         }
     }
@@ -250,13 +255,13 @@ impl SalvageAttempt {
     /// What the backup records about its cluster. `incomplete` is set only if the cluster itself
     /// lacked data; losses through damage are not included.
     pub(crate) fn origin(&self) -> BackupOrigin {
-        // The origin records the ID of the cluster's sequence of revisions, and depends on its role
-        // as a primary or standby.
-        let history = ClusterConfig::decode(&self.point.cluster_config)
+        // The origin records the cluster's lineage, which is one continuous sequence of revisions,
+        // and depends on its role as a primary or standby.
+        let lineage = ClusterConfig::decode(&self.applied_state.cluster_config)
             .ok()
             .and_then(|cluster_config| cluster_config.history);
         backup::backup_origin(
-            history.map(|history| history.id),
+            lineage.map(|lineage| lineage.id),
             role(self.salvage.state()),
         )
     }
@@ -272,7 +277,7 @@ impl SalvageAttempt {
     ) -> Result<(), Error> {
         progress.print_line("Writing the backup");
         let compacted = self.losses.compacted;
-        let last = self.point.last_applied.as_ref().map(position);
+        let last = self.applied_state.last_applied.as_ref().map(position);
         let applied = last.map_or((0, 0), |last| (last.index, last.term));
 
         let mut write_result = Ok(());

@@ -1,5 +1,5 @@
-//! Damage must not open a cluster to everybody: if it may have hidden that authentication was
-//! enabled, the backup has it enabled.
+//! Decides whether a salvaged backup has authentication enabled. If damage may have hidden that it
+//! was enabled, the backup enables it, so that the restored cluster is not open to all clients.
 //!
 //! `Salvage` has the readable parts of a damaged store, from which the backup is made.
 
@@ -8,7 +8,7 @@ use kv_store::internals::salvage::{LossReport, Salvage};
 
 use super::error::Error;
 
-/// The user that authentication needs, and its role.
+/// The name of the root user and of the root role.
 const ROOT: &str = "root";
 
 /// The leases, users and roles of the backup. Adds a problem to `losses` if damage may have changed

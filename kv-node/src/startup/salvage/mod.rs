@@ -83,7 +83,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 fn salvage(args: &Args) -> Result<ExitCode, Error> {
-    // Make the files that are created from now on accessible only to this user.
+    // Sets the umask, so that new files are accessible only to this user.
     private::keep_all();
     let write_error = |error| Error::Write(args.to.clone(), error);
     if args.to.symlink_metadata().is_ok() {

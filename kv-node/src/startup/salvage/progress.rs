@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_process::{errln, plain::Plain};
+use kv_process::{errln, plain::Plain as EscapeControls};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -33,11 +33,12 @@ impl Progress {
     /// Prints a line with its control characters escaped, unless the output is hidden.
     pub(super) fn print_line(&mut self, line: impl Display) {
         if let Some(last) = &mut self.last_printed_at {
-            errln!("{}", Plain(line));
+            errln!("{}", EscapeControls(line));
             *last = Instant::now();
         }
     }
 
+    /// Prints the percentage, unless something was printed within the last `REPORT_INTERVAL`.
     pub(super) fn report_percentage(&mut self, done: u64, total: u64) {
         if self
             .last_printed_at

@@ -1,7 +1,6 @@
 //! The report of `quorate salvage`, as text or JSON.
 //!
-//! A salvage creates a backup from the readable parts of a damaged data directory. `Plain` escapes
-//! control characters for the terminal.
+//! A salvage creates a backup from the readable parts of a damaged data directory.
 
 use std::{fmt, io, path::Path};
 
@@ -9,9 +8,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use kv_process::{
     output::print,
-    plain::{self, Plain},
-    shell,
-    words::count,
+    plain::{Plain as EscapeControls, json as escape_json_controls},
+    shell::word as shell_quote,
+    words::count as format_count,
 };
 use serde::{Serialize, Serializer};
 
@@ -43,6 +42,7 @@ pub(super) struct SalvageReport<'a> {
     unknown_revisions: Vec<InclusiveRange<i64>>,
     missing_entries: Vec<InclusiveRange<u64>>,
     problems: &'a [String],
+    /// The number of members of the cluster.
     members: usize,
 }
 
@@ -75,7 +75,7 @@ impl<'a> SalvageReport<'a> {
             revision: attempt.revision(),
             keys: losses.key_count,
             source: attempt
-                .source
+                .index_path
                 .as_ref()
                 .map(|path| path.display().to_string()),
             replayed_entries: attempt.replayed_entries,
@@ -85,11 +85,11 @@ impl<'a> SalvageReport<'a> {
             unknown_revisions: revisions.collect(),
             missing_entries: entries.collect(),
             problems: &losses.problems,
-            members: attempt.point.membership.nodes().count(),
+            members: attempt.applied_state.membership.nodes().count(),
         }
     }
 
-    /// What the backup itself says about its losses, if it has any.
+    /// The description of the losses that is stored in the backup. `None` if nothing is lost.
     pub(super) fn incomplete_reason(&self) -> Option<String> {
         if self.whole {
             return None;
@@ -100,10 +100,10 @@ impl<'a> SalvageReport<'a> {
     }
 
     pub(super) fn print_json(&self) -> io::Result<()> {
-        print(plain::json(&serde_json::to_string(self)?) + "\n")
+        print(escape_json_controls(&serde_json::to_string(self)?) + "\n")
     }
 
-    /// The summary comes last, because the lists can be long.
+    /// Prints the report as text. The summary comes last, because the lists of keys can be long.
     pub(super) fn print(&self) -> io::Result<()> {
         for (label, keys) in [("doubtful", self.doubtful), ("lost", self.lost)] {
             for key in keys {
@@ -112,13 +112,13 @@ impl<'a> SalvageReport<'a> {
         }
 
         for line in &self.summary_lines() {
-            print(format!("{}\n", Plain(line)))?;
+            print(format!("{}\n", EscapeControls(line)))?;
         }
         Ok(())
     }
 
     fn summary_lines(&self) -> Vec<String> {
-        let keys = count(self.keys, "key");
+        let keys = format_count(self.keys, "key");
         let mut lines = vec![format!(
             "Saved {keys} at revision {} in {}.",
             self.revision,
@@ -148,7 +148,7 @@ impl<'a> SalvageReport<'a> {
         };
         lines.push(format!(
             "To use it: quorate snapshot restore {} --data-dir NEW-DIR{flags}",
-            shell::word(self.file)
+            shell_quote(self.file)
         ));
         lines
     }
@@ -157,7 +157,7 @@ impl<'a> SalvageReport<'a> {
         let mut lines = vec![
             format!(
                 "lost (not in the backup): {}{}",
-                count(self.lost.len(), "key"),
+                format_count(self.lost.len(), "key"),
                 if self.unnamed_keys {
                     " by name, and an unknown number whose names are lost as well"
                 } else {
@@ -166,7 +166,7 @@ impl<'a> SalvageReport<'a> {
             ),
             format!(
                 "doubtful (in the backup, but may be out of date or deleted): {}",
-                count(self.doubtful.len(), "key")
+                format_count(self.doubtful.len(), "key")
             ),
         ];
 
@@ -194,7 +194,12 @@ impl fmt::Display for QuotedKey<'_> {
         f.write_str("\"")?;
         for chunk in self.0.utf8_chunks() {
             let text = chunk.valid().replace('\\', "\\\\").replace('"', "\\\"");
-            write!(f, "{}{}", Plain(text), chunk.invalid().escape_ascii())?;
+            write!(
+                f,
+                "{}{}",
+                EscapeControls(text),
+                chunk.invalid().escape_ascii()
+            )?;
         }
         f.write_str("\"")
     }

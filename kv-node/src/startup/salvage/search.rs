@@ -37,7 +37,7 @@ pub(crate) fn find_best_attempt(
     progress: &mut Progress,
 ) -> Result<SalvageAttempt, Error> {
     try_candidates(source, log, scratch_dir, progress).map_err(|error| match error {
-        // Only the temporary files are written.
+        // Nothing but temporary files is written, so the full disk is that of `scratch_dir`.
         Error::Store(SalvageError::Io(error)) if is_out_of_space(&error) => {
             Error::Write(scratch_dir.to_owned(), error)
         }
@@ -51,12 +51,12 @@ fn try_candidates(
     scratch_dir: &Path,
     progress: &mut Progress,
 ) -> Result<SalvageAttempt, Error> {
-    let mut found = CandidateSearch::default();
-    let mut search = AttemptSearch {
+    let mut candidate_search = CandidateSearch::default();
+    let mut attempts = AttemptSearch {
         context: AttemptContext {
             log,
             highest_applied_index: 0,
-            scratch: scratch_dir,
+            scratch_dir,
         },
         cluster_id: source
             .identity
@@ -69,44 +69,45 @@ fn try_candidates(
     // The first pass reads only the first copy of each index, the manifest. The other copies need
     // sled, which should open damaged files only if the first pass has losses.
     for copies_max in [1, usize::MAX] {
-        if search.is_done() {
+        if attempts.has_lossless_attempt() {
             break;
         }
 
-        let known_count = found.candidates.len();
+        let previous_count = candidate_search.candidates.len();
         for store in &source.stores {
             progress.print_line(format_args!("Looking for indexes in {}", store.display()));
-            search.add_candidates(store, copies_max, &mut found)?;
+            attempts.add_candidates(store, copies_max, &mut candidate_search)?;
         }
 
-        let mut new_candidates: Vec<_> = found.candidates[known_count..]
+        let mut new_candidates: Vec<_> = candidate_search.candidates[previous_count..]
             .iter()
             .filter(|candidate| !candidate.is_empty())
             .collect();
         new_candidates.sort_by_key(|candidate| Reverse(applied_index(candidate)));
         for candidate in new_candidates {
-            search.try_candidate(Some(candidate), progress)?;
+            attempts.try_candidate(Some(candidate), progress)?;
         }
     }
 
     // The log alone is tried last. It is skipped if the operator has named a store of another
     // cluster, because the log beside that store has unrelated data.
     let is_foreign_store = source.is_store
-        && found
+        && candidate_search
             .candidates
             .iter()
-            .any(|candidate| search.is_from_other_cluster(candidate));
+            .any(|candidate| attempts.is_from_other_cluster(candidate));
     if !is_foreign_store {
-        search.try_candidate(None, progress)?;
+        let no_store = None;
+        attempts.try_candidate(no_store, progress)?;
     }
 
-    let mut failures = [found.failures, search.failures].concat();
-    let Some(mut best) = search.best else {
+    let mut failures = [candidate_search.failures, attempts.failures].concat();
+    let Some(mut best) = attempts.best else {
         return Err(Error::NoSalvageableKeys(failures));
     };
 
     if !best.losses.is_lossless() {
-        if found.candidates.iter().all(Candidate::is_empty) {
+        if candidate_search.candidates.iter().all(Candidate::is_empty) {
             failures.push(
                 "no store has an index with keys that can be read, and value files cannot be used without one"
                     .into(),
@@ -123,7 +124,7 @@ fn applied_index(candidate: &Candidate) -> u64 {
 }
 
 impl AttemptSearch<'_> {
-    fn is_done(&self) -> bool {
+    fn has_lossless_attempt(&self) -> bool {
         self.best
             .as_ref()
             .is_some_and(|best| best.losses.is_lossless())
@@ -135,17 +136,17 @@ impl AttemptSearch<'_> {
             .is_some_and(|id| Some(id) != self.cluster_id)
     }
 
-    /// Adds the candidates of a store to `found`, and raises `highest_applied_index` to the last
-    /// entry that the store has applied, unless it belongs to another cluster.
+    /// Adds the candidates of a store to `candidate_search`, and raises `highest_applied_index` to
+    /// the last entry that the store has applied, unless it belongs to another cluster.
     fn add_candidates(
         &mut self,
         store: &Path,
         copies_max: usize,
-        found: &mut CandidateSearch,
+        candidate_search: &mut CandidateSearch,
     ) -> Result<(), SalvageError> {
-        let durable_index = found.search(store, copies_max, self.context.scratch)?;
+        let durable_index = candidate_search.search(store, copies_max, self.context.scratch_dir)?;
         let store_candidates = || {
-            found
+            candidate_search
                 .candidates
                 .iter()
                 .filter(|candidate| candidate.path.starts_with(store))
@@ -170,7 +171,7 @@ impl AttemptSearch<'_> {
         candidate: Option<&Candidate>,
         progress: &mut Progress,
     ) -> Result<(), SalvageError> {
-        if self.is_done() {
+        if self.has_lossless_attempt() {
             return Ok(());
         }
 

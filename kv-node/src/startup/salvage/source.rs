@@ -100,7 +100,7 @@ impl SalvageSource {
             .any(|dir| path.starts_with(dir))
     }
 
-    /// `None` if there is no log.
+    /// Reads the intact parts of the log. `None` if there is no log.
     pub(crate) fn read_log(&self, progress: &mut Progress) -> Result<Option<SalvagedLog>, Error> {
         let Some(dir) = &self.log_dir else {
             return Ok(None);
@@ -128,8 +128,8 @@ impl SalvageSource {
     }
 }
 
-/// Explains a directory without data, if a restore into it has not been completed by a node's first
-/// start.
+/// The error for a directory that has no data because a restore into it was interrupted, or because
+/// no node has loaded the restored backup yet. `None` if neither is the case.
 pub(crate) fn pending_restore_error(dir: &Path) -> Option<Error> {
     if PendingRestore::is_marked(dir).ok()? {
         return Some(Error::UnfinishedRestore(dir.to_owned()));
@@ -144,7 +144,8 @@ fn list_file_names(dir: &Path) -> io::Result<Vec<String>> {
         .collect()
 }
 
-/// Higher for a later store; `None` for other names.
+/// Orders store directories by age: `store` is the newest, and `store.damaged-N` was moved aside
+/// later if N is higher. `None` for other names.
 fn store_sequence_number(name: &str) -> Option<u64> {
     match name {
         "store" => Some(u64::MAX),
@@ -154,6 +155,7 @@ fn store_sequence_number(name: &str) -> Option<u64> {
 
 /// Finds the log directory, given either the node's `--wal-dir` or the log directory itself.
 fn resolve_log_dir(wal_dir: &Path) -> io::Result<PathBuf> {
+    // A node keeps its log in this subdirectory of `--wal-dir`.
     wal_dir
         .join("quorate")
         .canonicalize()

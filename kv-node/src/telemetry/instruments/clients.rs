@@ -8,17 +8,18 @@ use tokio::time::Instant;
 
 use super::keys::key_prefix;
 
-/// Names that are counted for users, addresses and prefixes each. When there are more, the lighter
-/// half is forgotten.
+/// Maximum number of users, of addresses and of prefixes that are counted. When there are more, the
+/// half with the fewest requests is dropped.
 const NAMES_MAX: usize = 1000;
 /// Longer names are cut off.
 const NAME_BYTES_MAX: usize = 128;
-/// Names that a member reports. More than are shown, because the members' counts are added up.
-const REPORTED_NAMES: usize = 32;
+/// Number of names that a member reports. It exceeds the number that is displayed, because the
+/// counts of all members are added up first.
+const REPORTED_NAMES_MAX: usize = 32;
 /// Requests are counted for at least this long. Several nodes may ask, each once a second.
 const WINDOW_MIN: Duration = Duration::from_millis(900);
 
-/// Who has sent requests to this node lately.
+/// The recent request rates of this node's clients.
 #[derive(Default)]
 pub(crate) struct BusyClients(Mutex<CountingWindow>);
 
@@ -26,10 +27,10 @@ pub(crate) struct BusyClients(Mutex<CountingWindow>);
 struct CountingWindow {
     /// `None` until `usage` is called for the first time.
     started_at: Option<Instant>,
-    /// Users, addresses and prefixes.
+    /// The counts by user, by address and by key prefix, in this order.
     counts: [CountsByName; 3],
     /// The rates of the last complete window.
-    previous: Usage,
+    last_rates: Usage,
 }
 
 /// Reads and writes by name.
@@ -70,7 +71,7 @@ impl CountsByName {
         self.0.entry(name.to_vec()).or_default().increment(is_write);
     }
 
-    /// Removes all names, and returns the heaviest.
+    /// Removes all names, and returns the `limit` names with the most requests.
     fn take_busiest(
         &mut self,
         limit: usize,
@@ -83,7 +84,7 @@ impl CountsByName {
     }
 
     fn take_rates(&mut self, elapsed: Duration) -> Vec<Rate> {
-        self.take_busiest(REPORTED_NAMES)
+        self.take_busiest(REPORTED_NAMES_MAX)
             .map(|(name, counts)| {
                 let mut rate = Rate::default();
                 rate.name = String::from_utf8_lossy(&name).into_owned();
@@ -121,7 +122,8 @@ impl BusyClients {
         *self.0.lock() = CountingWindow::default();
     }
 
-    /// The rates of the last complete window. The first call begins one.
+    /// The rates of the last complete window. Starts a new window at the first call, and when the
+    /// current one has lasted `WINDOW_MIN`.
     pub(crate) fn usage(&self, now: Instant) -> Usage {
         let mut window = self.0.lock();
         let elapsed = now - *window.started_at.get_or_insert(now);
@@ -129,13 +131,13 @@ impl BusyClients {
             let CountingWindow {
                 started_at,
                 counts,
-                previous,
+                last_rates,
             } = &mut *window;
-            [previous.users, previous.addresses, previous.prefixes] =
+            [last_rates.users, last_rates.addresses, last_rates.prefixes] =
                 counts.each_mut().map(|counts| counts.take_rates(elapsed));
             *started_at = Some(now);
         }
-        window.previous.clone()
+        window.last_rates.clone()
     }
 }
 
@@ -149,12 +151,18 @@ mod tests {
         let start = Instant::now();
         clients.usage(start);
 
-        for light in 0..50_000 {
-            clients.record_request("", &format!("10.0.{light}"), None, false);
-            if light >= 5_000 && light % 100 == 0 {
-                clients.record_request("ada", "10.9.9.9", Some(b"shop/orders/7"), true);
+        // 50,000 anonymous clients read once each. The heavy client starts when the table is
+        // already full, and writes 450 times, which is 225 times per second in a window of 2 s.
+        const READ: bool = false;
+        const WRITE: bool = true;
+        const BY_ADDRESS: usize = 1;
+        let no_key = None;
+        for number in 0..50_000 {
+            clients.record_request("", &format!("10.0.{number}"), no_key, READ);
+            if number >= 5_000 && number % 100 == 0 {
+                clients.record_request("ada", "10.9.9.9", Some(b"shop/orders/7"), WRITE);
             }
-            assert!(clients.0.lock().counts[1].0.len() <= NAMES_MAX);
+            assert!(clients.0.lock().counts[BY_ADDRESS].0.len() <= NAMES_MAX);
         }
 
         assert_eq!(clients.usage(start + WINDOW_MIN / 2), Usage::default());

@@ -9,7 +9,7 @@ const PREFIXES_MAX: usize = 1000;
 /// Of the writes that are applied together, only one in this many is examined. It is counted once
 /// for itself and once for each write that is skipped after it.
 const SAMPLE_STRIDE: usize = 16;
-/// A prefix has at most this many parts, as in `/registry/pods/`.
+/// A prefix has at most this many path segments, as in `/registry/pods/`.
 const PREFIX_DEPTH: usize = 2;
 /// Longer prefixes are cut off.
 const PREFIX_BYTES_MAX: usize = 80;
@@ -34,7 +34,7 @@ impl BusyKeys {
         }
     }
 
-    /// Returns the prefixes with the most writes since the last call, and how many there were.
+    /// Returns the prefixes with the most writes since the last call, with their write counts.
     pub(crate) fn take_busiest(&self, limit: usize) -> Vec<(String, u64)> {
         let mut counts: Vec<_> = std::mem::take(&mut *self.0.lock()).into_iter().collect();
         counts.sort_by(|(a, a_count), (b, b_count)| b_count.cmp(a_count).then_with(|| a.cmp(b)));
@@ -46,8 +46,8 @@ impl BusyKeys {
     }
 }
 
-/// The first parts of a key with their slashes, or all of it if it has none. A leading slash does
-/// not end a part.
+/// The first `PREFIX_DEPTH` segments of a key, including their slashes, or the whole key if it has
+/// no slash. A leading slash does not end a segment.
 pub(super) fn key_prefix(key: &[u8]) -> &[u8] {
     let slashes = key
         .iter()

@@ -47,11 +47,11 @@ impl LatencyHistogram {
             .iter()
             .map(|count| count.load(Ordering::Relaxed))
             .collect();
-        let used = counts
+        let used_len = counts
             .iter()
             .rposition(|count| *count > 0)
             .map_or(0, |last| last + 1);
-        counts.truncate(used);
+        counts.truncate(used_len);
         counts
     }
 }
@@ -60,18 +60,20 @@ impl LatencyHistogram {
 /// meet at 1.5 times its start.
 fn bucket_index(us: u64) -> usize {
     let us = us.max(1);
-    let doublings = us.ilog2();
-    let is_upper_half = us >= (3 << doublings) / 2;
-    ((doublings * 2) as usize + usize::from(is_upper_half)).min(BUCKETS - 1)
+    let exponent = us.ilog2();
+    let upper_half_start_us = (3_u64 << exponent) / 2;
+    let is_upper_half = us >= upper_half_start_us;
+    ((exponent * 2) as usize + usize::from(is_upper_half)).min(BUCKETS - 1)
 }
 
 /// The middle of a bucket, in microseconds.
 fn bucket_midpoint_us(bucket: usize) -> u64 {
-    let low = 1_u64 << (bucket / 2);
+    // An even bucket covers 1 to 1.5 times a power of two, and an odd one 1.5 to 2 times.
+    let power_of_two = 1_u64 << (bucket / 2);
     if bucket.is_multiple_of(2) {
-        low * 5 / 4
+        power_of_two * 5 / 4
     } else {
-        low * 7 / 4
+        power_of_two * 7 / 4
     }
 }
 
@@ -97,14 +99,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_quantile_is_in_the_right_bucket(mut all in prop::collection::vec(2..10_000_000_u64, 1..200), q in 0.01..1.0_f64) {
+        fn a_quantile_is_in_the_right_bucket(mut durations_us in prop::collection::vec(2..10_000_000_u64, 1..200), q in 0.01..1.0_f64) {
             let mut counts = vec![0; BUCKETS];
-            all.iter().for_each(|us| counts[bucket_index(*us)] += 1);
-            all.sort_unstable();
+            durations_us.iter().for_each(|us| counts[bucket_index(*us)] += 1);
+            durations_us.sort_unstable();
 
-            let exact = all[((all.len() as f64 * q).ceil() as usize).max(1) - 1] as f64;
-            let found = quantile_us(&counts, q).unwrap() as f64;
-            prop_assert!((found / exact - 1.0).abs() <= 0.5, "{found} instead of {exact}");
+            let exact = durations_us[((durations_us.len() as f64 * q).ceil() as usize).max(1) - 1] as f64;
+            let estimate = quantile_us(&counts, q).unwrap() as f64;
+            prop_assert!((estimate / exact - 1.0).abs() <= 0.5, "{estimate} instead of {exact}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! Measurements for the console and `quorate top`: how long requests take, when log entries reach
 //! each stage, which keys are written most, who sends most requests, and what has happened.
 //!
-//! Measuring costs time in every request, so it is off unless somebody watches. Only the timeline,
-//! the ages of revisions, rejections and the number of requests are always kept.
+//! Measuring costs time in every request, so it is enabled only while results are requested. Only
+//! the timeline, the ages of revisions, rejections and the number of requests are always kept.
 
 mod ages;
 mod clients;
@@ -76,18 +76,18 @@ impl Instruments {
         }))
     }
 
-    /// Whether anybody is watching. If not, nothing is measured.
+    /// Whether results were requested recently, so that measuring is enabled.
     pub(crate) fn is_enabled(&self) -> bool {
         self.0.is_enabled.load(Ordering::Relaxed)
     }
 
-    /// Measures for some seconds from now on.
+    /// Enables measuring for at least `IDLE_TIMEOUT`.
     pub(crate) fn enable_temporarily(&self) {
         *self.0.last_requested_at.lock() = Some(Instant::now());
         self.0.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Stops measuring after some seconds without a request for results. Must be called at
+    /// Stops measuring after `IDLE_TIMEOUT` without a request for results. Must be called at
     /// intervals.
     pub(crate) fn disable_if_idle(&self) {
         let last_requested_at = *self.0.last_requested_at.lock();
@@ -153,7 +153,9 @@ impl Instruments {
     /// other candidates in the same or an earlier term.
     pub(crate) fn record_vote(&self, vote: LastVote) {
         let mut latest = self.0.last_vote.lock();
-        if vote.granted || latest.is_none_or(|latest| !latest.granted || latest.term < vote.term) {
+        let has_granted_in_same_or_later_term =
+            latest.is_some_and(|latest| latest.granted && latest.term >= vote.term);
+        if vote.granted || !has_granted_in_same_or_later_term {
             *latest = Some(vote);
         }
     }

@@ -63,23 +63,29 @@ impl StageTracker {
     /// The last entry of the batch that created a revision.
     pub(crate) fn index_for_revision(&self, revision: i64) -> Option<u64> {
         let revisions = self.revisions.lock();
-        let batch = revisions.iter().find(|(after, _)| *after >= revision);
+        let batch = revisions
+            .iter()
+            .find(|(revision_after_batch, _)| *revision_after_batch >= revision);
         batch.map(|(_, index)| *index)
     }
 
-    /// When the entry at `index` reached each stage.
+    /// How long ago the entry at `index` reached each stage.
     pub(crate) fn ages(&self, index: u64) -> StageAges {
         let age_us = |stage: Stage| {
             let samples = self.samples[stage as usize].lock();
             // A full queue may have dropped the sample of this entry, unless it still has the
             // sample of an earlier entry.
-            let is_kept = samples.len() < SAMPLES_MAX
-                || samples.front().is_some_and(|(first, _)| *first < index);
-            if !is_kept {
+            let is_within_samples = samples.len() < SAMPLES_MAX
+                || samples
+                    .front()
+                    .is_some_and(|(oldest_index, _)| *oldest_index < index);
+            if !is_within_samples {
                 return None;
             }
 
-            let (_, reached_at) = samples.iter().find(|(last, _)| *last >= index)?;
+            let (_, reached_at) = samples
+                .iter()
+                .find(|(last_index, _)| *last_index >= index)?;
             Some(u64::try_from(reached_at.elapsed().as_micros()).unwrap_or(u64::MAX))
         };
 
@@ -105,7 +111,8 @@ mod tests {
         tokio::time::advance(Duration::from_millis(2)).await;
         stages.record(Stage::Appended, 9);
         stages.record(Stage::Synced, 4);
-        stages.record_revision(7, 9);
+        let (revision, last_index) = (7, 9);
+        stages.record_revision(revision, last_index);
         tokio::time::advance(Duration::from_millis(1)).await;
 
         let expected = |appended_us, synced_us| StageAges {
@@ -113,6 +120,7 @@ mod tests {
             synced_us,
             ..StageAges::default()
         };
+        // Entry 3 is in the batch that ends at 4, and entry 5 in the one that ends at 9.
         assert_eq!(stages.ages(3), expected(Some(3000), Some(1000)));
         assert_eq!(stages.ages(5), expected(Some(1000), None));
         assert_eq!(stages.ages(10), StageAges::default());

@@ -76,20 +76,19 @@ impl Timeline {
         };
 
         // The previous leader's clock may be ahead, but a recovery must still follow its outage.
-        let previous =
+        let previous_at_ms =
             member.and_then(|id| Some(latest_member_event(&self.events.lock(), id)?.at_unix_ms));
+        let earliest_ms = previous_at_ms.map_or(0, |at_ms| at_ms.saturating_add(1));
         let event = Event {
-            at_unix_ms: self
-                .now_ms()
-                .max(previous.map_or(0, |at| at.saturating_add(1))),
+            at_unix_ms: self.now_ms().max(earliest_ms),
             kind: name.to_owned(),
             text,
             member: member.map(|id| format!("{id:x}")),
         };
 
-        let is_shared = is_shared(&event);
+        let needs_sharing = must_be_shared(&event);
         self.merge([event]);
-        if is_shared {
+        if needs_sharing {
             self.shared_event_recorded.notify_one();
         }
     }
@@ -115,7 +114,7 @@ impl Timeline {
         let events = self.events.lock();
         events
             .iter()
-            .filter(|event| is_shared(event))
+            .filter(|event| must_be_shared(event))
             .cloned()
             .collect()
     }
@@ -128,7 +127,7 @@ impl Timeline {
 
 /// Whether only one member notices such an event, and must pass it on: a backup, an election, or an
 /// outage or recovery. Only outages and recoveries have a `member`.
-fn is_shared(event: &Event) -> bool {
+fn must_be_shared(event: &Event) -> bool {
     [BACKUP, ELECTION].contains(&&*event.kind) || event.member.is_some()
 }
 
